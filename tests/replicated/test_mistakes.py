@@ -75,9 +75,9 @@ def test_an_override_needs_the_decorator():
         ("@command / def buy(self, to: 'Missing') -> None: ...", "Shop.buy, parameter to: cannot resolve 'Missing'"),
         ("@command / def buy(self, to: str = None) -> None: ...", "Shop.buy, parameter to: expected str"),
         ("@query / def buy(self) -> socket.socket: ...", "the result of Shop.buy: socket cannot be encoded"),
-        ("queue: collections.deque[int] = collections.deque()", "Shop.queue: .*deque.* cannot be encoded"),
-        ("cells: dict[tuple[int, int], str] = {}", "Shop.cells: .*keys must be"),
-        ("counts: dict[str, int] = collections.defaultdict(int)", "Shop.counts: expected dict"),
+        ("queue: collections.deque[int] = []", "Shop.queue: .*expected deque, got list"),
+        ("cells: dict[tuple[int, int], str] = {1: 'a'}", "Shop.cells: .*expected tuple, got int"),
+        ("queue: collections.deque[socket.socket] = collections.deque()", "Shop.queue: socket cannot be encoded"),
         ("inner: Stock = Stock()", "Shop.inner: Stock cannot be encoded"),
     ],
 )

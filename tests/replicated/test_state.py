@@ -2,6 +2,7 @@
 
 import dataclasses
 import random
+import re
 from datetime import UTC, datetime
 from typing import Any, Generic, NamedTuple, TypeVar
 from zoneinfo import ZoneInfo
@@ -16,7 +17,7 @@ from tests.support.extent import extent, seeds
 from tests.support.generated_types import draw_record, draw_type
 from trio_raft import Committed, command, query
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._classes.capture import SLICE
+from trio_raft._state.graph import CHUNK as SLICE
 from trio_raft._values.classes import are_alike
 from trio_raft._values.digest import digest_of
 
@@ -221,22 +222,29 @@ class Graph(trio_raft.Replicated):
 
     @command
     def spoil(self, how: str) -> None:
-        if how == "cycle":
-            self.root.others.append(self.root)
+        self.root.others.append(self.root)
+        if how == "item":
+            self.root.others.append(iter("secret"))
         else:
-            self.counts["secret"] = "secret"
+            self.counts["secret"] = object()
 
     @command
     def mend(self) -> None:
         self.counts, self.root = {"tea": 1}, Link([])
 
 
-@pytest.mark.parametrize(("how", "problem"), [("cycle", "Graph.root contains itself"), ("type", "Graph.counts has a")])
+@pytest.mark.parametrize(
+    ("how", "problem"),
+    [
+        ("item", "Graph.root.others[1] cannot be saved: its type is str_"),
+        ("value", "] cannot be saved: its type is object"),
+    ],
+)
 async def test_a_state_that_cannot_be_saved_fails_only_the_snapshot(raft_cluster, caplog, how, problem):
     async with raft_cluster(Graph, size=1) as cluster:
         node = await cluster.wait_leader()
         await node.propose(Graph.spoil(how))
-        with pytest.raises(trio_raft.SnapshotUnavailable, match=problem):
+        with pytest.raises(trio_raft.SnapshotUnavailable, match=re.escape(problem)):
             await node.snapshot()
         await node.propose(Graph.mend())
         assert (await node.snapshot()).position.index == node.last_applied
@@ -299,4 +307,4 @@ def test_snapshot_has_the_attributes_of_each_record(second):
     shelf.first = shelf.boxes[0]
     twin = restored(shelf)
     assert twin.first is twin.boxes[0]
-    assert [vars(box) for box in twin.boxes[:2]] == [{"name": "a", "size": 1}, {"size": 1, **second}]
+    assert [vars(box) for box in twin.boxes[:2]] == [{"name": "a", "size": 1}, second]

@@ -8,6 +8,7 @@ from tests.replicated.machines import Order, Stock
 from trio_raft._calls.machine_types import CallCodecs
 from trio_raft._calls.method_results import for_caller
 from trio_raft._classes import evolution
+from trio_raft._server.machine.host import host_of
 
 GOLDEN = Path(__file__).parent.parent / "golden" / "replicated_1.json"
 
@@ -19,6 +20,7 @@ def written():
     codecs, stock = CallCodecs.of(Stock), Stock()
     outcomes = [codecs.results.encode(stock.apply(trio_raft.Committed(1, 1, call))) for call in CALLS]
     stock.orders.append(stock.orders[0])
+    host_of(stock).set_format(is_second=False)
     return {
         "calls": [codecs.commands.encode(call).hex() for call in CALLS],
         "outcomes": [each.hex() for each in outcomes],

@@ -7,11 +7,9 @@
 * ``declaration.py``: their types and codecs.
 * ``failures.py``: which exceptions of a method are rejections.
 * ``query_guard.py``: notices a query that changes the state.
-* ``capture.py``: a quick copy of the state, for snapshots and digests.
-* ``digest.py``: that copy as a digest needs it.
-* ``sharing.py``: objects that the state holds in several places.
+* ``snapshots.py``: the attributes, their defaults, and their values as bytes (``_state/``).
+* ``first_format.py`` and ``sharing.py``: the snapshots of release 0.6.0.
 * ``defaults.py``: the defaults of the fields and parameters in a type.
-* ``snapshots.py``: the state as bytes, and back.
 * ``evolution.py``: defaults that must stay, because stored data relies on them.
 * ``enums.py``: enums whose names and values have shifted.
 

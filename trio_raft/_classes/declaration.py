@@ -11,7 +11,7 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.method_results import MethodResult, ResultCodec
 from trio_raft._classes.class_body import ClassBody
 from trio_raft._classes.methods import Method
-from trio_raft._classes.snapshots import Attribute
+from trio_raft._classes.snapshots import Attribute, State
 from trio_raft._values.annotations import annotations_of
 from trio_raft._values.hints import Hint
 from trio_raft._values.method_calls import Command, MethodCalls, Query, Signature
@@ -33,8 +33,10 @@ class Declaration:
             raise TypeError(f"{self.name} needs no decorator of attrs or dataclasses: its annotations are enough")
         self._result_codec = result_codec
         self._bases = {base.origin: base for base in reversed(list(Hint(cls).bases()))}
-        self.attributes = {name: self._attribute(cls, owner, name) for name, owner in body.attributes.items()}
+        self.attributes = {name: self._attribute(owner, name) for name, owner in body.attributes.items()}
         self.methods = {name: self._method(definitions) for name, definitions in body.methods.items()}
+        parameters = [hint for each in self.methods.values() for hint in each.signature.parameters.values()]
+        self.state = State(cls, self.attributes, parameters)
         self.commands = self._by_call_class(Command)
         self.queries = self._by_call_class(Query)
         self.command_type = self._calls_type(Command)
@@ -45,11 +47,11 @@ class Declaration:
         self.result_type: Any = self.result_class | int | float | bool | str | bytes | None
         self.logged_failures: set[str] = set()
 
-    def _attribute(self, cls: type, owner: type, name: str) -> Attribute:
+    def _attribute(self, owner: type, name: str) -> Attribute:
         title = f"{self.name}.{name}"
         hint = self._bases[owner].inside(annotations_of(owner)[name])
         with _named(title):
-            return Attribute(title, hint, getattr(cls, name))
+            return Attribute(title, hint)
 
     def _method(self, definitions: list[tuple[type, Method]]) -> TypedMethod:
         owner, method = definitions[0]

@@ -142,7 +142,7 @@ class _EnumDescriber(Describer):
 
     def __init__(self, kind: Any, enums: list[type[enum.Enum]]) -> None:
         self._enums = enums
-        super().__init__(kind)
+        super().__init__(kind, is_state=True)
 
     def _single(self, hint: Hint) -> Term:
         if not isinstance(hint.origin, enum.EnumType) or not has_plain_values(hint.kind):

@@ -7,22 +7,27 @@
 So a node keeps an *outline* of the class that last opened its directory (``host.py``).
 """
 
+from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
 import msgpack
 
-from trio_raft._classes import snapshots
+from trio_raft._classes import first_format
 from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.defaults import Group, GroupedShapes, unpacked
 from trio_raft._classes.enums import StoredEnums
+from trio_raft._classes.snapshots import to_the_end
 from trio_raft._values.classes import are_alike
 from trio_raft._values.vocabulary import Vocabulary
 
 _Names = dict[str, bytes | None]
 """Those of one ``Group``.  Each that was added after the group has its packed default."""
 
+_COMMANDS = "(commands)"
+
 _ENUMS = "(enums)"
-"""They are kept like a group with one name, because release 0.6.0 reads exactly three items."""
+_DEFAULTS = "(defaults)"
+"""Each is kept like a group with one name, because release 0.6.0 reads exactly three items."""
 
 
 class _Outline(NamedTuple):
@@ -38,8 +43,8 @@ def _outline_in(data: bytes) -> _Outline:
 
 def _stored_types(declaration: Declaration) -> dict[str, Any]:
     return {
-        "(commands)": declaration.command_type,
-        **{name: each.kind for name, each in declaration.attributes.items()},
+        _COMMANDS: declaration.command_type,
+        **{name: each.codec.kind for name, each in declaration.attributes.items()},
     }
 
 
@@ -54,9 +59,9 @@ def _enums(declaration: Declaration, earlier: bytes) -> StoredEnums:
 
 def outline_of(declaration: Declaration, earlier: bytes) -> bytes:
     """``earlier``: the outline before this one; empty if there is none."""
-    attributes = declaration.attributes
-    types = msgpack.packb([Vocabulary.of(kind).terms for kind in _stored_types(declaration).values()])
-    first_state = b"".join(snapshots.capture(attributes, {name: each.default for name, each in attributes.items()}))
+    kinds = _stored_types(declaration).items()
+    types = msgpack.packb([Vocabulary.of(kind, is_state=name != _COMMANDS).terms for name, kind in kinds])
+    first_state, other_defaults = _first_state(declaration)
     known = _outline_in(earlier).groups if earlier else {}
     groups: dict[str, _Names] = {}
     for group in _groups(declaration):
@@ -64,7 +69,29 @@ def outline_of(declaration: Declaration, earlier: bytes) -> bytes:
         groups.setdefault(group.name, {}).update(_names(group, known.get(group.name)))
     if enums := _enums(declaration, earlier).packed():
         groups[_ENUMS] = {_ENUMS: enums}
+    if other_defaults:
+        groups[_DEFAULTS] = {_DEFAULTS: other_defaults}
     return msgpack.packb(list(_Outline(types, first_state, groups)))
+
+
+def code_of(declaration: Declaration) -> bytes:
+    """Equal for classes with the same types, in any process.  The items of a set in a graph have no fixed order."""
+    outline = _outline_in(outline_of(declaration, b""))
+    outline.groups.pop(_DEFAULTS, None)
+    return msgpack.packb(list(outline))
+
+
+def _first_state(declaration: Declaration) -> tuple[bytes, bytes]:
+    """The defaults that the first format can hold, and the others.  Each as a snapshot; the second may be empty."""
+    codecs = {name: each.codec for name, each in declaration.attributes.items()}
+    others = {name: each.default for name, each in declaration.attributes.items()}
+    plain: dict[str, object] = {}
+    for name, codec in codecs.items():
+        with suppress(TypeError, ValueError):
+            codec.encode(others[name])
+            plain[name] = others.pop(name)
+    first = b"".join(first_format.write(codecs, plain, plain, size=1 << 40))
+    return first, b"".join(to_the_end(declaration.state.writing(others))) if others else b""
 
 
 def _names(group: Group, earlier: _Names | None) -> _Names:
@@ -86,7 +113,10 @@ def require_same_defaults(declaration: Declaration, earlier: bytes) -> None:
     if shift := shift_of_enums(declaration, earlier):
         raise ValueError(shift)
     outline = _outline_in(earlier)
-    for name, value in snapshots.read(declaration.name, declaration.attributes, [outline.first_state]).items():
+    first_state = declaration.state.read([outline.first_state])
+    if other_defaults := outline.groups.get(_DEFAULTS, {}).get(_DEFAULTS):
+        first_state |= declaration.state.read([other_defaults])
+    for name, value in first_state.items():
         attribute = declaration.attributes[name]
         if not attribute.is_default(value):
             raise ValueError(

@@ -5,22 +5,25 @@ before it serves.  So a method or an attribute may go as soon as no stored data 
 """
 
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from functools import cached_property
-from typing import TYPE_CHECKING, Any, cast
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from trio_raft._classes import evolution, snapshots
+from trio_raft._classes import evolution
 from trio_raft._classes.declaration import Declaration
-from trio_raft._classes.digest import DigestCapture
 from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.machine.host import MachineHost
+from trio_raft._state.hashing import parts_of
+from trio_raft._values.digest_parts import StateInParts
 from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
     from trio_raft._server.core.notes import Notes
     from trio_raft._server.machine.stored_data import StoredData
+
+T = TypeVar("T")
 
 
 class ClassHost(MachineHost):
@@ -66,7 +69,7 @@ class ClassHost(MachineHost):
             await stored.run_blocking(Worker.JOURNAL, notes.replace, [outline])
 
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
-        snapshots.read(self._declaration.name, self._declaration.attributes, pieces)
+        self._declaration.state.read(pieces)
 
     @contextmanager
     def during(self, entry: Committed[None]) -> Iterator[None]:
@@ -82,16 +85,27 @@ class ClassHost(MachineHost):
 
     @cached_property
     def code_key(self) -> int:
-        return 1 + zlib.crc32(b"%d " % type(self.machine).state_version + evolution.outline_of(self._declaration, b""))
+        return 1 + zlib.crc32(b"%d " % type(self.machine).state_version + evolution.code_of(self._declaration))
 
     def capture_for_digest(self) -> object:
         if not self.has_digest_of_all_versions:
             return self.machine.state_digest()
-        return self._digest_capture.capture(vars(self.machine))
+        pieces = cast("Any", self.machine)._raft_copy()  # noqa: SLF001
+        return StateInParts(partial(parts_of, pieces, self._declaration.state.declared))
 
-    @cached_property
-    def _digest_capture(self) -> DigestCapture:
-        return DigestCapture(self._declaration.attributes)
+    def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
+        """The steps copy the state, and ``capture`` finds that copy."""
+        copy: list[bytes] | ValueError
+        steps = self._declaration.state.writing(vars(self.machine))
+        try:
+            copy = yield from steps
+        except ValueError as error:
+            copy = error
+        object.__setattr__(self.machine, "_raft_copied", copy)
+        try:
+            return capture()
+        finally:
+            object.__setattr__(self.machine, "_raft_copied", None)
 
     def digest_version(self) -> int:
         """The digests of a class hold for all its versions."""

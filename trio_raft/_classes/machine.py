@@ -4,14 +4,13 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
 from trio_raft._calls.method_results import ResultCodec
-from trio_raft._classes import snapshots
-from trio_raft._classes.capture import Copier
 from trio_raft._classes.class_body import ClassBody, read_class
 from trio_raft._classes.declaration import Declaration, TypedMethod
 from trio_raft._classes.failures import is_of_this_host, rejection_for
 from trio_raft._classes.host import ClassHost
 from trio_raft._classes.methods import HasMethods
 from trio_raft._classes.query_guard import QueryGuard
+from trio_raft._classes.snapshots import to_the_end
 from trio_raft._errors import NotYet
 from trio_raft._runtime.topics import is_applying, is_off_limits, is_run_by_node
 from trio_raft._types.draws import Draws, set_draws
@@ -53,7 +52,8 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
                 return self.value
 
     Pass an instance to ``open_node``, and the class to ``open_client``.  Each instance has its own copy of the
-    defaults.  Attributes, arguments and results may have all types that commands of a ``StateMachine`` may have.
+    defaults.  Arguments and results may have all types that commands of a ``StateMachine`` may have.  Attributes may
+    also hold the standard collections, subclasses of the declared records, and cycles.
     Snapshots and the comparison of replicas need no code.  The other hooks of ``StateMachine`` work as usual.
 
     An exception in a method reaches the caller as ``MethodFailed``, a ``Rejected`` with its class and text.  The
@@ -64,7 +64,9 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     without an annotation raises AttributeError.
     """
 
-    __slots__ = ("_raft_draws", "_raft_entry", "_raft_guard", "_raft_has_first_format")
+    __slots__ = ("_raft_copied", "_raft_draws", "_raft_entry", "_raft_guard", "_raft_has_first_format")
+    _raft_copied: list[bytes] | ValueError | None
+    """The copy of the state that a node has just made in steps, or why there is none."""
     _raft_draws: Draws
     """Of all entries in a unit test.  These may be equal, but two commands need different ids."""
     _raft_entry: Committed[Any] | None
@@ -74,7 +76,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     # The simulator takes all data of a class for state, except under such names.
     __raft_body__: ClassVar[ClassBody] = ClassBody({}, {})
     __raft_declaration__: ClassVar[Any] = None
-    __raft_slots__: ClassVar[tuple[str, ...]] = ("_raft_entry", "_raft_has_first_format")
+    __raft_slots__: ClassVar[tuple[str, ...]] = ("_raft_copied", "_raft_entry", "_raft_has_first_format")
     """Those that begin as None."""
     __raft_settings__: ClassVar[tuple[str, ...]] = ("state_version", "runs_in_thread", "guards_state")
     """They are no state, also with an annotation."""
@@ -96,11 +98,11 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
             raise TypeError(f"{cls.__name__}() takes no arguments: a new instance has the defaults of its class")
         declaration = _declaration_of(cls)
         self = super().__new__(cls)
-        vars(self).update({name: each.new_default() for name, each in declaration.attributes.items()})
+        vars(self).update(declaration.state.defaults())
         for name in cls.__raft_slots__:
             object.__setattr__(self, name, None)
         object.__setattr__(self, "_raft_draws", Draws())
-        _set_guard(self, QueryGuard(declaration.name, declaration.attributes))
+        _set_guard(self, QueryGuard(declaration.name, declaration.state))
         return self
 
     @property
@@ -186,23 +188,23 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
         """Define this to migrate the state: see ``StateMachine.switch_version``."""
 
     def snapshot(self) -> Iterable[bytes]:
-        """Copy the annotated attributes."""
-        return snapshots.capture(self.__raft_declaration__.attributes, vars(self))
+        """Copy the annotated attributes.  Raises ValueError for a value that cannot be saved."""
+        declaration: Declaration = self.__raft_declaration__
+        pieces = self._raft_copy()
+        return declaration.state.in_first_format(pieces) if self._raft_has_first_format else iter(pieces)
 
     def restore(self, state: SavedState) -> None:
         """Replace the annotated attributes.  Those that the snapshot lacks get their defaults."""
         declaration: Declaration = self.__raft_declaration__
-        vars(self).update({name: each.new_default() for name, each in declaration.attributes.items()})
-        vars(self).update(snapshots.read(declaration.name, declaration.attributes, state))
+        vars(self).update(declaration.state.defaults())
+        vars(self).update(declaration.state.read(state))
 
     def state_digest(self) -> object:
         """Copy the annotated attributes.  What has its default does not count, because older code may lack it."""
         declaration: Declaration = self.__raft_declaration__
-        state, copier = vars(self), Copier()
+        state = declaration.state.read(self._raft_copy())
         return WithoutDefaults(
-            (name, snapshots.captured(each, state[name], copier).whole())
-            for name, each in declaration.attributes.items()
-            if not each.is_default(state[name])
+            each for each in state.items() if not declaration.attributes[each[0]].is_default(each[1])
         )
 
     # ------------------------------------------------------------------------------------ for the node
@@ -210,6 +212,13 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     def _raft_host(self) -> ClassHost:
         cls = type(self)
         return ClassHost(self, _declaration_of(cls), has_own_digest=cls.state_digest is not Replicated.state_digest)
+
+    def _raft_copy(self) -> list[bytes]:
+        """Raises ValueError."""
+        if isinstance(self._raft_copied, ValueError):
+            raise self._raft_copied
+        declaration: Declaration = self.__raft_declaration__
+        return self._raft_copied or to_the_end(declaration.state.writing(vars(self)))
 
     def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
         """``ResultCodec.prepare`` for a command.  What this raises counts as raised by the method."""

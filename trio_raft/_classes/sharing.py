@@ -1,4 +1,4 @@
-"""Objects that the state holds in several places, such as a user in two dicts.
+"""Objects that the state holds in several places, such as a user in two dicts, in the first format of snapshots.
 
 A command that changes such an object changes it everywhere.  A restored replica must do the same, but the codec writes
 each place by itself.  So a snapshot also has *marks*, which give these places one label::
@@ -12,18 +12,35 @@ from collections.abc import Iterable, Mapping
 from itertools import count
 from typing import Any, cast
 
+from trio_raft._calls.bulk_copy import is_constant
 from trio_raft._values.classes import is_record, state_of, type_of
 
 Marks = list[Any]
 
 
-def marks_of(value: Any, built: Mapping[int, tuple[int, object]], *, offset: int = 0) -> Marks | None:
-    """None if no object in ``built`` is in the value.  ``offset``: the position of its first item."""
+def shared_in(values: Iterable[Any]) -> dict[int, int]:
+    """By its id, a label for each object that has several places."""
+    objects = list(values)
+    seen: set[int] = set()
+    labels: dict[int, int] = {}
+    for each in objects:
+        if is_constant(type_of(each)) or (type_of(each) in (tuple, frozenset) and not each):
+            continue
+        if id(each) in seen:
+            labels.setdefault(id(each), len(labels) + 1)
+        else:
+            seen.add(id(each))
+            objects += [part for _, part in _parts(each)]
+    return labels
+
+
+def marks_of(value: Any, labels: Mapping[int, int], *, offset: int = 0) -> Marks | None:
+    """None if no object with a label is in the value.  ``offset``: the position of its first item."""
     inner: dict[int | str, Marks] = {}
     for step, part in _parts(value, offset):
-        if marks := marks_of(part, built):
+        if marks := marks_of(part, labels):
             inner[step] = marks
-    label = built[id(value)][0] if id(value) in built else 0
+    label = labels.get(id(value), 0)
     return [label, inner] if label or inner else None
 
 

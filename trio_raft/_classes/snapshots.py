@@ -1,192 +1,121 @@
-"""The state of a replicated class as bytes, and back.  It is a series of msgpack values::
+"""The attributes of a replicated class: their defaults, and their values as bytes and back.
 
-    HEADER
-    [name, is_default, field_defaults, label, count]     for each attribute, followed by ``count`` slices:
-    [data, marks]                                        the codec's bytes, and the inner marks of ``sharing.py``
-
-A reader passes over an attribute that it lacks if that still has its default.  So it does with a field of a record, for
-which ``field_defaults`` has ``{class: {field: packed default}}``.  That lets older code read the snapshots of newer
-code in a rolling upgrade.
-
-House rule: nothing else is passed over.  A reader that would lose data raises.
+Snapshots are graphs (``_state/``).  While a cluster has a member of release 0.6.0, they have the first format.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections import deque
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
-from types import GenericAlias
-from typing import Any
+from typing import Any, TypeVar
 
-import attrs
-import msgpack
+from trio_raft._classes import first_format
+from trio_raft._log_text import log_text, with_log_text
+from trio_raft._state import fitting, writing
+from trio_raft._state.building import Unreadable, build
+from trio_raft._state.declared import Declared
+from trio_raft._state.graph import HEADER, Damaged, Graph, read_graph
+from trio_raft._values.classes import are_alike
+from trio_raft._values.hints import Hint
 
-from trio_raft._calls.command_codec import PREFIXES, CommandCodec
-from trio_raft._classes.capture import SLICE, Captured, Copier
-from trio_raft._classes.defaults import GroupedShapes, unpacked
-from trio_raft._classes.sharing import joined, marks_of
-from trio_raft._log_text import with_log_text
-from trio_raft._values import classes, records
-from trio_raft._values.hints import Hint, name_of
-from trio_raft._values.plain import Budget, Shape
-from trio_raft._values.results import why_unreadable
+T = TypeVar("T")
 
-HEADER = ["trio_raft.Replicated", 1]
 
-FieldDefaults = Mapping[str, Mapping[str, bytes]]
+def to_the_end(steps: Generator[Any, None, T]) -> T:
+    """Run all steps now."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as done:
+            result: T = done.value
+            return result
 
 
 class Attribute:
-    """One annotated attribute.  Raises TypeError and ValueError for a type or a default that cannot be encoded."""
+    """One annotated attribute.  Raises TypeError for a type that cannot be saved."""
 
-    def __init__(self, title: str, hint: Hint, default: object) -> None:
+    def __init__(self, title: str, hint: Hint) -> None:
         self.title = title
-        self._hint = hint
-        # In a tuple, a record is stored without the name of its class, which may change.
-        self.kind = GenericAlias(tuple, (hint,))
-        self._codec = CommandCodec[Any](self.kind, is_state=True)
-        shapes = GroupedShapes(self.kind)
-        self._structure = shapes.root.structure
-        self.field_defaults = {group.name: group.packed_defaults() for group in shapes.groups if group.defaults}
-        self._default_data = self._codec.encode((default,))
-        self.default = self.new_default()
-
-    def new_default(self) -> Any:
-        """A copy, as a restore would make it."""
-        return self.decode(self._default_data)
+        self.hint = hint
+        self.codec = first_format.AttributeCodec(title, hint)
+        self.default: object = None
 
     def is_default(self, value: object) -> bool:
-        return classes.are_alike(value, self.default)
+        return are_alike(value, self.default)
 
-    def encode(self, value: object, budget: Budget | None = None) -> bytes:
-        """Raises TypeError, ValueError and Exhausted."""
+
+class State:
+    """Of one class.  Raises TypeError for a default that does not fit its type, or cannot be saved."""
+
+    def __init__(self, owner: type, attributes: Mapping[str, Attribute], parameters: Iterable[Hint]) -> None:
+        self.attributes = attributes
+        self._name = owner.__name__
+        self._codecs = {name: each.codec for name, each in attributes.items()}
+        defaults = {name: getattr(owner, name) for name in attributes}
+        hints = {name: each.hint for name, each in attributes.items()}
+        self.declared = Declared(owner, hints, defaults, parameters if attributes else ())
+        self._default_graphs = [self._default_graph(name, value) for name, value in defaults.items()]
+        defaults |= self.defaults()
+        for name, attribute in attributes.items():
+            attribute.default = defaults[name]
+
+    def _default_graph(self, name: str, default: object) -> Graph:
+        codec = self._codecs[name]
+        with suppress(TypeError, ValueError):
+            # As in release 0.6.0, each place gets an object of its own: ``[[0] * 3] * 3`` has three rows.
+            default = codec.decode(codec.encode(default))
         try:
-            return self._codec.encode_within((value,), budget)
-        except (TypeError, ValueError) as error:
-            problem = f"{self.title} has a value that does not fit its type, {name_of(self._hint)}"
-            raise with_log_text(type(error)(f"{problem}: {error}"), problem) from None
+            return fitting.converted(self._graph_of({name: default}), self.declared, converts=False)
+        except ValueError as error:
+            raise TypeError(f"{self._name}.{name}: {error}") from None
 
-    def decode(self, data: bytes) -> Any:
-        [value] = self.decode_all([data], self.field_defaults)
-        return value
+    def defaults(self) -> dict[str, Any]:
+        """New copies."""
+        return {name: each for graph in self._default_graphs for name, each in build(graph, self.declared).items()}
 
-    def decode_all(self, slices: Iterable[bytes], field_defaults: FieldDefaults) -> Iterator[Any]:
-        """``field_defaults``: those of the code that wrote the bytes.  Raises ValueError."""
-        structure = self._structure
-        if field_defaults != self.field_defaults:
-            structure = _StateShapes(self.kind, field_defaults).root.structure
-        for data in slices:
-            try:
-                [value] = structure(unpacked(data[4:] if data.startswith(PREFIXES) else data), None)
-            except MemoryError:
-                raise
-            except Exception as error:
-                problem = f"the stored {self.title} does not fit its type, {name_of(self._hint)}"
-                reason = why_unreadable(error, self.title).replace("the command ", "a value ")
-                raise with_log_text(ValueError(f"{problem}: {reason}"), problem) from None
-            yield value
+    # ------------------------------------------------------------------------------------ writing
 
+    def writing(self, state: Mapping[str, Any], *, with_types: bool = True) -> writing.Steps:
+        """A copy of these attributes as bytes.  Raises ValueError for a value that cannot be saved."""
+        values = {name: state[name] for name in self.attributes if name in state}
+        return writing.write(self.declared, values, with_types=with_types)
 
-class _StateShapes(GroupedShapes):
-    """Reads records that have further fields, if these have the writer's defaults."""
+    def in_first_format(self, pieces: list[bytes]) -> Iterator[bytes]:
+        """What ``writing`` has returned.  The iterator raises TypeError and ValueError if it does not fit."""
+        state = self.read(pieces)
+        defaults = {name for name, value in state.items() if self.attributes[name].is_default(value)}
+        yield from first_format.write(self._codecs, state, defaults, size=sum(map(len, pieces)))
 
-    def __init__(self, kind: Any, written: FieldDefaults) -> None:
-        self._written = written
-        super().__init__(kind)
+    def _graph_of(self, state: Mapping[str, Any]) -> Graph:
+        first, *others = to_the_end(self.writing(state, with_types=False))
+        return to_the_end(read_graph([first.removeprefix(HEADER), *others]))
 
-    def _record_of(self, kind: Any, fields: list[classes.Field], parts: records.Parts) -> Shape:
-        shape = super()._record_of(kind, fields, parts)
-        known = classes.field_names(kind)
-        unknown = {name: data for name, data in self._written.get(kind.__name__, {}).items() if name not in known}
-        if not unknown:
-            return shape
+    # ------------------------------------------------------------------------------------ reading
 
-        def structure(plain: Any, _: Any) -> Any:
-            for name, default in unknown.items():
-                if name in plain and msgpack.packb(plain[name]) == default:
-                    del plain[name]
-            return shape.structure(plain, None)
+    def read(self, pieces: Iterable[bytes]) -> dict[str, Any]:
+        """The attributes that a snapshot of either format has.  Raises ValueError, and what the pieces raise."""
+        rest = iter(pieces)
+        start = b""
+        while len(start) < len(HEADER) and (piece := next(rest, None)) is not None:
+            start += piece
+        try:
+            if not start.startswith(HEADER):
+                return self._read_first_format(chain([start], rest))
+            graph = to_the_end(read_graph(chain([start.removeprefix(HEADER)], rest)))
+            return self._build(graph if graph.terms is None else fitting.fitted(graph, self.declared))
+        except Damaged as error:
+            raise with_log_text(ValueError(f"the snapshot of {self._name} is damaged: {error}")) from None
+        except Unreadable as error:
+            raise with_log_text(ValueError(str(error)), log_text(error)) from None
 
-        return attrs.evolve(shape, structure=structure)
+    def _read_first_format(self, pieces: Iterable[bytes]) -> dict[str, Any]:
+        state = first_format.read(self._name, self._codecs, pieces)
+        if not any(each.has_stand_ins for each in self._codecs.values()):
+            return state
+        # It has a list where a deque is declared now.
+        return self._build(fitting.converted(self._graph_of(state), self.declared, converts=True))
 
-
-def capture(attributes: Mapping[str, Attribute], state: Mapping[str, Any]) -> Iterator[bytes]:
-    """Copy the state now.  The iterator encodes it, in any thread, and raises TypeError and ValueError."""
-    copier = Copier()
-    values = {name: captured(attribute, state[name], copier) for name, attribute in attributes.items()}
-    defaults = {name for name, attribute in attributes.items() if attribute.is_default(state[name])}
-    return _written(attributes, values, defaults, copier)
-
-
-def captured(attribute: Attribute, value: object, copier: Copier) -> Captured:
-    """Raises ValueError."""
-    try:
-        return Captured(value, copier)
-    except RecursionError:
-        raise with_log_text(ValueError(f"{attribute.title} contains itself, or has too many levels")) from None
-
-
-def _written(
-    attributes: Mapping[str, Attribute], values: Mapping[str, Captured], defaults: set[str], copier: Copier
-) -> Iterator[bytes]:
-    copier.find_shared()
-    yield msgpack.packb(HEADER)
-    for name, value in values.items():
-        attribute, label = attributes[name], copier.labels.get(value.identity, 0)
-        yield msgpack.packb([name, name in defaults, attribute.field_defaults, label, value.slice_count])
-        for number, part in enumerate(value.slices()):
-            marks = marks_of(part, copier.built, offset=number * SLICE) if copier.built else None
-            copier.built.clear()
-            inner: dict[Any, Any] = marks[1] if marks else {}
-            yield msgpack.packb([attribute.encode(part), inner])
-
-
-def read(owner: str, attributes: Mapping[str, Attribute], pieces: Iterable[bytes]) -> dict[str, Any]:
-    """The attributes that the snapshot has.  Raises ValueError."""
-    values = _values_in(pieces)
-    header = None
-    with suppress(ValueError, TypeError, msgpack.UnpackException):
-        header = next(values, None)
-    if header != HEADER:
-        raise with_log_text(ValueError(f"the snapshot was not written by a trio_raft.Replicated class like {owner}"))
-    state: dict[str, Any] = {}
-    shared: dict[int, Any] = {}
-    for name, is_default, field_defaults, label, count in values:
-        marks: dict[Any, Any] = {}
-        slices = _slices(values, count, marks)
-        if name in attributes:
-            value = _whole(attributes[name].decode_all(slices, field_defaults))
-            state[name] = joined(value, [label, marks], shared)
-        elif is_default:
-            list(slices)
-        else:
-            problem = f"the snapshot has data in the attribute {name!r}, which {owner} lacks"
-            advice = "If newer code wrote it, upgrade this node. If it was renamed or removed, put it back"
-            raise with_log_text(ValueError(f"{problem}. {advice}"))
-    return state
-
-
-def _values_in(pieces: Iterable[bytes]) -> Iterator[Any]:
-    unpacker = msgpack.Unpacker(max_buffer_size=0, strict_map_key=False)
-    for piece in pieces:
-        unpacker.feed(piece)
-        yield from unpacker
-
-
-def _slices(values: Iterator[Any], count: int, marks: dict[Any, Any]) -> Iterator[bytes]:
-    for _ in range(count):
-        data, more_marks = next(values)
-        marks.update(more_marks)
-        yield data
-
-
-def _whole(slices: Iterator[Any]) -> Any:
-    value = next(slices)
-    kind = classes.type_of(value)
-    if kind in (tuple, frozenset):  # These cannot grow.
-        return classes.type_of(value)(chain(value, *slices))
-    for each in slices:
-        if kind is list:
-            value.extend(each)
-        else:
-            value.update(each)
-    return value
+    def _build(self, graph: Graph) -> dict[str, Any]:
+        state = build(graph, self.declared)
+        deque(graph.free(), maxlen=0)
+        return state

@@ -6,7 +6,9 @@ import functools
 import sys
 import types
 import weakref
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection
+from operator import attrgetter
 from typing import Any, cast
 
 import attrs
@@ -15,6 +17,10 @@ from trio_raft._errors import fields_of
 from trio_raft._values.annotations import annotations_of, field_type
 
 _HASH_CACHE = "_attrs_cached_hash"
+_SETTINGS: dict[Any, Callable[[Any], object]] = {
+    deque: attrgetter("maxlen"),
+    defaultdict: attrgetter("default_factory"),
+}
 _classes: "weakref.WeakValueDictionary[tuple[str, str], type]" = weakref.WeakValueDictionary()
 
 
@@ -239,9 +245,13 @@ def are_alike(one: Any, other: Any, seen: set[tuple[int, int]] | None = None) ->
         return one is other or ({kind, type_of(other)} == {int, float} and one == other)
     seen = set() if seen is None else seen
     alike = functools.partial(are_alike, seen=seen)
-    if kind in (list, tuple):
+    if kind in _SETTINGS and _SETTINGS[kind](one) != _SETTINGS[kind](other):
+        return False
+    if kind in (list, tuple, deque):
         return len(one) == len(other) and all(map(alike, one, other))
-    if kind is dict:
+    if kind in (dict, defaultdict, Counter, OrderedDict):
+        if kind is OrderedDict and not (len(one) == len(other) and all(map(alike, one, other))):
+            return False
         return one.keys() == other.keys() and all(alike(item, other[key]) for key, item in one.items())
     if kind in (set, frozenset):
         twins = {item: item for item in other}

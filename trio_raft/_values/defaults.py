@@ -4,6 +4,7 @@ Calling its factory cannot tell: ``date.today`` gives the same answer twice.  So
 reach.  House rule: what is not known to be constant is not constant.
 """
 
+import collections
 import datetime
 import decimal
 import dis
@@ -18,6 +19,7 @@ from trio_raft._values.classes import declared_fields, is_record, only_stores, t
 
 _PURE: tuple[Any, ...] = (
     *(bool, int, float, str, bytes, list, tuple, dict, set, frozenset, abs, len, max, min, round, sorted, sum),
+    *(collections.deque, collections.defaultdict, collections.Counter, collections.OrderedDict),
     *(decimal.Decimal, uuid.UUID, datetime.date, datetime.time, datetime.timedelta),
 )
 """Their results depend only on their arguments.  That is not so for all their methods."""

@@ -1,5 +1,6 @@
 """What an annotation means, behind aliases, quotes, type variables and qualifiers."""
 
+import collections
 import dataclasses
 import datetime
 import enum
@@ -8,6 +9,7 @@ import re
 import sys
 import types
 import typing
+import zoneinfo
 from collections import abc
 from typing import (
     Annotated,
@@ -25,7 +27,7 @@ from typing import (
 )
 
 from trio_raft._values.annotations import annotations_of, evaluated
-from trio_raft._values.classes import find_class, is_model, type_of
+from trio_raft._values.classes import find_class, is_model, is_record, is_typed_dict, type_of
 
 _ABSTRACT: dict[Any, tuple[Any, ...]] = {abc.Sequence: (list, tuple), abc.Set: (frozenset, set)}
 
@@ -35,6 +37,15 @@ _BARE: dict[Any, Any] = {
     tuple: tuple[Any, ...],
 }
 """What a collection without item types means."""
+
+_STAND_INS: dict[Any, Any] = {
+    **dict.fromkeys((collections.deque, abc.MutableSequence), list),
+    **dict.fromkeys((collections.defaultdict, collections.OrderedDict, collections.Counter, abc.MutableMapping), dict),
+    abc.MutableSet: set,
+    **dict.fromkeys((collections.ChainMap, collections.UserDict, collections.UserList, types.SimpleNamespace), Any),
+    **dict.fromkeys((complex, range, datetime.timezone, zoneinfo.ZoneInfo), Any),
+}
+"""Types that only a state may have, and the nearest type of a command."""
 
 _PATHS: dict[Any, Any] = {
     pathlib.Path: pathlib.PosixPath,
@@ -172,6 +183,8 @@ class Resolver:
         self.is_loose = False
         """Was there a bare collection, or ``Any`` as a key or in a union?  Versions up to 0.3.0 refuse these."""
         self.takes_loose = True
+        self.takes_stand_ins = False
+        self.has_stand_ins = False
 
     def members(self, hint: Hint) -> list[Hint]:
         """The alternatives that an annotation permits: one, unless it is a union."""
@@ -186,6 +199,9 @@ class Resolver:
         elif isinstance(kind, enum.EnumType) and _uses_enum_values(hint.owner):
             # pydantic leaves defaults and assigned values as members.
             inner = [Hint(kind), *(Hint(type_of(member.value)) for member in hint.kind)]
+        elif self.takes_stand_ins and self.takes_loose and (stand_in := _stand_in(hint)):
+            self.has_stand_ins = True
+            inner = [stand_in]
         elif self.takes_loose and _is_bare(hint):
             self.is_extended = self.is_loose = True
             inner = [Hint(_BARE[origin])]
@@ -195,6 +211,21 @@ class Resolver:
             return [hint if get_args(kind) else Hint(types.NoneType if kind is None else kind)]
         found = [member for each in inner for member in self.members(each)]
         return [member for place, member in enumerate(found) if member not in found[:place]]
+
+
+def _stand_in(hint: Hint) -> Hint | None:
+    origin = hint.origin
+    if not isinstance(origin, type):
+        return None
+    if origin not in _STAND_INS:
+        is_own_collection = issubclass(origin, (list, tuple, set, frozenset, dict, collections.deque))
+        is_known = is_record(origin) or is_typed_dict(origin) or origin in _BARE or issubclass(origin, enum.Enum)
+        return Hint(Any) if is_own_collection and not is_known else None
+    nearest = _STAND_INS[origin]
+    arguments = get_args(hint.kind)
+    if nearest is Any or not arguments:
+        return Hint(nearest)
+    return hint._replace(kind=nearest[(*arguments, int) if origin is collections.Counter else arguments])
 
 
 def _is_bare(hint: Hint) -> bool:

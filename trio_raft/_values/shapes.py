@@ -49,6 +49,7 @@ class Shapes(Resolver):
         self.has_classes = False
         self.has_flags = False
         self._exact = exact
+        self.takes_stand_ins = is_state
         self._primitives = PRIMITIVES | STATE_LEAVES if is_state else PRIMITIVES
         self._is_lenient = is_lenient
         self._made: list[tuple[tuple[Hint, bool], list[Shape]]] = []
@@ -62,7 +63,7 @@ class Shapes(Resolver):
     def _of(self, hint: Hint, *, is_root: bool = False) -> Shape:
         hints = self.members(hint)
         if any(each.kind in (Any, object) for each in hints):
-            if len(hints) > 1:
+            if len(hints) > 1 and not self.has_stand_ins:
                 if not (self.takes_loose and all(each.origin in _JSON_CLASSES for each in hints)):
                     raise TypeError("Any stands for JSON values, and a union with it may have no other: name them all")
                 self.is_extended = self.is_loose = True
@@ -139,7 +140,7 @@ class Shapes(Resolver):
             if keys is self._any() and self.takes_loose:
                 self.is_extended = self.is_loose = True
                 keys = self._of(Hint(self.loose_keys))
-            elif not keys.is_key:
+            elif not keys.is_key and not (self.takes_stand_ins and self.takes_loose):
                 raise TypeError(
                     f"{name_of(hint.kind)}: keys must be str, bytes, int, enums of these (without use_enum_values), "
                     f"dates, Decimal or UUID"

@@ -45,9 +45,9 @@ class Vocabulary:
         self.terms = terms
 
     @classmethod
-    def of(cls, kind: Any) -> "Vocabulary":
-        """That of a type of commands."""
-        return cls(Describer(kind).terms)
+    def of(cls, kind: Any, *, is_state: bool = False) -> "Vocabulary":
+        """That of a type of commands, or of an attribute."""
+        return cls(Describer(kind, is_state=is_state).terms)
 
     def lack(self, plain: Any) -> str:
         """Why the type cannot decode this command, as the text of a ``Lack``; empty if nothing is found."""
@@ -142,8 +142,9 @@ def _shown(name: str) -> str:
 class Describer(Resolver):
     """Makes the terms of a type.  It takes the same turns as ``Shapes``."""
 
-    def __init__(self, kind: Any) -> None:
+    def __init__(self, kind: Any, *, is_state: bool = False) -> None:
         super().__init__()
+        self.takes_stand_ins = is_state
         self.terms: list[Term] = []
         self._positions: list[tuple[list[Hint], int]] = []
         """No dict, because annotations need not be hashable."""

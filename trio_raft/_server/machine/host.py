@@ -9,7 +9,7 @@ The simulator and ``check_machine`` make a new host for each call, without a nod
 House rule: clients load this module with their machine's class, so of the server it imports only ``hooks.py``.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -224,6 +224,14 @@ class MachineHost:
     def capture_for_digest(self) -> object:
         """Runs where the machine is called, and raises what it raises."""
         return self.machine.state_digest()
+
+    def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
+        """Call a function that captures the state, for a snapshot or a digest.  Raises what it raises.
+
+        A machine may first copy its state in short steps.  Nothing may be applied between them.
+        """
+        yield from ()
+        return capture()
 
     def digest_version(self) -> int:
         """Members compare their digests only if this is equal."""

@@ -1,9 +1,9 @@
 """The hosts of a store, without and with a machine of the program beside it (``_server/machine/host.py``)."""
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Generator, Iterable
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import attrs
 
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from trio_raft._server.core.leadership import Leadership
     from trio_raft._server.core.server import Server
     from trio_raft._server.machine.stored_data import StoredData
+
+T = TypeVar("T")
 
 DIGEST_VERSION = 2
 """It changes only when the digests do."""
@@ -149,6 +151,9 @@ class StoreWithOwnHost(StoreHost):
 
     def capture_for_digest(self) -> object:
         return self._with_own.digest_in_parts() if self.has_digest_of_all_versions else super().capture_for_digest()
+
+    def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
+        return self._own.in_steps(capture)
 
     def guest_version(self) -> int:
         return self._with_own.guest_version

@@ -134,7 +134,7 @@ class StoreWithOwn(PlainStore, HasGuest):
 
     def digest_in_parts(self) -> StateInParts:
         """``state_digest`` for an own machine that has such a digest."""
-        own = self._guest.host.capture_for_digest() if self._has_begun else StateInParts({}, (), {})
+        own = self._guest.host.capture_for_digest() if self._has_begun else StateInParts()
         return attrs.evolve(cast("StateInParts", own), beside=super().state_digest())
 
     def snapshot(self) -> Iterator[bytes]:

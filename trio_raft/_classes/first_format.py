@@ -1,0 +1,223 @@
+"""The snapshots of release 0.6.0, which stores a state by its annotations, like a command.
+
+They are written only while a cluster may have a member of that release.  One is a series of msgpack values::
+
+    HEADER
+    [name, is_default, field_defaults, label, count]     for each attribute, followed by ``count`` slices:
+    [data, marks]                                        the codec's bytes, and the inner marks of ``sharing.py``
+
+A reader passes over an attribute that it lacks if that still has its default.  So it does with a field of a record, for
+which ``field_defaults`` has ``{class: {field: packed default}}``.  That lets older code read the snapshots of newer
+code in a rolling upgrade.
+
+House rule: nothing else is passed over.  A reader that would lose data raises.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from copy import deepcopy
+from itertools import chain, islice
+from types import GenericAlias
+from typing import Any
+
+import attrs
+import msgpack
+
+from trio_raft._calls.command_codec import PREFIXES, CommandCodec
+from trio_raft._classes.defaults import GroupedShapes, unpacked
+from trio_raft._classes.sharing import joined, marks_of, shared_in
+from trio_raft._log_text import with_log_text
+from trio_raft._values import classes, records
+from trio_raft._values.containers import Alternative
+from trio_raft._values.hints import Hint, name_of
+from trio_raft._values.plain import Budget, Exhausted, Shape
+from trio_raft._values.results import why_unreadable
+
+HEADER = ["trio_raft.Replicated", 1]
+
+FieldDefaults = Mapping[str, Mapping[str, bytes]]
+
+
+SLICE = 2000
+"""Items of a collection that are encoded together."""
+
+STEPS_PER_BYTE = 100
+"""This format repeats a shared object for each path to it.  So its work is bounded by the size of the graph."""
+
+_SLICED = (list, dict, set, frozenset, tuple)
+_UPGRADE = "Until all members run trio_raft 0.7, snapshots need that. Finish the upgrade"
+
+
+class AttributeCodec:
+    """Raises TypeError for a type that cannot be saved."""
+
+    def __init__(self, title: str, hint: Hint) -> None:
+        self.title = title
+        self._hint = hint
+        # In a tuple, a record is stored without the name of its class, which may change.
+        self.kind = GenericAlias(tuple, (hint,))
+        self._codec = CommandCodec[Any](self.kind, is_state=True)
+        shapes = _StateShapes(self.kind, {})
+        self._structure = shapes.root.structure
+        self.has_stand_ins = shapes.has_stand_ins
+        self.field_defaults = {group.name: group.packed_defaults() for group in shapes.groups if group.defaults}
+
+    def encode(self, value: object, budget: Budget | None = None) -> bytes:
+        """Raises TypeError, ValueError and Exhausted."""
+        try:
+            return self._codec.encode_within((value,), budget)
+        except (TypeError, ValueError) as error:
+            problem = f"{self.title} has a value that does not fit its type, {name_of(self._hint)}"
+            raise with_log_text(type(error)(f"{problem}: {error}. {_UPGRADE}"), f"{problem}. {_UPGRADE}") from None
+
+    def decode(self, data: bytes) -> Any:
+        [value] = self.decode_all([data], self.field_defaults)
+        return value
+
+    def decode_all(self, slices: Iterable[bytes], field_defaults: FieldDefaults) -> Iterator[Any]:
+        """``field_defaults``: those of the code that wrote the bytes.  Raises ValueError."""
+        structure = self._structure
+        if field_defaults != self.field_defaults:
+            structure = _StateShapes(self.kind, field_defaults).root.structure
+        for data in slices:
+            try:
+                [value] = structure(unpacked(data[4:] if data.startswith(PREFIXES) else data), None)
+            except MemoryError:
+                raise
+            except Exception as error:
+                problem = f"the stored {self.title} does not fit its type, {name_of(self._hint)}"
+                reason = why_unreadable(error, self.title).replace("the command ", "a value ")
+                raise with_log_text(ValueError(f"{problem}: {reason}"), problem) from None
+            yield value
+
+
+class _StateShapes(GroupedShapes):
+    """Reads records that have further fields, if these have the writer's defaults; and types that have widened."""
+
+    def __init__(self, kind: Any, written: FieldDefaults) -> None:
+        self._written = written
+        super().__init__(kind)
+
+    def _union(self, members: list[Alternative]) -> Shape:
+        """Outside a union, a value was stored without the name of its class."""
+        shape = super()._union(members)
+        names = [each.name for each in members]
+
+        def structure(plain: Any, _: Any) -> Any:
+            match plain:
+                case [str() as name, _] if name in names:
+                    return shape.structure(plain, None)
+                case _ if type(plain) in shape.primitives:
+                    return plain
+                case _:
+                    found = _readings(plain, members)
+                    return found[0] if len(found) == 1 else shape.structure(plain, None)
+
+        return attrs.evolve(shape, structure=structure)
+
+    def _record_of(self, kind: Any, fields: list[classes.Field], parts: records.Parts) -> Shape:
+        shape = super()._record_of(kind, fields, parts)
+        known = classes.field_names(kind)
+        unknown = {name: data for name, data in self._written.get(kind.__name__, {}).items() if name not in known}
+        if not unknown:
+            return shape
+
+        def structure(plain: Any, _: Any) -> Any:
+            for name, default in unknown.items():
+                if name in plain and msgpack.packb(plain[name]) == default:
+                    del plain[name]
+            return shape.structure(plain, None)
+
+        return attrs.evolve(shape, structure=structure)
+
+
+def _readings(plain: Any, members: list[Alternative]) -> list[Any]:
+    """The values that it may stand for.  A record with exactly its fields rules out those that have more."""
+    names: set[Any] = set(plain) if classes.type_of(plain) is dict else set()
+    exact = [each for each in members if classes.is_record(each.kind) and classes.field_names(each.kind) == names]
+    found: list[Any] = []
+    for member in exact or members:
+        with suppress(Exception):  # The decoders raise many kinds, and may change their argument.
+            found.append(member.shape.structure(deepcopy(plain), None))
+    return found
+
+
+def write(
+    attributes: Mapping[str, AttributeCodec], state: Mapping[str, Any], defaults: Collection[str], *, size: int
+) -> Iterator[bytes]:
+    """Of a state that nobody changes, and whose graph has so many bytes.  Raises TypeError and ValueError."""
+    budget = Budget(steps=STEPS_PER_BYTE * size)
+    labels = shared_in(state.values())
+    yield msgpack.packb(HEADER)
+    for name, value in state.items():
+        attribute = attributes[name]
+        is_sliced = classes.type_of(value) in _SLICED and len(value) > SLICE
+        count = -(-len(value) // SLICE) if is_sliced else 1
+        yield msgpack.packb([name, name in defaults, attribute.field_defaults, labels.get(id(value), 0), count])
+        for number, part in enumerate(_cut(value, count) if is_sliced else [value]):
+            budget.is_exact = False
+            try:
+                data = attribute.encode(part, budget)
+            except Exhausted:
+                raise with_log_text(ValueError(f"{attribute.title} has too many shared objects. {_UPGRADE}")) from None
+            marks = marks_of(part, labels, offset=number * SLICE) if labels else None
+            inner: dict[Any, Any] = marks[1] if marks else {}
+            yield msgpack.packb([data, inner])
+
+
+def _cut(value: Any, count: int) -> Iterator[Any]:
+    kind = classes.type_of(value)
+    items = iter(value.items() if kind is dict else value)
+    return (kind(islice(items, SLICE)) for _ in range(count))
+
+
+def read(owner: str, attributes: Mapping[str, AttributeCodec], pieces: Iterable[bytes]) -> dict[str, Any]:
+    """The attributes that the snapshot has.  Raises ValueError."""
+    values = _values_in(pieces)
+    header = None
+    with suppress(ValueError, TypeError, msgpack.UnpackException):
+        header = next(values, None)
+    if header != HEADER:
+        raise with_log_text(ValueError(f"the snapshot was not written by a trio_raft.Replicated class like {owner}"))
+    state: dict[str, Any] = {}
+    shared: dict[int, Any] = {}
+    for name, is_default, field_defaults, label, count in values:
+        marks: dict[Any, Any] = {}
+        slices = _slices(values, count, marks)
+        if name in attributes:
+            value = _whole(attributes[name].decode_all(slices, field_defaults))
+            state[name] = joined(value, [label, marks], shared)
+        elif is_default:
+            list(slices)
+        else:
+            problem = f"the snapshot has data in the attribute {name!r}, which {owner} lacks"
+            advice = "If newer code wrote it, upgrade this node. If it was renamed or removed, put it back"
+            raise with_log_text(ValueError(f"{problem}. {advice}"))
+    return state
+
+
+def _values_in(pieces: Iterable[bytes]) -> Iterator[Any]:
+    unpacker = msgpack.Unpacker(max_buffer_size=0, strict_map_key=False)
+    for piece in pieces:
+        unpacker.feed(piece)
+        yield from unpacker
+
+
+def _slices(values: Iterator[Any], count: int, marks: dict[Any, Any]) -> Iterator[bytes]:
+    for _ in range(count):
+        data, more_marks = next(values)
+        marks.update(more_marks)
+        yield data
+
+
+def _whole(slices: Iterator[Any]) -> Any:
+    value = next(slices)
+    kind = classes.type_of(value)
+    if kind in (tuple, frozenset):  # These cannot grow.
+        return classes.type_of(value)(chain(value, *slices))
+    for each in slices:
+        if kind is list:
+            value.extend(each)
+        else:
+            value.update(each)
+    return value

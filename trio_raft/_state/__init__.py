@@ -1,0 +1,21 @@
+"""The state of a replicated class as a graph of objects, and as bytes.
+
+Arguments come from outside, so ``_values/`` encodes them strictly by their annotations.  A state is what the program's
+own commands have built.  So this package stores each object by its own class, and once.  Annotations only say which
+classes exist, and what becomes of stored values when a type changes.
+
+* ``graph.py``: the stored form, and how its bytes are read.
+* ``leaves.py``: values without parts, such as a ``Decimal``.
+* ``layouts.py``: where the objects of one class keep their parts.
+* ``declared.py``: the types that a class declares, and the classes that a snapshot may name.
+* ``writing.py``: from objects to bytes, in short steps.
+* ``paths.py``: where a value lies that cannot be saved.
+* ``fitting.py``: converts a graph that was written with other types.
+* ``building.py``: from a graph to objects.
+* ``sealing.py``: builds tuples and frozen sets that lie on cycles.
+* ``shallow.py``: a quick copy of a small state, to notice a change and undo it.
+* ``topology.py``: which objects are shared, and which lead to a cycle.
+* ``hashing.py``: the digest of a graph.
+
+House rule: no function recurses along the data, and a loop over many objects of one class runs in C if it can.
+"""

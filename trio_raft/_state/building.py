@@ -1,0 +1,267 @@
+"""From a graph to objects.  It calls no constructor, so a cycle is no obstacle:
+
+1. Make all leaves, and all mutable objects, still empty.
+2. Make the tuples and frozen sets (``sealing.py``).
+3. Set the attributes, and fill the collections.  Those whose keys are objects come last, because they need hashes.
+
+Of the program's code it runs ``__hash__`` and ``__eq__`` of keys, the default of a new field, and the constructor of a
+record with an attribute that cannot be saved.
+
+House rule: an attribute or a field that the class lacks is passed over if it has its default.  Nothing else is.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice, repeat
+from typing import Any
+
+from trio_raft._log_text import foreign_log_text, with_log_text
+from trio_raft._state.declared import Declared
+from trio_raft._state.graph import CHUNK, ROOT, Block, Column, Damaged, Graph
+from trio_raft._state.layouts import Layout
+from trio_raft._state.sealing import UNBUILT, Later, seal
+from trio_raft._values import classes
+from trio_raft._values.defaults import varying_defaults
+
+_MODEL_SLOTS = "__pydantic_"
+
+
+class Unreadable(ValueError):
+    """The graph is whole, but does not fit the class.  The text has none of the program's data."""
+
+
+def build(graph: Graph, declared: Declared) -> dict[str, Any]:
+    """The attributes that the graph has.  Raises Unreadable and Damaged."""
+    builder = _Builder(graph, declared)
+    try:
+        return builder.run()
+    except (Unreadable, Damaged, MemoryError):
+        raise
+    except Exception as error:  # A hash may raise anything.
+        problem = f"a stored {builder.label[:200]} cannot be made"
+        text = f"{problem}: {foreign_log_text(error)}"
+        raise with_log_text(Unreadable(f"{problem}: {error!r:.200}"), text) from error
+
+
+def unknown_class(label: str, declared: Declared) -> Unreadable:
+    return Unreadable(
+        f"the snapshot has an object of the class {label[:200]!r}, which {declared.name} does not know. If newer "
+        f"code wrote it, upgrade this node. Otherwise put the class back, and import its module before the node starts"
+    )
+
+
+def is_passed_over(block: Block, place: int, layout: Layout, declared: Declared) -> bool:
+    """Does the class lack this stored attribute?  Raises Unreadable if data would be lost."""
+    name = block.kind.names[place]
+    if name in layout.fields or name in layout.slots:
+        return False
+    if name not in block.kind.fields:  # A command or the constructor has added it.
+        return name.startswith(_MODEL_SLOTS) or name in layout.caches or layout.setter(name) is None
+    if block.at_default[place]:
+        return True
+    if block.kind.label == ROOT:
+        problem = f"the snapshot has data in the attribute {name[:200]!r}, which {declared.name} lacks"
+    else:
+        problem = f"a value has the field {name[:200]!r}, which {layout.cls.__name__} does not have"
+    raise Unreadable(f"{problem}. If newer code wrote it, upgrade this node. If it was renamed or removed, put it back")
+
+
+class _Builder:
+    def __init__(self, graph: Graph, declared: Declared) -> None:
+        self._declared = declared
+        self._objects: list[Any] = [UNBUILT] * graph.count
+        self.label = ROOT
+        """Of the block that is being built, for errors."""
+        layouts = {label: declared.layout_named(label) for label in {block.kind.label for block in graph.blocks}}
+        self._blocks: list[tuple[Block, Layout]] = []
+        for block in graph.blocks:
+            layout = layouts[block.kind.label]
+            if layout is None:
+                raise unknown_class(block.kind.label, declared)
+            if layout.form is not block.kind.form:
+                raise Unreadable(f"a stored {block.kind.label[:200]} is of another kind than the class of that name")
+            self._blocks.append((block, layout))
+        self._later: list[Later] = []
+        self._plans: dict[tuple[object, ...], list[tuple[int, Callable[[Any, Any], object]]]] = {}
+
+    def run(self) -> dict[str, Any]:
+        for block, layout in self._each(self._blocks):
+            if not layout.is_sealed:
+                self._store(block, _new_objects(block, layout))
+        for block, layout in self._each(reversed(self._blocks)):  # Parts mostly come after their owners.
+            if layout.is_sealed:
+                self._make_sealed(block, layout)
+        if self._later:
+            # Their items may need attributes for their hashes.  Stand-ins take the places of what is not made yet.
+            self._fill(each for each in self._blocks if not each[1].is_sealed)
+            for later in self._later:
+                self._objects[later.number] = seal(later, self._objects)
+        self._fill(self._blocks)
+        for block, layout in self._each(reversed(self._blocks)):
+            if _needs_hashes(block, layout):
+                self._add_items(block, layout)
+        for block, layout in self._each(self._blocks):
+            if block.kind.rebuilt:
+                for record in self._objects_of(block):
+                    _rebuild(record, layout, block.kind.rebuilt)
+        state: dict[str, Any] = vars(self._objects[0])
+        return state
+
+    def _each(self, blocks: Iterable[tuple[Block, Layout]]) -> Iterator[tuple[Block, Layout]]:
+        for each in blocks:
+            self.label = each[0].kind.label
+            yield each
+
+    def _store(self, block: Block, objects: Iterable[Any]) -> None:
+        if any(each is not UNBUILT for each in self._objects_of(block)) or len({*block.numbers}) < len(block.numbers):
+            raise Damaged("two objects have one number")
+        _run(map(self._objects.__setitem__, block.numbers, objects))
+
+    def _objects_of(self, block: Block) -> list[Any]:
+        return list(map(self._objects.__getitem__, block.numbers))
+
+    def _values(self, column: Column) -> Iterator[Any]:
+        objects = self._objects
+        if not column.mask:
+            return iter(column.values)
+        if 0 not in column.mask:
+            return map(objects.__getitem__, column.values)
+        return (objects[value] if is_number else value for value, is_number in zip(column.values, column.mask))  # noqa: B905
+
+    # ------------------------------------------------------------------------------------ tuples and frozen sets
+
+    def _make_sealed(self, block: Block, layout: Layout) -> None:
+        column, lengths = self._sealed_items(block, layout)
+        items = list(self._values(column))
+        if column.mask and (issubclass(layout.cls, frozenset) or Later in set(map(type, items))):
+            places = iter(range(len(items)))
+            later = [
+                Later(number, layout, [*map(column.at, islice(places, length))])
+                for number, length in zip(block.numbers, lengths, strict=True)
+            ]
+            self._later += later
+            self._store(block, later)
+        else:
+            self._store(block, map(layout.new, repeat(layout.cls), map(islice, repeat(iter(items)), lengths)))
+
+    def _sealed_items(self, block: Block, layout: Layout) -> tuple[Column, list[int]]:
+        """Those of all objects, and how many each has."""
+        if block.content:
+            return block.content[0], block.lengths
+        stored = dict(zip(block.kind.names, block.fields, strict=True))
+        count = len(block.numbers)
+        columns = [
+            stored[name].part(range(count)) if name in stored else repeat(_default(layout, name, {}), count)
+            for name in layout.fields
+        ]
+        return Column.of(chain.from_iterable(zip(*columns, strict=True))), [len(columns)] * count
+
+    # ------------------------------------------------------------------------------------ attributes and items
+
+    def _fill(self, blocks: Iterable[tuple[Block, Layout]]) -> None:
+        """It may run twice."""
+        for block, layout in self._each(blocks):
+            if block.kind.names or layout.fields:
+                self._set_attributes(block, layout)
+            if block.lengths and not layout.is_sealed and not _needs_hashes(block, layout):
+                self._add_items(block, layout)
+
+    def _set_attributes(self, block: Block, layout: Layout) -> None:
+        kind = block.kind
+        objects = self._objects_of(block)
+        for place, put in self._setters(block, layout):
+            _run(map(put, objects, self._values(block.fields[place])))
+        if layout.caches_hash:
+            _run(map(object.__setattr__, objects, repeat("_attrs_cached_hash"), repeat(None)))
+        if kind.label == ROOT or layout.is_sealed:
+            return
+        if classes.is_model(layout.cls):
+            _complete_models(objects, layout, kind.names)
+        for name, field in layout.fields.items():
+            is_new = name not in kind.fields and name not in kind.names and name not in kind.rebuilt
+            if is_new and (field.parameter or field.default) and (put_default := layout.setter(name)):
+                for record in objects:
+                    put_default(record, _default(layout, name, layout.attributes(record)))
+
+    def _setters(self, block: Block, layout: Layout) -> list[tuple[int, Callable[[Any, Any], object]]]:
+        """Each with the position of its column."""
+        key = block.kind, *block.at_default
+        if key not in self._plans:
+            places = range(len(block.fields))
+            kept = [place for place in places if not is_passed_over(block, place, layout, self._declared)]
+            self._plans[key] = [(place, put) for place in kept if (put := layout.setter(block.kind.names[place]))]
+        return self._plans[key]
+
+    def _add_items(self, block: Block, layout: Layout) -> None:
+        content: Any = layout.content
+        objects = self._objects_of(block)
+        if self._later:
+            _run(map(content.base.clear, objects))
+        owners = chain.from_iterable(map(repeat, objects, block.lengths))
+        calls = map(content.add, owners, *map(self._values, block.content))
+        for _ in range(0, sum(block.lengths), 5 * CHUNK):  # Other threads get the GIL in between.
+            _run(islice(calls, 5 * CHUNK))
+
+
+def _run(calls: Iterator[object]) -> None:
+    deque(calls, maxlen=0)
+
+
+def _new_objects(block: Block, layout: Layout) -> Iterator[Any]:
+    if layout.leaf is not None:
+        return map(layout.leaf.from_plain, block.content[0].values)
+    return map(layout.new, repeat(layout.cls, len(block.numbers)))
+
+
+def _needs_hashes(block: Block, layout: Layout) -> bool:
+    content = layout.content
+    return content is not None and content.hashes and content.add is not None and bool(block.content[0].mask)
+
+
+def _default(layout: Layout, name: str, others: dict[str, Any]) -> Any:
+    """Of a field that older code did not have."""
+    default = layout.fields[name].default
+    problem = f"a value lacks the field {name!r} of {layout.cls.__name__}, because older code wrote it"
+    if default is None:
+        raise Unreadable(f"{problem}; give every new field a default")
+    if name in varying_defaults(layout.cls):
+        raise Unreadable(
+            f"{problem}, and the field's factory or converter may give each server another default; give it a "
+            f"constant default, or a factory like list"
+        )
+    return default(others)
+
+
+def _complete_models(models: list[Any], layout: Layout, names: tuple[str, ...]) -> None:
+    """Give pydantic what it expects, if the class was no model, or had no private or extra attributes."""
+    cls = layout.cls
+    has_extra = cls.model_config.get("extra") == "allow"
+    for model in models:
+        if not hasattr(model, "__pydantic_fields_set__"):
+            object.__setattr__(model, "__pydantic_fields_set__", layout.fields.keys() & set(names))
+        if not cls.__pydantic_root_model__:
+            _complete(model, layout, "__pydantic_extra__", is_used=has_extra)
+        if cls.__private_attributes__ or not cls.__pydantic_root_model__:
+            _complete(model, layout, "__pydantic_private__", is_used=bool(cls.__private_attributes__))
+
+
+def _complete(model: Any, layout: Layout, name: str, *, is_used: bool) -> None:
+    try:
+        value = layout.slots[name].get(model) if name in layout.slots else None
+    except AttributeError:
+        value = None
+    if value is None:
+        object.__setattr__(model, name, {} if is_used else None)
+
+
+def _rebuild(record: Any, layout: Layout, rebuilt: tuple[str, ...]) -> None:
+    """Run the constructor on the finished record, and then put back what it has changed."""
+    saved = layout.attributes(record)
+    arguments = {field.parameter: getattr(record, name) for name, field in layout.fields.items() if field.parameter}
+    layout.cls.__init__(record, **arguments)
+    made = layout.attributes(record)
+    for name, value in saved.items():
+        # What came out the same stays, because a rebuilt attribute may refer to it.
+        is_derived = name not in arguments and name in made and classes.are_alike(made[name], value)
+        if name not in rebuilt and not is_derived and (put := layout.setter(name)):
+            put(record, value)

@@ -1,0 +1,247 @@
+"""The types that a class declares for its state, and the classes that a snapshot may name.
+
+A snapshot names a class by its *label*: its name, without its module unless another class has that name.  It can name
+
+* the built-in types and the standard collections,
+* the classes in the annotations of the attributes, the parameters and their fields, and all their subclasses,
+* the records, enums and collections that the modules of those classes define or import.
+
+The types are *terms*, which refer to each other by position.  A term has an alternative for each of its classes::
+
+    {label: [form, {place: term}]}      a place is ".field", "item", "key", "value", or a position in a tuple
+
+Term 0 has none, and stands for ``Any``.  Term 1 is that of the whole state.
+
+House rule: nothing is imported, and no function of the program is found by its name.
+"""
+
+import builtins
+import collections
+import enum
+import sys
+import types
+from collections import abc
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, Literal, cast, get_args
+
+import attrs
+
+from trio_raft._state.graph import PLAIN, ROOT, Form
+from trio_raft._state.layouts import Layout, layout_of
+from trio_raft._state.leaves import LEAVES, Leaf
+from trio_raft._values import classes
+from trio_raft._values.hints import Hint, Resolver
+from trio_raft._values.library import library_shape
+
+Places = dict[str, int]
+Term = dict[str, tuple[Form, Places]]
+
+ANY = 0
+WHOLE = 1
+
+FACTORY = "(factory)"
+"""The label of a class or a function that is a value, as in a ``defaultdict``."""
+
+_COLLECTIONS: list[Any] = [
+    *(list, tuple, set, frozenset, dict, collections.deque),
+    *(collections.defaultdict, collections.Counter, collections.OrderedDict),
+    *(collections.ChainMap, collections.UserDict, collections.UserList, collections.UserString, types.SimpleNamespace),
+]
+_ERRORS = [each for each in vars(builtins).values() if isinstance(each, type) and issubclass(each, Exception)]
+_BUILT_IN: dict[str, Any] = {each.__name__: each for each in [*PLAIN, *_COLLECTIONS, *LEAVES, *_ERRORS]}
+
+_CONCRETE: dict[Any, Any] = {
+    abc.Mapping: dict,
+    abc.MutableMapping: dict,
+    abc.MutableSequence: list,
+    abc.MutableSet: set,
+}
+
+
+class Root:
+    """Object 0."""
+
+
+class Declared:
+    """Of one class.  Any thread may use it."""
+
+    def __init__(
+        self, owner: type, attributes: Mapping[str, Hint], defaults: Mapping[str, object], others: Iterable[Hint]
+    ) -> None:
+        """``others``: the annotations of its parameters."""
+        self.name = owner.__name__
+        self._owner = owner
+        self._declared: dict[Any, str] = {}
+        """Each with its label."""
+        self._defaults = defaults
+        self.terms: list[Term] = [{}, {}]
+        self._resolver = Resolver()
+        self._known: list[tuple[list[Hint], int]] = []
+        """No dict, because annotations need not be hashable."""
+        self.terms[WHOLE][ROOT] = Form.RECORD, {f".{name}": self._term_of(hint) for name, hint in attributes.items()}
+        for hint in others:
+            self._term_of(hint)
+        for subclass in self._subclasses():
+            self._add_subclass(subclass)
+        self._by_label = _BUILT_IN | {label: cls for cls, label in self._declared.items()}
+        fields = {name: classes.Field(name, Any, name, None) for name in attributes}
+        self._layouts: dict[type, Layout | None] = {
+            Root: Layout(Root, Form.RECORD, has_dict=True, fields=fields, defaults=defaults)
+        }
+        self.doubtful: set[tuple[type, str]] = set()
+        """Attributes that an instance could not save, and that its constructor makes."""
+
+    # ------------------------------------------------------------------------------------ terms
+
+    def _term_of(self, hint: Hint) -> int:
+        try:
+            hints = self._resolver.members(hint)
+        except TypeError:  # Only a field that the constructor does not take may have such an annotation.
+            return ANY
+        if any(each.kind in (Any, object) for each in hints):
+            return ANY
+        position = next((position for each, position in self._known if each == hints), None)
+        if position is None:
+            position = len(self.terms)
+            self._known.append((hints, position))
+            self.terms.append({})  # Before its parts, which may refer back to it.
+            for each in hints:
+                self._add_alternatives(self.terms[position], each)
+        return position
+
+    def _add_alternatives(self, term: Term, hint: Hint) -> None:
+        if hint.origin is Literal:
+            for value in get_args(hint.kind):
+                self._add_alternatives(term, Hint(classes.type_of(value)))
+            return
+        cls = dict if classes.is_typed_dict(hint.origin) else _CONCRETE.get(hint.origin, hint.origin)
+        if cls in PLAIN:
+            term[cls.__name__] = Form.VALUE, {}
+        elif isinstance(cls, type) and _may_be_named(cls) and (layout := layout_of(cls)):
+            label = self._declare(cls)
+            places = self._places_of(hint, layout)
+            # Nothing tells which of two TypedDicts a value is.
+            term[label] = layout.form, {} if label in term else places
+
+    def _places_of(self, hint: Hint, layout: Layout) -> Places:
+        if classes.is_typed_dict(hint.origin):
+            return {f".{name}": self._term_of(key) for name, key in hint.typed_keys().items()}
+        if layout.fields:
+            return {f".{name}": self._term_of(hint.field(name, each.kind)) for name, each in layout.fields.items()}
+        arguments = [self._term_of(each) for each in hint.arguments if each.kind is not ...]
+        if layout.cls is tuple and get_args(hint.kind)[1:] != (...,):
+            return {str(place): each for place, each in enumerate(arguments)}
+        return dict(zip(("item",) if layout.form is Form.ITEMS else ("key", "value"), arguments, strict=False))
+
+    def _declare(self, cls: type) -> str:
+        name = cls.__name__
+        if _BUILT_IN.get(name) is cls:
+            return name
+        if cls not in self._declared:
+            namesakes = sum(each.__name__ == name for each in self._declared) + (name in _BUILT_IN)
+            self._declared[cls] = f"{name}#{namesakes + 1}" if namesakes else name
+        return self._declared[cls]
+
+    def _add_subclass(self, cls: type) -> None:
+        """So the types of its fields are known, too.  Namesakes are left out, because their order may vary."""
+        if [each.__name__ for each in [*self._declared, *self._subclasses()]].count(cls.__name__) == 1:
+            with suppress(TypeError):
+                self._term_of(Hint(cls))
+
+    @cached_property
+    def rivals(self) -> dict[str, set[str]]:
+        """For a label, those that share a union with it."""
+        rivals: dict[str, set[str]] = {}
+        for term in self.terms:
+            labels = {label for label in term if self._by_label.get(label) not in PLAIN}
+            for label in labels if len(term) > 1 else ():
+                rivals.setdefault(label, set()).update(labels)
+        return rivals
+
+    # ------------------------------------------------------------------------------------ classes
+
+    def label_of(self, cls: type) -> str | None:
+        """None if a snapshot cannot name it."""
+        if cls is Root:
+            return ROOT
+        label = self._declared.get(cls, cls.__name__)
+        for each in label, _full_name(cls):
+            if (found := self.class_of(each)) is not None and _full_name(found) == _full_name(cls):
+                return each
+        return None
+
+    def class_of(self, label: str) -> Any:
+        """None if there is none, or several."""
+        if label == ROOT:
+            return Root
+        if label in self._by_label:
+            return self._by_label[label]
+        # The program may define further classes at any time.  Of two definitions of one class, the later counts.
+        others = [*self._subclasses(), *self._named_by_modules()]
+        found = {_full_name(each): each for each in others if label in (each.__name__, _full_name(each))}
+        return next(iter(found.values())) if len(found) == 1 else None
+
+    def _subclasses(self) -> list[Any]:
+        found = [each for each in self._declared if classes.is_record(each) or issubclass(each, enum.Enum)]
+        count = len(found)
+        for cls in found:
+            found += [each for each in cast("Any", type).__subclasses__(cls) if each not in found]
+        return found[count:]
+
+    def _named_by_modules(self) -> Iterator[Any]:
+        names = {each.__module__ for each in [*self._owner.__mro__, *self._declared]}
+        for name in sorted(names - {"builtins", "typing", "abc"}):
+            if not name.startswith("trio_raft"):
+                members = list(getattr(sys.modules.get(name), "__dict__", {}).values())
+                yield from (each for each in members if issubclass(type(each), type) and _may_be_named(each))
+
+    def layout_of(self, cls: type) -> Layout | None:
+        """None if its objects cannot be saved."""
+        if cls not in self._layouts:
+            try:
+                self._layouts[cls] = layout_of(cls) if _may_be_named(cls) else None
+            except TypeError:
+                self._layouts[cls] = None
+        return self._layouts[cls]
+
+    def layout_named(self, label: str) -> Layout | None:
+        if label == FACTORY:
+            return self.factories
+        cls = self.class_of(label)
+        return None if cls is None else self.layout_of(cls)
+
+    @cached_property
+    def factories(self) -> Layout:
+        """For the classes that have a label, and for the factory of an attribute's default, which may be a lambda."""
+        of_defaults = {
+            f"(factory of {name})": value.default_factory
+            for name, value in cast("Mapping[str, Any]", self._defaults).items()
+            if isinstance(value, collections.defaultdict)
+        }
+
+        def name_of(factory: Any) -> str:
+            name = self.label_of(factory) if isinstance(factory, type) else None
+            name = name or next((name for name, each in of_defaults.items() if each is factory), None)
+            if name is None:
+                raise ValueError("it is neither a known class nor the factory of an attribute's default")
+            return name
+
+        def factory_of(name: str) -> Any:
+            factory = of_defaults.get(name) or self.class_of(name)
+            if factory is None:
+                raise LookupError(name)
+            return factory
+
+        return attrs.evolve(Layout(type, Form.NAME), leaf=Leaf(name_of, factory_of, Form.NAME))
+
+
+def _may_be_named(cls: Any) -> bool:
+    """Other classes say nowhere what their state is."""
+    is_value = cls in LEAVES or library_shape(cls) is not None or issubclass(cls, enum.Enum)
+    return is_value or classes.is_record(cls) or issubclass(cls, (str, bytes, int, float, Exception, *_COLLECTIONS))
+
+
+def _full_name(cls: type) -> str:
+    return f"{cls.__module__}.{cls.__qualname__}"

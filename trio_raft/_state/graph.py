@@ -1,0 +1,292 @@
+"""The stored form of a state: numbered objects, in *blocks* of one class (``docs/stored-layouts.md``).
+
+Numbers, short texts, short bytes and None stand in place.  Every other value is an object, and its number stands for
+it.  Object 0 has the attributes.  The bytes are ``HEADER``, and then *frames*: msgpack values, each packed as bytes.
+
+    [TYPES, terms]                                                  what the writer has declared (``declared.py``)
+    [KIND, label, form, names, fields, rebuilt]                     the next ``Kind``; they count from 0
+    [BLOCK, kind, numbers, lengths, at_default, fields, content]    a ``Block``; a column is [values, mask]
+    [MORE, content]                                                 continues the content of the last block
+
+House rule: nothing is allocated for a count.  Counts are only compared with what has arrived.
+"""
+
+import enum
+from array import array
+from collections.abc import Generator, Iterable, Iterator
+from functools import cached_property
+from itertools import accumulate, compress
+from typing import Any, NamedTuple, cast
+
+import attrs
+import msgpack
+
+from trio_raft._values.state_leaves import long_integer_in
+
+HEADER = msgpack.packb(["trio_raft.Replicated", 2])
+
+ROOT = "(state)"
+"""The label of object 0."""
+
+TYPES, KIND, BLOCK, MORE = range(4)
+
+PLAIN = frozenset({type(None), bool, int, float, str, bytes})
+
+CHUNK = 2000
+"""Objects in a block, and items in a frame, at most."""
+
+
+class Form(enum.IntEnum):
+    """What the objects of a class have beside their attributes."""
+
+    RECORD = 0
+    """Nothing."""
+    VALUE = 1
+    """One plain value."""
+    NAME = 2
+    """A name that stands for the object, as for a factory."""
+    ITEMS = 3
+    PAIRS = 4
+    """Keys and values."""
+
+    @property
+    def columns(self) -> int:
+        return {Form.RECORD: 0, Form.PAIRS: 2}.get(self, 1)
+
+    @property
+    def is_leaf(self) -> bool:
+        return self in (Form.VALUE, Form.NAME)
+
+
+class Kind(NamedTuple):
+    """What the objects of a block have in common."""
+
+    label: str
+    """Of their class."""
+    form: Form
+    names: tuple[str, ...] = ()
+    """Of their attributes."""
+    fields: tuple[str, ...] = ()
+    """Those that the writer's class declares."""
+    rebuilt: tuple[str, ...] = ()
+    """Attributes that only the constructor can make."""
+
+
+class Number(int):
+    """That of an object, among plain values."""
+
+    __slots__ = ()
+
+
+@attrs.define(eq=False)
+class Column:
+    values: list[Any]
+    mask: bytearray
+    """Has a 1 for each value that is the number of an object.  Empty if there is none."""
+
+    @classmethod
+    def of(cls, values: Iterable[Any]) -> "Column":
+        """From what ``part`` yields."""
+        found = list(values)
+        mask = bytearray(each.__class__ is Number for each in found)
+        return cls(found, mask if any(mask) else bytearray())
+
+    def at(self, place: int) -> Any:
+        """A plain value, or a ``Number``."""
+        return Number(self.values[place]) if self.mask and self.mask[place] else self.values[place]
+
+    def part(self, places: range) -> Iterator[Any]:
+        return map(self.at if self.mask else self.values.__getitem__, places)
+
+    def extend(self, more: "Column") -> None:
+        if self.mask or more.mask:
+            self.mask += bytes(len(self.values) - len(self.mask))
+            self.mask += more.mask or bytes(len(more.values))
+        self.values += more.values
+
+
+@attrs.define(eq=False, slots=False)
+class Block:
+    """Objects of one kind.  Each has a *row*."""
+
+    kind: Kind
+    numbers: list[int]
+    lengths: list[int]
+    """Of collections."""
+    at_default: list[bool]
+    """For each attribute: do all have the default of the writer's class?"""
+    fields: list[Column]
+    content: list[Column]
+    """The plain values of leaves; or the items of all collections, one after the other."""
+
+    def places(self, row: int) -> range:
+        """Of this object's content."""
+        if not self.lengths:
+            return range(row, row + 1)
+        return range(self._ends[row] - self.lengths[row], self._ends[row])
+
+    @cached_property
+    def _ends(self) -> list[int]:
+        return list(accumulate(self.lengths))
+
+
+@attrs.define(eq=False)
+class Graph:
+    """Its numbers count from 0 without a gap, and none of its columns has another."""
+
+    blocks: list[Block]
+    count: int
+    terms: Any = None
+    """None if the writer has the reader's class."""
+    _block_of: "array[int]" = attrs.field(init=False)
+    _row_of: "array[int]" = attrs.field(init=False)
+
+    def index(self) -> Generator[None, None, None]:
+        """Prepare ``find``, in steps.  Raises ValueError."""
+        self._block_of = array("i", [-1]) * self.count
+        self._row_of = array("i", [0]) * self.count
+        for place, block in enumerate(self.blocks):
+            for row, number in enumerate(block.numbers):
+                _require(self._block_of[number] < 0, "two objects have one number")
+                self._block_of[number] = place
+                self._row_of[number] = row
+            if len(block.numbers) > 100 or not place % 100:
+                yield
+
+    def find(self, number: int) -> tuple[Block, int]:
+        """An object's block and row."""
+        return self.blocks[self._block_of[number]], self._row_of[number]
+
+    def free(self) -> Generator[None, None, None]:
+        """In steps, because freeing a million texts takes long."""
+        while self.blocks:
+            block = self.blocks.pop()
+            for column in block.content:
+                while len(column.values) > CHUNK:
+                    del column.values[-5 * CHUNK :]
+                    yield
+            if len(block.numbers) > 100 or not len(self.blocks) % 100:
+                yield
+
+
+def new_packer() -> msgpack.Packer:
+    return msgpack.Packer(default=_long_integer, unicode_errors="surrogatepass")
+
+
+def _long_integer(value: int) -> object:
+    return cast("Any", msgpack).ExtType(0, value.to_bytes(value.bit_length() // 8 + 1, signed=True))
+
+
+# ---------------------------------------------------------------------------------------------- reading
+
+
+class Damaged(ValueError):
+    """The text has none of the program's data."""
+
+
+def read_graph(pieces: Iterable[bytes]) -> Generator[None, None, Graph]:
+    """From the bytes after ``HEADER``, in steps.  Raises Damaged, and what the pieces raise."""
+    reader = _Reader()
+    frames = msgpack.Unpacker(max_buffer_size=0, max_array_len=0, max_map_len=0)
+    size = 0
+    for piece in pieces:
+        size += len(piece)
+        try:
+            frames.feed(piece)
+            for frame in frames:
+                reader.take(frame)
+        except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
+            raise error if isinstance(error, Damaged) else Damaged("a frame is malformed") from None
+        yield
+    _require(frames.tell() == size, "it ends within a frame")
+    return reader.finish()
+
+
+class _Reader:
+    def __init__(self) -> None:
+        self._graph = Graph([], 0)
+        self._kinds: list[Kind] = []
+        self._highest = 0
+        """Of all numbers."""
+        self._missing = 0
+        """Items of the last block."""
+
+    def take(self, frame: bytes) -> None:
+        unpack = cast("Any", msgpack).unpackb
+        what, *parts = unpack(frame, ext_hook=long_integer_in, unicode_errors="surrogatepass")
+        if what == MORE:
+            self._take_more(*parts)
+            return
+        _require(not self._missing, "a collection lacks items")
+        if what == BLOCK:
+            self._take_block(*parts)
+        elif what == KIND:
+            self._take_kind(*parts)
+        else:
+            _require(what == TYPES, "a frame is of an unknown type")
+            [self._graph.terms] = parts
+
+    def _take_kind(self, label: str, form: int, *lists: list[str]) -> None:
+        names, fields, rebuilt = map(tuple, lists)
+        _require({str} >= {*map(type, [label, *names, *fields, *rebuilt])}, "a name is no text")
+        self._kinds.append(Kind(label, Form(form), names, fields, rebuilt))
+
+    def _take_block(
+        self, place: int, numbers: list[int], lengths: list[int], at_default: list[bool], fields: Any, content: Any
+    ) -> None:
+        kind = self._kinds[place]
+        self._note_numbers(numbers)
+        block = Block(kind, numbers, lengths, at_default, [*map(self._column, fields)], [*map(self._column, content)])
+        is_collection = kind.form in (Form.ITEMS, Form.PAIRS)
+        _require(_are_counts(lengths) and len(lengths) == (len(numbers) if is_collection else 0), "a length is wrong")
+        _require(len(at_default) == len(fields) == len(kind.names), "a block has the wrong attributes")
+        _require(all(len(each.values) == len(numbers) for each in block.fields), "an attribute lacks values")
+        _require(len(content) == kind.form.columns, "a block has the wrong content")
+        _require(not (kind.form.is_leaf and block.content[0].mask), "a leaf has parts")
+        self._missing = sum(lengths) if is_collection else len(numbers) * len(content)
+        self._count_items(block.content)
+        self._graph.blocks.append(block)
+        self._graph.count += len(numbers)
+
+    def _take_more(self, content: Any) -> None:
+        block = self._graph.blocks[-1]
+        _require(bool(block.lengths), "a block has the wrong content")
+        columns = [*map(self._column, content)]
+        self._count_items(columns)
+        for column, more in zip(block.content, columns, strict=True):
+            column.extend(more)
+
+    def _count_items(self, columns: list[Column]) -> None:
+        if columns:
+            [count] = {len(each.values) for each in columns}
+            self._missing -= count
+        _require(self._missing >= 0, "a collection has too many items")
+
+    def _column(self, plain: Any) -> Column:
+        values, mask = plain
+        _require(values.__class__ is list and PLAIN.issuperset(map(type, values)), "a value is not plain")
+        _require(mask.__class__ is bytes and len(mask) in (0, len(values)), "a mask is wrong")
+        if mask:
+            self._note_numbers(list(compress(values, mask)))
+        return Column(values, bytearray(mask))
+
+    def _note_numbers(self, numbers: list[int]) -> None:
+        _require(_are_counts(numbers), "a number is wrong")
+        self._highest = max(self._highest, *numbers)
+
+    def finish(self) -> Graph:
+        graph = self._graph
+        _require(not self._missing, "a collection lacks items")
+        _require(self._highest < graph.count, "it refers to an object that it lacks")
+        root = graph.blocks[0]
+        _require((root.kind.label, root.kind.form, root.numbers) == (ROOT, Form.RECORD, [0]), "it has no attributes")
+        return graph
+
+
+def _are_counts(values: Any) -> bool:
+    return values.__class__ is list and {int}.issuperset(map(type, values)) and min(values, default=0) >= 0
+
+
+def _require(holds: bool, problem: str) -> None:
+    if not holds:
+        raise Damaged(problem)

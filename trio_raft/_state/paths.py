@@ -1,0 +1,147 @@
+"""Where a value lies that cannot be saved.  The writer keeps no paths, so this walks the state again."""
+
+import reprlib
+from collections import defaultdict, deque
+from collections.abc import Generator, Iterator
+from typing import Any, NamedTuple
+
+from trio_raft._log_text import with_log_text
+from trio_raft._state.declared import Declared
+from trio_raft._state.graph import PLAIN
+from trio_raft._state.layouts import Layout
+from trio_raft._values.classes import type_of
+
+STEP = 2000
+"""Values between two pauses."""
+
+SHOWN_STEPS = 6
+"""At each end of a long path."""
+
+_ADVICE = (
+    "Replace it by a command. The state may hold built-in values, standard collections, and the dataclasses, attrs "
+    "classes, named tuples, pydantic models and enums that the class's annotations or its module name"
+)
+
+
+class Step(NamedTuple):
+    """From an object to one of its parts."""
+
+    layout: Layout
+    name: str
+    """Of an attribute; empty for an item."""
+    text: str
+    log_text: str
+    """Without the program's data."""
+
+
+def path_to(declared: Declared, root: object, wanted: object) -> Generator[None, None, list[Step]]:
+    """A shortest one.  Empty if the state no longer has the value."""
+    objects = [root]
+    owners: defaultdict[int, dict[int, int]] = defaultdict(dict)
+    """For an id, the position of the first object that has it; in small tables, as in the writer."""
+    work = 0
+    for position, owner in enumerate(objects):
+        for _, _, part in _parts(declared, owner):
+            table = owners[id(part) >> 20] if type(part) not in PLAIN else None
+            if table is not None and id(part) not in table:
+                table[id(part)] = position
+                objects.append(part)
+            if part is wanted:
+                return (yield from _steps_to(declared, wanted, objects, owners))
+            work += 1
+            if not work % STEP:
+                yield
+    return []
+
+
+def _steps_to(
+    declared: Declared, part: object, objects: list[object], owners: dict[int, dict[int, int]]
+) -> Generator[None, None, list[Step]]:
+    steps = deque[Step]()
+    work = 0
+    while part is not objects[0]:
+        owner = objects[owners[id(part) >> 20][id(part)]]
+        for how, place, each in _parts(declared, owner):
+            if each is part:
+                steps.appendleft(_step(declared.layout_of(type(owner)), how, place))
+                break
+            work += 1
+            if not work % STEP:
+                yield
+        part = owner
+    return list(steps)
+
+
+def _parts(declared: Declared, owner: Any) -> Iterator[tuple[str, Any, object]]:
+    """How each is held, under which name, position or key, and the part itself."""
+    layout = declared.layout_of(type_of(owner))
+    if layout is None:
+        return
+    for name, part in layout.attributes(owner).items():
+        if not (layout.cls, name) in declared.doubtful or not holds_unsaveable(declared, part):  # noqa: E713
+            yield "attribute", name, part
+    if (content := layout.content) is None:
+        return
+    first, *others = (column(owner) for column in content.columns)
+    if not others:
+        yield from (("member" if content.hashes else "item", *each) for each in enumerate(first))
+        return
+    for key, part in zip(first, others[0], strict=True):
+        yield "key", None, key
+        yield "value", key, part
+
+
+def _step(layout: Any, how: str, place: Any) -> Step:
+    if how == "attribute":
+        return Step(layout, place, f".{place}", f".{place}")
+    if how == "value":
+        return Step(layout, "", f"[{reprlib.repr(place) if type(place) in PLAIN else '...'}]", "[...]")
+    text = f"[{place}]" if how == "item" else f"<a {how}>"
+    return Step(layout, "", text, text)
+
+
+def rebuildable_attribute(path: list[Step]) -> tuple[type, str] | None:
+    """That of the last record on the path, if its constructor may make it."""
+    last = next((step for step in reversed(path) if step.layout.fields), None)
+    is_rebuildable = last is not None and last.name and last.layout.is_rebuildable(last.name)
+    return (last.layout.cls, last.name) if last is not None and is_rebuildable else None
+
+
+def holds_unsaveable(declared: Declared, value: object) -> bool:
+    """Is it such a value, or a collection with one?  Records answer for their own parts."""
+    objects = [value]
+    seen: set[int] = set()
+    for each in objects:
+        cls = type_of(each)
+        if cls in PLAIN or id(each) in seen:
+            continue
+        seen.add(id(each))
+        layout = declared.layout_of(cls)
+        if layout is None and _is_factory(declared, each):
+            continue
+        if layout is None or declared.label_of(cls) is None:
+            return True
+        if not layout.fields:
+            objects += [part for _, _, part in _parts(declared, each)]
+    return False
+
+
+def _is_factory(declared: Declared, value: object) -> bool:
+    leaf = declared.factories.leaf
+    try:
+        return leaf is not None and bool(leaf.to_plain(value))
+    except ValueError:
+        return False
+
+
+def unsaveable(declared: Declared, path: list[Step], value: object, reason: str) -> ValueError:
+    what = f"cannot be saved: its type is {type(value).__name__}{f', and {reason}' if reason else ''}. {_ADVICE}"
+    text = _joined([step.text for step in path])
+    log_text = _joined([step.log_text for step in path])
+    return with_log_text(ValueError(f"{declared.name}{text} {what}"), f"{declared.name}{log_text} {what}")
+
+
+def _joined(steps: list[str]) -> str:
+    if len(steps) > 3 * SHOWN_STEPS:
+        steps = [*steps[:SHOWN_STEPS], f" ({len(steps) - 2 * SHOWN_STEPS} more steps) ", *steps[-SHOWN_STEPS:]]
+    return "".join(steps)

@@ -1,0 +1,85 @@
+"""A copy of a small state that shares its objects: for each mutable one, the parts that it had.
+
+That is several times as quick as bytes, and so are the comparison and the way back.
+"""
+
+from collections.abc import Mapping
+from operator import is_
+from typing import Any, NamedTuple
+
+from trio_raft._state.declared import Declared
+from trio_raft._state.graph import PLAIN
+from trio_raft._state.layouts import Layout
+from trio_raft._values.classes import are_alike
+
+OBJECT_STEPS = 4
+"""An object costs as much as so many plain values."""
+
+
+class _Object(NamedTuple):
+    attribute: str
+    """The first that leads to it."""
+    value: Any
+    layout: Layout
+    attributes: dict[str, Any]
+    content: list[list[Any]]
+
+
+class ShallowCopy:
+    """It stops after so many steps, and is then of no use."""
+
+    def __init__(self, declared: Declared, state: Mapping[str, Any], *, most_steps: int) -> None:
+        self.steps = 0
+        self._objects: list[_Object] = []
+        pending = list(state.items())
+        seen: set[int] = set()
+        for attribute, value in pending:
+            layout = None if type(value) in PLAIN or id(value) in seen else declared.layout_of(type(value))
+            if layout is None or (layout.leaf is not None and layout.cls is not bytearray):
+                continue
+            seen.add(id(value))
+            self.steps += OBJECT_STEPS + (len(value) if layout.content or layout.leaf else 0)
+            if self.steps > most_steps:
+                return
+            found = _Object(attribute, value, layout, layout.attributes(value), _content_of(value, layout))
+            self._objects.append(found)
+            self.steps += len(found.attributes)
+            for parts in found.attributes.values(), *found.content:
+                if not PLAIN.issuperset(map(type, parts)):
+                    pending += [(attribute, each) for each in parts]
+
+    def changed_attribute(self) -> str:
+        """One whose objects are not as they were; empty if there is none."""
+        for each in self._objects:
+            now = each.layout.attributes(each.value)
+            if now.keys() != each.attributes.keys():
+                return each.attribute
+            before = [[*each.attributes.values()], *each.content]
+            after = [[*map(now.get, each.attributes)], *_content_of(each.value, each.layout)]
+            if not all(map(_are_same, before, after)):
+                return each.attribute
+        return ""
+
+    def put_back(self) -> None:
+        for _, value, layout, attributes, content in self._objects:
+            for name in layout.attributes(value).keys() - attributes.keys():
+                object.__delattr__(value, name)
+            for name, part in attributes.items():
+                if put := layout.setter(name):
+                    put(value, part)
+            if layout.cls is bytearray:
+                value[:] = content[0]
+            elif layout.content is not None and layout.content.add is not None:
+                layout.content.base.clear(value)
+                for parts in zip(*content, strict=True):
+                    layout.content.add(value, *parts)
+
+
+def _content_of(value: Any, layout: Layout) -> list[list[Any]]:
+    if layout.content is not None:
+        return [list(column(value)) for column in layout.content.columns]
+    return [list(value)] if layout.leaf else []
+
+
+def _are_same(before: list[Any], after: list[Any]) -> bool:
+    return len(before) == len(after) and (all(map(is_, before, after)) or all(map(are_alike, before, after)))

@@ -1,0 +1,264 @@
+"""From objects to bytes (``graph.py``), breadth first.  An object gets its number where it is first met.
+
+House rule: the state must not change between the steps.  What they return shares nothing with it.
+"""
+
+import logging
+from collections import defaultdict
+from collections.abc import Generator, Iterator, Mapping
+from itertools import chain, islice, repeat
+from operator import is_, itemgetter, length_hint
+from typing import Any
+
+from trio_raft._state import paths
+from trio_raft._state.declared import FACTORY, Declared, Root
+from trio_raft._state.graph import BLOCK, CHUNK, HEADER, KIND, MORE, PLAIN, TYPES, Kind, new_packer
+from trio_raft._state.layouts import Content, Layout
+from trio_raft._values.classes import are_alike, type_of
+
+LONG_TEXT = 256
+"""A longer text is an object, so that it is stored once.  So are longer bytes."""
+
+STEP = 4000
+"""Values between two pauses: a few milliseconds."""
+
+FRAME_STEPS = 20
+"""A frame costs as much as so many values."""
+
+LEAF_BYTES = 1 << 20
+"""Of long texts in one block, unless one is longer."""
+
+Steps = Generator[None, None, list[bytes]]
+"""A small state has only one."""
+
+_NO_TEXTS = PLAIN - {str, bytes}
+_COLLECTIONS = (list, tuple, set, frozenset, dict)
+
+
+class _Unsaveable(Exception):
+    def __init__(self, value: object, reason: str = "") -> None:
+        self.value = value
+        self.reason = reason
+
+
+def write(declared: Declared, state: Mapping[str, object], *, with_types: bool = True) -> Steps:
+    """The pieces of a snapshot with these attributes.  Raises ValueError for a value that cannot be saved."""
+    root = Root()
+    vars(root).update(state)
+    while True:
+        try:
+            return (yield from _Writer(declared, root).run(with_types=with_types))
+        except _Unsaveable as found:
+            value, reason = found.value, found.reason
+        path = yield from paths.path_to(declared, root, value)
+        attribute = paths.rebuildable_attribute(path)
+        if attribute is None or attribute in declared.doubtful:
+            raise paths.unsaveable(declared, path, value, reason)
+        declared.doubtful.add(attribute)
+        cls, name = attribute
+        logging.getLogger("trio_raft").warning(
+            "%s.%s cannot be saved, so a restore makes it by the constructor. It must depend only on the fields",
+            cls.__name__,
+            name,
+        )
+
+
+class _Writer:
+    def __init__(self, declared: Declared, root: Root) -> None:
+        self._declared = declared
+        self._objects: list[Any] = [root]
+        """By their numbers.  It also keeps their ids from being used again."""
+        self._numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
+        """By id, for each MiB of memory.  Growing one table of millions would stall the event loop."""
+        self._classes: dict[type, tuple[str, Layout]] = {}
+        self._kinds: dict[Kind, int] = {}
+        self._packer = new_packer()
+        self._frames: list[bytes] = [HEADER]
+        self._pieces: list[bytes] = []
+        self._work = 0
+
+    def run(self, *, with_types: bool) -> Steps:
+        if with_types:
+            self._emit([TYPES, self._declared.terms])
+        done = 0
+        while done < len(self._objects):
+            some = self._objects[done : done + CHUNK]
+            for cls, numbers in _grouped(list(map(type, some)), done).items():
+                yield from self._write_class(cls, numbers)
+            done += len(some)
+        self._end_piece()
+        while done > CHUNK and self._numbers:
+            if len(self._numbers.popitem()[1]) > CHUNK or not len(self._numbers) % 16:
+                yield
+        while len(self._objects) > CHUNK:
+            del self._objects[-10 * CHUNK :]
+            yield
+        return self._pieces
+
+    def _write_class(self, cls: type, numbers: list[int]) -> Generator[None, None, None]:
+        objects = list(map(self._objects.__getitem__, numbers))
+        label, layout = self._classes.get(cls) or self._meet(cls, objects[0])
+        size = CHUNK
+        if layout.leaf is not None and issubclass(cls, str | bytes | bytearray):
+            size = max(1, LEAF_BYTES // max(1, *map(len, objects)))
+        for start in range(0, len(objects), size):
+            for names, rebuilt, rows, fields in self._by_attributes(layout, objects[start : start + size]):
+                kind = Kind(label, layout.form, names, tuple(layout.fields), rebuilt)
+                some = [numbers[start + row] for row in rows]
+                yield from self._write_block(kind, layout, some, fields)
+
+    def _meet(self, cls: type, example: object) -> tuple[str, Layout]:
+        declared = self._declared
+        layout = declared.layout_of(cls)
+        label = None if layout is None else declared.label_of(cls)
+        if layout is None and callable(example):
+            label, layout = FACTORY, declared.factories
+        if label is None or layout is None:
+            raise _Unsaveable(example, "" if layout is None else "its class is not declared")
+        self._classes[cls] = label, layout
+        return label, layout
+
+    # ------------------------------------------------------------------------------------ attributes
+
+    def _by_attributes(
+        self, layout: Layout, objects: list[Any]
+    ) -> Iterator[tuple[tuple[str, ...], tuple[str, ...], "range | list[int]", list[list[Any]]]]:
+        """For those with the same attributes: their names, those to rebuild, the rows, and the columns."""
+        is_doubtful = any(cls is layout.cls for cls, _ in tuple(self._declared.doubtful))
+        columns = None if is_doubtful else _uniform_columns(layout, objects)
+        if columns is not None:
+            yield tuple(columns), (), range(len(objects)), list(columns.values())
+            return
+        states = list(map(layout.attributes, objects))
+        keys = [self._names_in(layout, each, state) for each, state in zip(objects, states, strict=True)]
+        for (names, rebuilt), rows in _grouped(keys, 0).items():
+            yield names, rebuilt, rows, [[states[row][name] for row in rows] for name in names]
+
+    def _names_in(self, layout: Layout, owner: object, state: dict[str, Any]) -> tuple[tuple[str, ...], ...]:
+        """Those that are saved, and those that are rebuilt."""
+        self._work += 10
+        if not {str}.issuperset(map(type, state)):
+            raise _Unsaveable(owner, "the name of an attribute is no str")
+        declared = self._declared
+        doubtful = [name for name in state if (layout.cls, name) in declared.doubtful]
+        rebuilt = tuple(name for name in doubtful if paths.holds_unsaveable(declared, state[name]))
+        return tuple(name for name in state if name not in rebuilt), rebuilt
+
+    # ------------------------------------------------------------------------------------ frames
+
+    def _write_block(
+        self, kind: Kind, layout: Layout, numbers: list[int], fields: list[list[Any]]
+    ) -> Generator[None, None, None]:
+        if kind not in self._kinds:
+            self._kinds[kind] = len(self._kinds)
+            self._emit([KIND, *kind])
+        objects = list(map(self._objects.__getitem__, numbers))
+        defaults = layout.defaults
+        at_default = [
+            name in defaults and _are_all(column, defaults[name])
+            for name, column in zip(kind.names, fields, strict=True)
+        ]
+        self._work += len(numbers)
+        lengths: list[int] = []
+        chunks: Iterator[list[Any]] = iter(())
+        if layout.leaf is not None:
+            chunks = iter([[[self._plain_values(layout, objects), b""]]])
+        elif layout.content is not None:
+            lengths = list(map(layout.content.base.__len__, objects))
+            chunks = self._chunks(layout.content, objects, sum(lengths))
+        columns = [*map(self._column, fields)]
+        self._emit([BLOCK, self._kinds[kind], numbers, lengths, at_default, columns, next(chunks, [])])
+        while True:
+            if self._work >= STEP:
+                self._end_piece()
+                yield
+            if (chunk := next(chunks, None)) is None:
+                return
+            self._emit([MORE, chunk])
+
+    def _plain_values(self, layout: Layout, objects: list[Any]) -> list[Any]:
+        to_plain = layout.leaf.to_plain if layout.leaf else str
+        values: list[Any] = []
+        for each in objects:
+            try:
+                values.append(to_plain(each))
+            except ValueError as error:
+                raise _Unsaveable(each, str(error)) from None
+        self._work += 3 * len(values) + sum(map(length_hint, values)) // LONG_TEXT
+        return values
+
+    def _chunks(self, content: Content, objects: list[Any], count: int) -> Iterator[list[Any]]:
+        """At least one."""
+        streams = [chain.from_iterable(map(column, objects)) for column in content.columns]
+        for start in range(0, count or 1, CHUNK):
+            columns = [list(islice(stream, CHUNK)) for stream in streams]
+            if any(len(column) != min(CHUNK, count - start) for column in columns):
+                raise ValueError("the state has changed while it was copied. A query must not change it")
+            yield [*map(self._column, columns)]
+
+    def _column(self, values: list[Any]) -> list[Any]:
+        """It changes the list."""
+        self._work += len(values)
+        kinds = set(map(type, values))
+        if kinds <= _NO_TEXTS or (kinds <= PLAIN and max(map(length_hint, values)) <= LONG_TEXT):
+            return [values, b""]
+        mask = bytearray(len(values))
+        objects = self._objects
+        numbers = self._numbers
+        count = len(objects)
+        for place, value in enumerate(values):
+            if type(value) not in PLAIN or length_hint(value) > LONG_TEXT:
+                identity = id(value)
+                number = values[place] = numbers[identity >> 20].setdefault(identity, count)
+                mask[place] = 1
+                if number == count:
+                    objects.append(value)
+                    count += 1
+        return [values, mask]
+
+    def _emit(self, frame: list[Any]) -> None:
+        self._work += FRAME_STEPS
+        self._frames.append(self._packer.pack(self._packer.pack(frame)))
+
+    def _end_piece(self) -> None:
+        self._pieces.append(b"".join(self._frames))
+        self._frames.clear()
+        self._work = 0
+
+
+def _grouped(keys: list[Any], first: int) -> dict[Any, list[int]]:
+    """The positions of equal keys, counted from ``first``."""
+    if keys.count(keys[0]) == len(keys):
+        return {keys[0]: list(range(first, first + len(keys)))}
+    groups: dict[Any, list[int]] = {}
+    for position, key in enumerate(keys, first):
+        groups.setdefault(key, []).append(position)
+    return groups
+
+
+def _uniform_columns(layout: Layout, objects: list[Any]) -> dict[str, list[Any]] | None:
+    """The values of each attribute.  None unless all objects have the same ones."""
+    try:
+        columns = {name: list(map(slot.get, objects)) for name, slot in layout.slots.items()}
+    except AttributeError:
+        return None
+    if layout.has_dict:
+        states = list(map(vars, objects))
+        orders = set(map(tuple, states))
+        names = orders.pop()
+        if orders or not {str}.issuperset(map(type, names)):
+            return None
+        columns |= {name: list(map(itemgetter(name), states)) for name in names if name not in layout.caches}
+    return columns
+
+
+def _are_all(values: list[Any], default: Any) -> bool:
+    if all(map(is_, values, repeat(default))):
+        return True
+    kind = type_of(default)
+    if {kind}.issuperset(map(type, values)):
+        if kind in PLAIN and default == default:  # Not NaN.
+            return values.count(default) == len(values)
+        if kind in _COLLECTIONS and not default:
+            return not any(values)
+    return all(map(are_alike, values, repeat(default)))
