@@ -308,3 +308,21 @@ def test_snapshot_has_the_attributes_of_each_record(second):
     twin = restored(shelf)
     assert twin.first is twin.boxes[0]
     assert [vars(box) for box in twin.boxes[:2]] == [{"name": "a", "size": 1}, second]
+
+
+class Pipeline(trio_raft.Replicated):
+    last: list[Link] = []
+
+    @command
+    def plan(self, stages: int) -> list[Link]:
+        for _ in range(stages):
+            self.last = [Link(list(self.last)) for _ in "ab"]
+        return self.last
+
+
+@pytest.mark.slow
+async def test_a_result_with_countless_paths_is_an_error_and_hangs_nobody(one_node):
+    async with one_node(Pipeline()) as node:
+        assert len((await node.propose(Pipeline.plan(3)))[0].others) == 2
+        with pytest.raises(TypeError, match=r"was applied, but .* too many paths lead to its shared objects"):
+            await node.propose(Pipeline.plan(40))

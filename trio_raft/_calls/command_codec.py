@@ -87,7 +87,7 @@ class CommandCodec(Generic[T]):
         """True if versions up to 0.3.0 refuse the type."""
         self.listed = shapes.root.listed
         """See ``Shape.listed``."""
-        self._kind, self._is_recursive = kind, shapes.is_recursive
+        self._kind, self.is_recursive = kind, shapes.is_recursive
         self._encode, self._structure, self._weigh = shapes.root.encode, shapes.root.structure, shapes.root.weigh
         self._structure_exact = None if shapes.has_classes else self._structure
         self._packers: list[Callable[[Any], bytes]] = []
@@ -116,7 +116,7 @@ class CommandCodec(Generic[T]):
         budget = budget or Budget(UNLIMITED, UNLIMITED, self._is_lenient)
         try:
             plain = self._encode(value, budget)
-            if self._is_recursive:
+            if self.is_recursive:
                 _check_depth(plain)
             try:
                 pack = self._packers.pop()
@@ -201,7 +201,7 @@ class CommandCodec(Generic[T]):
         try:
             is_large = self._in_steps and len(data) > stepwise.BYTES_AT_ONCE
             plain = stepwise.unpacked(data) if is_large else msgpack.unpackb(data, strict_map_key=False)
-            if self._is_recursive:
+            if self.is_recursive:
                 _check_depth(plain)
             value: T = structure(plain, None)
         except Exception as error:

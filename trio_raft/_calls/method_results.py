@@ -10,6 +10,7 @@ House rule: encoding never raises, because the command is applied already.  A da
 """
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, ClassVar, TypeVar, cast
 
 import attrs
@@ -18,14 +19,19 @@ from trio_raft._calls.command_codec import PLAIN, PREFIXES, CommandCodec
 from trio_raft._calls.outcome_codec import OTHER_VERSION
 from trio_raft._errors import text_of
 from trio_raft._runtime.environment import RunBlocking, Worker
+from trio_raft._values.classes import field_names, is_record, type_of
 from trio_raft._values.hints import Hint, Resolver
-from trio_raft._values.plain import PRIMITIVES
+from trio_raft._values.plain import PRIMITIVES, Budget, Exhausted
 from trio_raft._values.shapes import Shapes
 
 T = TypeVar("T")
 
 QUICK_RESULT_BYTES = 64 << 10
 """Decoding so many takes some milliseconds.  Going to a thread and back adds little to that."""
+
+FREE_STEPS = 1_000_000
+STEPS_PER_PART = 100
+"""What the result of a recursive type may take, as ``Budget`` counts it."""
 
 
 class ResultCodec:
@@ -47,7 +53,7 @@ class ResultCodec:
     @staticmethod
     def _encode(codec: CommandCodec[Any], result: object) -> bytes | str:
         try:
-            return codec.encode(result)
+            return _encode_graph(codec, result) if codec.is_recursive else codec.encode(result)
         except Exception as error:  # A result may have any code of the program in it.
             return text_of(error).encode(errors="replace").decode()
 
@@ -59,6 +65,31 @@ class ResultCodec:
             return self._codec.decode(data if data[:4] in PREFIXES else PLAIN + data)
         except ValueError as error:
             raise TypeError(f"{self._subject} cannot be read here: {error}. {OTHER_VERSION}") from error
+
+
+def _encode_graph(codec: CommandCodec[Any], result: object) -> bytes:
+    """A result is encoded as a tree, so a few dozen objects that share their parts could take for ever."""
+    with suppress(Exhausted):
+        return codec.encode_within(result, Budget(steps=FREE_STEPS, is_lenient=True))
+    try:
+        return codec.encode_within(result, Budget(steps=FREE_STEPS + STEPS_PER_PART * _parts(result), is_lenient=True))
+    except Exhausted:
+        raise ValueError("too many paths lead to its shared objects. Return their keys instead") from None
+
+
+def _parts(result: object) -> int:
+    """Of all its objects.  A shared object counts once."""
+    values: list[Any] = [result]
+    seen: set[int] = set()
+    for value in values:
+        kind = type_of(value)
+        if kind not in PRIMITIVES and id(value) not in seen:
+            seen.add(id(value))
+            if is_record(kind):
+                values += [getattr(value, name, None) for name in field_names(kind)]
+            elif kind in (list, tuple, set, frozenset, dict):
+                values += value.values() if kind is dict else value
+    return len(values)
 
 
 @attrs.frozen
