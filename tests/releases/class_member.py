@@ -1,5 +1,6 @@
 """``member.py`` with a database or a replicated class, on any version that has them."""
 
+import dataclasses
 import sqlite3
 import sys
 from contextlib import closing
@@ -35,12 +36,24 @@ class Database(ReplicatedSQLite):
         return self.db.execute("select text, id, added, luck from lines order by id").fetchall()
 
 
+@dataclasses.dataclass
+class Line:
+    text: str
+    time: float
+    is_followed: bool = False
+
+
 class Class(Replicated):
-    lines: list[tuple[str, float]] = []
+    lines: list[Line] = []
+    last: tuple[Line, ...] = ()
+    """A restored member differs unless this is still the object in the list."""
 
     @command
     def write(self, text: str) -> str:
-        self.lines.append((text, self.entry.time))
+        for line in self.last:
+            line.is_followed = True
+        self.last = (Line(text, self.entry.time),)
+        self.lines += self.last
         return text
 
     @command
@@ -48,7 +61,8 @@ class Class(Replicated):
         return self.write(text)
 
     def contents(self):
-        return list(self.lines)
+        assert all(line.is_followed for line in self.lines[:-1])
+        return [(line.text, line.time) for line in self.lines]
 
 
 class Member(member.Member):
