@@ -22,9 +22,11 @@ _QUOTED_CLASS_VARIABLE = re.compile(r"\s*(\w+\.)?(ClassVar|Final)\b")
 @attrs.frozen
 class ClassBody:
     methods: dict[str, list[tuple[type, Method]]]
-    """By name: each definition with its class, the one in force first."""
+    """By name: the definition in force, and then those that it overrides; each with its class."""
     attributes: dict[str, type]
     """The state: each name with the class that annotates it."""
+    shadowed: list[Method] = attrs.field(factory=list[Method])
+    """Each has lost its name to the method of a class that does not derive from its own."""
 
 
 def read_class(cls: type) -> ClassBody:
@@ -40,10 +42,15 @@ def read_class(cls: type) -> ClassBody:
         if name not in base.__raft_settings__ and not _is_class_variable(annotations_of(owner)[name])
     }
     methods: dict[str, list[tuple[type, Method]]] = {}
+    shadowed: list[Method] = []
     for owner in own_classes:
         for name, member in vars(owner).items():
             if isinstance(member, Method):
-                methods.setdefault(name, []).append((owner, member))
+                definitions = methods.setdefault(name, [])
+                if not definitions or owner in definitions[0][0].__mro__:
+                    definitions.append((owner, member))
+                else:
+                    shadowed.append(member)
             elif name in _NO_HOOKS:
                 raise TypeError(f"{owner.__name__}.{name} needs another name: trio_raft.{base.__name__} uses this one")
             elif name not in annotated and name not in taken:
@@ -53,7 +60,7 @@ def read_class(cls: type) -> ClassBody:
         _check_method(cls, name, definitions[0][1])
     for name in attributes:
         _check_attribute(cls, name)
-    return ClassBody(methods, attributes)
+    return ClassBody(methods, attributes, shadowed)
 
 
 _NO_HOOKS = ("apply", "query", "snapshot", "restore", "applied_index", "notify", "entry")

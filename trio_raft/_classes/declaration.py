@@ -14,7 +14,7 @@ from trio_raft._classes.methods import Method
 from trio_raft._classes.snapshots import Attribute, State
 from trio_raft._values.annotations import annotations_of
 from trio_raft._values.hints import Hint
-from trio_raft._values.method_calls import Command, MethodCalls, Query, Signature
+from trio_raft._values.method_calls import Command, MethodCalls, Query, Shadowed, Signature
 
 
 @attrs.frozen(eq=False)
@@ -37,6 +37,7 @@ class Declaration:
         self.methods = {name: self._method(definitions) for name, definitions in body.methods.items()}
         parameters = [hint for each in self.methods.values() for hint in each.signature.parameters.values()]
         self.state = State(cls, self.attributes, parameters)
+        self._shadowed = tuple(_shadowed(each, body) for each in body.shadowed)
         self.commands = self._by_call_class(Command)
         self.queries = self._by_call_class(Query)
         self.command_type = self._calls_type(Command)
@@ -76,7 +77,11 @@ class Declaration:
     def _calls_type(self, kind: type[Any]) -> type[MethodCalls]:
         signatures = {name: each.signature for name, each in self.methods.items() if each.method.kind is kind}
         body = {"owner": self.name, "kind": kind, "signatures": types.MappingProxyType(signatures)}
-        return type(self.name, (MethodCalls,), body)
+        return type(self.name, (MethodCalls,), {**body, "shadowed": self._shadowed})
+
+
+def _shadowed(method: Method, body: ClassBody) -> Shadowed:
+    return Shadowed(method.call_class, tuple(each.call_class for _, each in body.methods[method.name]))
 
 
 @contextmanager

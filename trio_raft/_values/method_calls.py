@@ -51,6 +51,32 @@ class Signature:
     defaults: Mapping[str, Any]
 
 
+@attrs.frozen(eq=False)
+class Shadowed:
+    """A method whose name means that of an unrelated base.  A call carries only the name, so it would run that one."""
+
+    call_class: type[Any]
+    rivals: tuple[type[Any], ...]
+    """The classes of the calls that this name stands for, that of the method in force first."""
+
+    def has_made(self, given: type[Any]) -> bool:
+        """May this class of calls be its own, in any version?  Of two bases with one name, the module tells."""
+        if given in self.rivals or given.__qualname__ != self.call_class.__qualname__:
+            return False
+        modules = {each.__module__ for each in self.rivals if each.__qualname__ == given.__qualname__}
+        return given.__module__ not in modules - {self.call_class.__module__}
+
+    def error(self, owner: str) -> TypeError:
+        titles = [each.__qualname__ for each in (self.call_class, self.rivals[0])]
+        if titles[0] == titles[1]:
+            titles = [f"{each.__module__}.{each.__qualname__}" for each in (self.call_class, self.rivals[0])]
+        name = self.call_class.__name__
+        return TypeError(
+            f"{titles[0]} cannot be called on {owner}, where {name} means {titles[1]} of another base. Give {owner} a "
+            f"method with another name that does its work, or define {name} in {owner} for the calls of both"
+        )
+
+
 class MethodCalls:
     """A type for ``Shapes``: each subclass stands for the commands or the queries of one class."""
 
@@ -59,6 +85,8 @@ class MethodCalls:
     kind: ClassVar[type[Any]]
     """``Command`` or ``Query``."""
     signatures: ClassVar[Mapping[str, Signature]]
+    shadowed: ClassVar[tuple[Shadowed, ...]]
+    """Commands and queries."""
 
 
 def are_method_calls(kind: object) -> bool:
@@ -101,6 +129,8 @@ def _as_own_call(calls: type[MethodCalls], call: Any) -> Any:
     signature = calls.signatures.get(given.__name__)
     if signature is None or not issubclass(given, calls.kind) or given.__qualname__ not in signature.titles:
         raise wrong_call(calls, call)
+    if any(each.has_made(given) for each in calls.shadowed):
+        raise wrong_call(calls, call)
     defaults = {field.name: field.default for field in attrs.fields(given)}
     arguments = {
         name: value
@@ -119,6 +149,8 @@ def wrong_call(calls: type[MethodCalls], call: Any) -> TypeError:
         return TypeError(f"expected a {wanted} of {calls.owner}, as in {calls.owner}.method(...), got {name}")
     if is_class:
         return TypeError(f"{name} lacks its arguments: write {name}(...)")
+    if shadowed := next((each for each in calls.shadowed if each.has_made(given)), None):
+        return shadowed.error(calls.owner)
     if issubclass(given, calls.kind):
         return TypeError(f"{name} is no {wanted} of {calls.owner}")
     if issubclass(given, Query):
