@@ -228,27 +228,15 @@ async def test_take_waits_for_a_restore(autojump_clock: MockClock, nursery: trio
     await until(lambda: setup.newest == 5)
 
 
-async def test_take_reports_a_slow_capture(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_take_reports_a_slow_capture(
+    autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A capture that blocks the event loop is reported (K1)."""
     setup = await set_up(nursery)
     await setup.write(b"a")
-    times = iter([0.0, 0.3])
-    setup.snapshotter._clock = _Watch(setup.snapshotter._clock, times)  # type: ignore[assignment]
+    monkeypatch.setattr(type(setup.server.environment.clock), "stopwatch", lambda _: 0.3 * len(setup.machine.captured))
     await setup.snapshotter.take()
     assert setup.recorder.of(LoopBlocked) == [LoopBlocked("Saving.snapshot", 0.3)]
-
-
-class _Watch:
-    """A clock whose stopwatch shows times chosen by the test."""
-
-    def __init__(self, clock: object, times: object) -> None:
-        self._clock, self._times = clock, times
-
-    def stopwatch(self) -> float:
-        return next(self._times)  # type: ignore[call-overload, no-any-return]
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(self._clock, name)
 
 
 async def test_take_many_pieces_in_steps(autojump_clock: MockClock, nursery: trio.Nursery) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from trio_raft._classes import evolution
 from trio_raft._classes.declaration import Declaration
 from trio_raft._errors import ConfigurationError, RaftError
+from trio_raft._log_text import foreign_log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._state.hashing import parts_of
@@ -31,11 +32,15 @@ class ClassHost(MachineHost):
 
     knows_second_format = True
 
-    def __init__(self, machine: StateMachine[Any, Any], declaration: Declaration, *, has_own_digest: bool) -> None:
-        """``has_own_digest``: has the program overridden ``state_digest``?"""
+    def __init__(
+        self, machine: StateMachine[Any, Any], declaration: Declaration, *, has_own_digest: bool, has_own_snapshot: bool
+    ) -> None:
+        """The flags say whether the program has overridden ``state_digest`` and ``snapshot``."""
         super().__init__(machine)
         self.has_digest_of_all_versions = not has_own_digest
+        self.finds_unsaveable = not has_own_snapshot
         self._declaration = declaration
+        self._why_unsaveable = ""
 
     def require_new(self) -> None:
         state = vars(self.machine)
@@ -95,17 +100,34 @@ class ClassHost(MachineHost):
 
     def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
         """The steps copy the state, and ``capture`` finds that copy."""
-        copy: list[bytes] | ValueError
-        steps = self._declaration.state.writing(vars(self.machine))
+        copy: list[bytes] | Exception
         try:
-            copy = yield from steps
-        except ValueError as error:
+            copy = yield from self._declaration.state.writing(vars(self.machine))
+        except Exception as error:
             copy = error
+        if self.finds_unsaveable:
+            self._why_unsaveable = foreign_log_text(copy) if isinstance(copy, Exception) else ""
+        return self._with_copy(copy, capture)
+
+    def digest_in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
+        """The program's own ``state_digest`` is first tried without a copy.  It needs one only if it calls ours."""
+        if not self.has_digest_of_all_versions:
+            no_copy = ValueError("the state is not copied yet")
+            captured = self._with_copy(no_copy, capture)
+            was_raised = no_copy.__traceback__ is not None
+            if not was_raised:
+                return captured
+        return (yield from self.in_steps(capture))
+
+    def _with_copy(self, copy: list[bytes] | Exception, capture: Callable[[], T]) -> T:
         object.__setattr__(self.machine, "_raft_copied", copy)
         try:
             return capture()
         finally:
             object.__setattr__(self.machine, "_raft_copied", None)
+
+    def why_unsaveable(self) -> str:
+        return self._why_unsaveable
 
     def digest_version(self) -> int:
         """The digests of a class hold for all its versions."""

@@ -65,7 +65,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     """
 
     __slots__ = ("_raft_copied", "_raft_draws", "_raft_entry", "_raft_guard", "_raft_has_first_format")
-    _raft_copied: list[bytes] | ValueError | None
+    _raft_copied: list[bytes] | Exception | None
     """The copy of the state that a node has just made in steps, or why there is none."""
     _raft_draws: Draws
     """Of all entries in a unit test.  These may be equal, but two commands need different ids."""
@@ -211,11 +211,16 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
 
     def _raft_host(self) -> ClassHost:
         cls = type(self)
-        return ClassHost(self, _declaration_of(cls), has_own_digest=cls.state_digest is not Replicated.state_digest)
+        return ClassHost(
+            self,
+            _declaration_of(cls),
+            has_own_digest=cls.state_digest is not Replicated.state_digest,
+            has_own_snapshot=cls.snapshot is not Replicated.snapshot,
+        )
 
     def _raft_copy(self) -> list[bytes]:
         """Raises ValueError."""
-        if isinstance(self._raft_copied, ValueError):
+        if isinstance(self._raft_copied, Exception):
             raise self._raft_copied
         declaration: Declaration = self.__raft_declaration__
         return self._raft_copied or to_the_end(declaration.state.writing(vars(self)))

@@ -82,7 +82,7 @@ class Guard:
         server = self._server
         is_late = True
         try:
-            # Nothing can interrupt the capture, and encoding takes longer still.
+            # Only a capture in steps can be interrupted, and writing takes about as long again.
             if server.environment.clock.now() + 2 * server.digests.capture_seconds < until:
                 await closing.take(index, self._history)
                 is_late = False

@@ -51,7 +51,7 @@ class DatabaseHost(ClassHost):
     notes_changes = True
 
     def __init__(self, machine: "ReplicatedSQLite", *, has_own_digest: bool) -> None:
-        super().__init__(machine, machine.__raft_declaration__, has_own_digest=has_own_digest)
+        super().__init__(machine, machine.__raft_declaration__, has_own_digest=has_own_digest, has_own_snapshot=True)
         self._machine = machine
         self._first_versions: dict[str, int] = {}
         """See ``new_commands.py``."""

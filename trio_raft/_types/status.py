@@ -83,3 +83,5 @@ class Verification:
     missing: tuple[ServerId, ...]
     """The members that were not compared with the rest: they are down or far behind, have no ``state_digest``, hash by
     the rules of another release, or have another ``state_version`` than most."""
+    problems: tuple[Problem, ...] = ()
+    """Why members cannot hash or save their states: the problems ``digest_failed`` and ``snapshot_failed``."""

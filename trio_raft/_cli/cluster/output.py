@@ -34,7 +34,11 @@ def status_lines(status: Plain) -> Iterator[str]:
     if status["health"] != "unavailable":
         count = status["tolerates"]
         yield f"The cluster tolerates {count or 'no'} more failure{'' if count == 1 else 's'}."
-    for each in status["problems"]:
+    yield from _problem_lines(status["problems"])
+
+
+def _problem_lines(problems: Sequence[Plain]) -> Iterator[str]:
+    for each in problems:
         who = f"{each['member']}: " if each["member"] else ""
         word, colour = ("problem", RED) if each["degrades"] else ("notice", YELLOW)
         yield coloured("", word, colour, f" [{each['code']}] {who}{each['text']}")
@@ -125,6 +129,7 @@ def verification_lines(found: Plain) -> Iterator[str]:
         yield coloured(f"{len(digests)} members have ", "the same state", GREEN, f" at log index {found['index']}.")
     elif not diverged and not missing:
         yield "the cluster has only one member, so there is nothing to compare."
+    yield from _problem_lines(found.get("problems", ()))  # A node of release 0.6.0 sends none.
 
 
 def event_line(event: Plain) -> str:

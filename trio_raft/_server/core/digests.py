@@ -66,12 +66,14 @@ class Digests:
         """The newest ones, oldest first; None while one is being computed."""
         self.captured: deque[tuple[LogIndex, object]] = deque(maxlen=1)
         """What the machine has returned or raised at the newest mark, until it is hashed."""
+        self.copying_at = LogIndex(0)
+        """The mark at which the state is being copied in steps, or 0."""
         self.failure = ""
         """Why the last digest has failed; empty if it has not."""
         self.seconds = 0.0
         """CPU time of hashing the last state."""
         self.capture_seconds = 0.0
-        """That of capturing it, which nothing can interrupt."""
+        """That of capturing it."""
         self.lot = trio.lowlevel.ParkingLot()
         """Where the task that hashes waits."""
         self.diverged: dict[ServerId, tuple[int, bool]] = {}
@@ -80,7 +82,7 @@ class Digests:
     @property
     def is_busy(self) -> bool:
         """Is one being computed, or about to be?"""
-        return bool(self.captured) or None in self.by_index.values()
+        return bool(self.copying_at or self.captured) or None in self.by_index.values()
 
     def newest(self) -> tuple[LogIndex, Digest | None]:
         return next(reversed(self.by_index.items()), (LogIndex(0), None))

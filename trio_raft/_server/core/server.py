@@ -44,6 +44,7 @@ from trio_raft._server.core.addresses import AddressBook
 from trio_raft._server.core.candidacy import Candidacy
 from trio_raft._server.core.change_lot import ChangeLot
 from trio_raft._server.core.command_check import CommandCheck
+from trio_raft._server.core.copies import Copies
 from trio_raft._server.core.counts import Counts
 from trio_raft._server.core.digests import Digests
 from trio_raft._server.core.election_timer import LATE_HEARTBEATS, ElectionTimer
@@ -188,6 +189,7 @@ class Server:
         self.sessions = Sessions()
         self.features = MemberFeatures(config.node_id)
         self.member_limits = MemberLimits()
+        self.copies = Copies()
         self.digests = Digests()
         self.outcomes = Outcomes()
         self.mismatches = Mismatches(self.outcomes, environment.clock, events.publish)

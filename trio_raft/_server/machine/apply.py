@@ -9,6 +9,7 @@ House rules:
 * But the command of an entry that the operator has marked is rejected unseen (``core/rejected_entries.py``).
 * ``Rejected`` is a result.  Any other exception of the machine ends the node, with the index and the term (X4).
 * Entries are applied in bounded batches.  Other tasks run after each one, so a long replay delays no heartbeat (K1).
+* Nothing is applied or restored while the state is copied in steps (``copying.py``).
 * A single call that blocks the event loop for long is reported as an event.
 
 A slow machine (``StateMachine.runs_in_thread``) is called in a thread, and only by the task: ``_apply_in_thread``.
@@ -16,7 +17,6 @@ A slow machine (``StateMachine.runs_in_thread``) is called in a thread, and only
 
 import math
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
 from functools import partial
 from typing import Any, Generic, NoReturn, TypeVar, cast
 
@@ -48,8 +48,9 @@ from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.rejected_entries import refuse
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.tenancy import Tenancy
+from trio_raft._server.machine.copying import Capture, machines_turn
 from trio_raft._server.machine.expiry import Expiry
-from trio_raft._server.machine.hashing import capture_state
+from trio_raft._server.machine.hashing import begin_capture
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
@@ -156,6 +157,8 @@ class Applier(Generic[CommandT, ResultT]):
         self._thread_reached: LogIndex | None = LogIndex(0)
         """The last entry of the last batch in the machine's thread.  None during a batch, and after a failure."""
         self._has_digest = defines_digest(machine)
+        self._at_mark: Capture[object] | None = None
+        """A capture that needs further steps.  The batch ends at its mark, and the task finishes it."""
         self._switches = Switches(server, host, switch_notes, self._stored_through)
         self._seconds = 0.0
         """The log time of the last applied entry, in seconds since 1970."""
@@ -243,7 +246,7 @@ class Applier(Generic[CommandT, ResultT]):
         except (Exception, SystemExit, KeyboardInterrupt) as error:
             # An error of the machine must end the node, not only the caller, which may serve one connection.
             self._failure = error
-        if self._failure is not None or server.state.last_applied < server.applicable_index:
+        if self._failure is not None or self._at_mark or server.state.last_applied < server.applicable_index:
             server.apply_lot.unpark_all()
 
     @trio.lowlevel.enable_ki_protection
@@ -255,7 +258,7 @@ class Applier(Generic[CommandT, ResultT]):
             return
         if first <= self._checked_through or first <= server.rejected.last_marked or server.fence.is_halted:
             return
-        if self._notes is not None and self._notes.is_rewrite_due:
+        if server.copies.running or self._at_mark or (self._notes is not None and self._notes.is_rewrite_due):
             return
         term = log.term_at(first)
         records = log.records(first, last, max_bytes=server.config.limits.max_batch_bytes)
@@ -269,7 +272,11 @@ class Applier(Generic[CommandT, ResultT]):
         while True:
             if self._failure is not None:
                 raise self._failure
-            if snapshots.restore_due:
+            if self._at_mark is not None:
+                await self._finish_capture(self._at_mark)
+            elif server.copies.running:
+                await server.apply_lot.park()
+            elif snapshots.restore_due:
                 await server.journal.shortages.wait_for_descriptors(self._restore)
             elif self._is_check_due:
                 await self._check_replay()
@@ -282,20 +289,24 @@ class Applier(Generic[CommandT, ResultT]):
                 await server.environment.clock.sleep(self._rest)
                 self._rest = 0.0
             else:
-                records, term = await self._next_batch()
-                records = await self._cut_at_mark(records, term)
-                if self._notes is not None and self._notes.is_rewrite_due:
-                    await server.journal.shortages.wait_for_descriptors(partial(self._rewrite, self._notes))
-                # If a snapshot was installed meanwhile, these entries are no longer needed.
-                if not snapshots.restore_due:
-                    if server.machine_thread is None:
-                        self._apply_on_loop(records, term)
-                    else:
-                        await self._apply_in_thread(server.machine_thread, records, term)
-                    server.features.save_soon()
-                if server.state.last_applied < server.applicable_index:
-                    # Let other tasks run.  If there is nothing more to apply, parking does that.
-                    await trio.lowlevel.checkpoint()
+                await self._apply_next()
+
+    async def _apply_next(self) -> None:
+        server = self._server
+        records, term = await self._next_batch()
+        records = await self._cut_at_mark(records, term)
+        if self._notes is not None and self._notes.is_rewrite_due:
+            await server.journal.shortages.wait_for_descriptors(partial(self._rewrite, self._notes))
+        # If a snapshot was installed meanwhile, these entries are no longer needed.  If a copy has begun, they wait.
+        if not server.snapshots.restore_due and not server.copies.running:
+            if server.machine_thread is None:
+                self._apply_on_loop(records, term)
+            else:
+                await self._apply_in_thread(server.machine_thread, records, term)
+            server.features.save_soon()
+        if server.state.last_applied < server.applicable_index:
+            # Let other tasks run.  If there is nothing more to apply, parking does that.
+            await trio.lowlevel.checkpoint()
 
     async def _cut_at_mark(self, records: list[bytes], term: Term) -> list[bytes]:
         """The batch ends before a rejected entry, or has only that one.  Raises StorageError."""
@@ -310,9 +321,7 @@ class Applier(Generic[CommandT, ResultT]):
 
     async def _check_replay(self) -> None:
         """Raises ReplayDiffers."""
-        server = self._server
-        thread = server.machine_thread
-        async with nullcontext() if thread is None else thread.turn:
+        async with machines_turn(self._server):
             await cast("ReplayCheck", self._replay).check_state()
             index = self._checks_at
             self._checks_at = LogIndex(0)
@@ -351,7 +360,7 @@ class Applier(Generic[CommandT, ResultT]):
             stored_through=self._stored_through,
             in_force=self._switches.version,
         )
-        async with nullcontext() if thread is None else thread.turn:
+        async with machines_turn(server):
             try:
                 with server.machine_calls.waiting_for("restore"):
                     worker = Worker.RESTORE if thread is None else Worker.MACHINE
@@ -470,6 +479,8 @@ class Applier(Generic[CommandT, ResultT]):
                     if ticket is not None or links:
                         settle(ticket, index, term, record, result, None)
             elif self._apply_no_command(index, term, record, time):
+                if self._at_mark is not None:
+                    break
                 version = self._switches.version
             else:
                 index = LogIndex(index - 1)  # noqa: PLW2901
@@ -549,7 +560,7 @@ class Applier(Generic[CommandT, ResultT]):
                     self._server.rejected.report_exit(error, index, term)
                 raise
             outcomes.append((result, problem))
-            if _is_failure(problem) or self._stopwatch() - began > THREAD_SECONDS:
+            if _is_failure(problem) or self._at_mark or self._stopwatch() - began > THREAD_SECONDS:
                 break
         if self._notes is not None:
             self._notes.end_batch()
@@ -601,7 +612,27 @@ class Applier(Generic[CommandT, ResultT]):
             if not now and index > self._server.start_index:
                 now = seconds_of(self._server.log_clock.newest)  # The entry has overtaken the first heartbeat.
             if now and now - seconds_of(time) < FRESH_SECONDS:
-                self._server.digests.captured.append((index, capture_state(self._server)))
+                capture = begin_capture(self._server)
+                capture.step()
+                if capture.is_done:
+                    self._keep_capture(index, capture)
+                else:
+                    self._at_mark = capture
+                    self._server.digests.copying_at = index
+
+    async def _finish_capture(self, capture: Capture[object]) -> None:
+        digests = self._server.digests
+        async with machines_turn(self._server):
+            await capture.finish()
+        self._keep_capture(digests.copying_at, capture)
+        self._at_mark = None
+        digests.copying_at = LogIndex(0)
+        digests.lot.unpark_all()
+
+    def _keep_capture(self, index: LogIndex, capture: Capture[object]) -> None:
+        digests = self._server.digests
+        digests.capture_seconds = capture.seconds
+        digests.captured.append((index, capture.result))
 
     def _learn_seed(self) -> None:
         """A server has entries or a snapshot only once its first configuration is settled."""

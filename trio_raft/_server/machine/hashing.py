@@ -4,10 +4,13 @@ They run on the event loop if possible, because a thread delays each of its syst
 """
 
 from collections.abc import Generator
+from functools import partial
 
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.digests import Digest
 from trio_raft._server.core.server import Server
+from trio_raft._server.machine.copying import Capture
+from trio_raft._server.machine.host import MachineHost
 from trio_raft._values import digest_parts
 from trio_raft._values.digest import StateOnDisk, digest_of
 
@@ -17,32 +20,30 @@ HASHING_SHARE = 0.25
 _Steps = Generator[None, None, Digest]
 
 
-def capture_state(server: Server) -> object:
-    """What the machine returns or raises.  Runs where it is called."""
-    stopwatch = server.environment.clock.stopwatch
-    began = stopwatch()
+def begin_capture(server: Server) -> Capture[object]:
+    """Its result is what the machine returns or raises."""
+    host = server.host
+    steps = host.digest_in_steps(partial(_capture_state, host))
+    return Capture(server, "state_digest", steps, is_copy=host.has_digest_of_all_versions)
+
+
+def _capture_state(host: MachineHost) -> object:
     try:
-        return server.host.capture_for_digest()
+        return host.capture_for_digest()
     except Exception as error:
         return error  # It has not changed the state, so the node goes on.
-    finally:
-        server.digests.capture_seconds = stopwatch() - began
 
 
 async def capture_now(server: Server) -> object:
-    """``capture_state`` for a task.  If the machine has a thread, the caller has the turn."""
-    if server.machine_thread is not None:
-        return await server.machine_thread.run("state_digest", capture_state, server)
-    server.stalls.begin()
-    state = capture_state(server)
-    blocked = server.digests.capture_seconds
-    if blocked > server.config.timeouts.loop_blocked_threshold:
-        server.note_blocked(f"{type(server.host.machine).__name__}.state_digest", blocked)
+    """The result of ``begin_capture``.  The caller has ``machines_turn``."""
+    capture = begin_capture(server)
+    state = await capture.finish()
+    server.digests.capture_seconds = capture.seconds
     return state
 
 
 async def hash_state(server: Server, state: object, *, share: float = HASHING_SHARE) -> Digest | Exception:
-    """The digest of what ``capture_state`` has returned, or why there is none."""
+    """The digest of a captured state, or why there is none."""
     environment = server.environment
     outcome: Digest | Exception | None = state if isinstance(state, Exception) else None
     steps = _steps(state, server.host.digest_version())

@@ -233,6 +233,17 @@ class MachineHost:
         yield from ()
         return capture()
 
+    def digest_in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
+        """``in_steps`` for a digest, which may need no copy.  ``capture`` never raises, and may be called twice."""
+        return self.in_steps(capture)
+
+    finds_unsaveable = False
+    """Does ``in_steps`` find every value that would make a snapshot fail?"""
+
+    def why_unsaveable(self) -> str:
+        """Then: which one the last copy has found, without the program's data.  Empty if there was none."""
+        return ""
+
     def digest_version(self) -> int:
         """Members compare their digests only if this is equal."""
         return latest_state_version(self.machine)

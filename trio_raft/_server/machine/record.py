@@ -13,7 +13,7 @@ import logging
 import zlib
 from array import array
 from collections.abc import Iterator
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import attrs
@@ -24,6 +24,7 @@ from trio_raft._server.core.digests import Digest
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.outcomes import UNKNOWN, no_checksums
 from trio_raft._server.core.server import Server
+from trio_raft._server.machine.copying import check_saveable, let_commands_pass, machines_turn
 from trio_raft._server.machine.hashing import capture_now, hash_state
 from trio_raft._types.entry import LOG_START, LogIndex, LogPosition
 from trio_raft._values.digest_parts import packed, unpacked
@@ -145,11 +146,12 @@ class Recorder:
                 await self._record_digest(index, digest)
             if clock.now() >= self._digest_due_at and not server.digests.is_busy:
                 await self._take_digest()
+            await check_saveable(server)
 
     async def _take_digest(self) -> None:
         server = self._server
-        thread = server.machine_thread
-        async with nullcontext() if thread is None else thread.turn:
+        await let_commands_pass(server)
+        async with machines_turn(server):
             index = server.state.last_applied
             if index <= self._state_at or not self._has_state():
                 return

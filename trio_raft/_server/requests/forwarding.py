@@ -279,7 +279,7 @@ async def _is_applied(server: Server, link: LeaderLink, index: LogIndex) -> bool
                 server.fence.require_none()
                 if link is not server.links.current:
                     return False
-        if stalled.cancelled_caught:
+        if stalled.cancelled_caught and not server.copies.running:
             raise server.not_leader()
     return True
 
@@ -449,7 +449,7 @@ class _Tasks:
         applied, since = state.last_applied, self._clock.now()
         while self._clock.now() - since < timeout:
             await self._clock.sleep(timeout / 10)
-            if state.last_applied != applied or not self._link.tickets:
+            if state.last_applied != applied or not self._link.tickets or self._server.copies.running:
                 applied, since = state.last_applied, self._clock.now()
         raise ChannelBroken(self._link.leader, f"this server has applied nothing for {timeout} s")
 

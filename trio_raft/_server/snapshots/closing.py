@@ -22,6 +22,7 @@ from trio_raft._log_text import log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.notes import CLOSING_NOTES, Notes
 from trio_raft._server.core.server import Server
+from trio_raft._server.machine.copying import Capture
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.replay import has_entry
 from trio_raft._server.machine.restoring import ClosingSnapshot
@@ -124,10 +125,9 @@ class ClosingSnapshots:
     async def _take(self, index: LogIndex, history: MachineHistory) -> None:
         server = self._server
         run_blocking = server.environment.run_blocking
-        thread = server.machine_thread
         meta = meta_at(server, server.host.machine, index)
         capture = partial(capture_pieces, server, server.host.machine)
-        pieces = capture() if thread is None else await thread.run("snapshot", capture)
+        pieces = await Capture(server, "snapshot", server.host.in_steps(capture)).finish()
         code = server.host.code_key
         versions = meta.state_version, meta.version_in_force, meta.guest_version
         header = _Header(

@@ -4,7 +4,8 @@ A snapshot is taken after so many entries, so many bytes or so much time (``Conf
 asks for one (``Node.snapshot``).  A machine's host may also want one when a start would replay the log for too long.
 ``core/snapshot_timing.py`` tests the thresholds.
 
-1. Capture: ``StateMachine.snapshot`` is called on the event loop, between two commands.  So the state is consistent.
+1. Capture: ``StateMachine.snapshot`` is called between two commands, so the state is consistent.  A class is first
+   copied in steps (``machine/copying.py``).
 2. Write: a thread iterates over the capture and writes it, in steps.  Meanwhile, further commands are applied.
 3. Compact: once the file is complete and durable, the log is compacted (``core/snapshot_state.py``).
 
@@ -19,7 +20,6 @@ bug in this package ends the node.
 """
 
 from collections.abc import Iterator
-from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
@@ -32,6 +32,7 @@ from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import failure_reason
+from trio_raft._server.machine.copying import Capture, let_commands_pass, machines_turn, report_unsaveable
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.lifetime import is_wrong_thread
 from trio_raft._server.snapshots.capturing import END, STEP_BYTES, capture_pieces, meta_at, next_piece, next_step
@@ -186,7 +187,8 @@ class SnapshotTaker:
             # The disk is full or failing, or the state machine raised.
             reason = error.reason if isinstance(error, SnapshotUnavailable) else failure_reason(error)
             is_quote = isinstance(error, SnapshotUnavailable) and error.__cause__ is not None
-            self._server.events.publish(SnapshotFailed(log_text(error) if is_quote else reason))
+            if not report_unsaveable(self._server):
+                self._server.events.publish(SnapshotFailed(log_text(error) if is_quote else reason))
             unavailable = SnapshotUnavailable(reason)
             unavailable.__cause__ = error
             return unavailable
@@ -204,15 +206,15 @@ class SnapshotTaker:
         snapshots = self._snapshots
         server = self._server
         began = self._clock.now()
+        await let_commands_pass(server)
         while snapshots.restore_due or self._machine_is_ahead():
             await server.change_lot.park()
-        thread = server.machine_thread
         newest = snapshots.newest
         entries = 0
         size = 0
         seconds = 0.0
         try:
-            async with nullcontext() if thread is None else thread.turn:
+            async with machines_turn(server):
                 newest = snapshots.newest
                 index = server.state.last_applied
                 if newest is not None and newest.position.index >= index:
@@ -228,7 +230,7 @@ class SnapshotTaker:
                 size = snapshots.timing.size
                 seconds = snapshots.timing.seconds
                 snapshots.timing.count_anew()
-                pieces = self._capture_now() if thread is None else await thread.run("snapshot", self._capture)
+                pieces = await Capture(server, "snapshot", server.host.in_steps(self._capture)).finish()
                 save_history = self._history.capture(index)
             if save_history is not None:
                 await snapshots.io.run(Worker.SNAPSHOT, save_history)
@@ -248,19 +250,6 @@ class SnapshotTaker:
         """
         server = self._server
         return (self._is_stored or server.host.guards_state) and server.state.last_applied < server.start_index
-
-    def _capture_now(self) -> Iterator[bytes]:
-        """``_capture`` on the event loop."""
-        clock = self._clock
-        server = self._server
-        server.stalls.begin()
-        began = clock.stopwatch()
-        try:
-            return self._capture()
-        finally:
-            blocked = clock.stopwatch() - began
-            if blocked > server.config.timeouts.loop_blocked_threshold:
-                server.note_blocked(f"{type(self._machine).__name__}.snapshot", blocked)
 
     async def _write(self, meta: SnapshotMeta, pieces: Iterator[bytes]) -> StoredSnapshot:
         io = self._snapshots.io

@@ -160,6 +160,8 @@ class Reporter:
     def _digests(self) -> dict[str, Digest | None]:
         digests = self.server.digests
         known = {**digests.by_index, **{index: None for index, _ in digests.captured.copy()}}
+        if digests.copying_at:
+            known[digests.copying_at] = None
         return {report_key(index): digest for index, digest in known.items()}
 
     def _is_stalled(self) -> bool:
@@ -282,12 +284,18 @@ class Reporter:
         """A problem that only an event shows lasts for a while, or until an event that ends it."""
         hub = self.server.events
         refused = self.server.versions.refused
+        failed = hub.last(events.SnapshotFailed, within=90.0, unless=(events.SnapshotTaken, events.SnapshotInstalled))
         if refused is not None and refused[0] > self.server.state.commit_index:
             text = f"it stays behind, because it cannot read the leader's snapshot: {refused[1]}"
             yield self._own("upgrade_needed", text, "Start it with the code that the leader runs. It still votes")
-        elif failed := hub.last(
-            events.SnapshotFailed, within=90.0, unless=(events.SnapshotTaken, events.SnapshotInstalled)
-        ):
+        elif reason := self.server.host.why_unsaveable():
+            yield self._own(
+                "snapshot_failed",
+                f"its state cannot be saved: {reason}",
+                "Remove or replace that value by a command, and correct the code that has stored it. Then run "
+                "trio-raft verify. Until then there are no new snapshots or backups, and the Raft log grows",
+            )
+        elif failed is not None and failed is not self.server.copies.reported:
             yield self._own(
                 "snapshot_failed",
                 str(failed),

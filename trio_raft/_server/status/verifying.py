@@ -17,6 +17,7 @@ from trio_raft._calls.leader_calls import MarkForDigest
 from trio_raft._errors import RaftError
 from trio_raft._log_text import foreign_log_text
 from trio_raft._server.core.digests import indexes_in, report_key
+from trio_raft._server.machine.copying import check_saveable, report_unsaveable
 from trio_raft._server.machine.hashing import hash_state
 from trio_raft._server.requests.forwarding import ask_leader
 from trio_raft._server.status.comparing import (
@@ -72,9 +73,10 @@ class Verifier:
         digests.note(index, None)
         outcome = await hash_state(self._server, state)
         if isinstance(outcome, Exception):
-            digests.failure = foreign_log_text(outcome)
             del digests.by_index[index]
-            self._server.events.publish_problem(DigestFailed(digests.failure), host=self._server.node_id)
+            if not report_unsaveable(self._server):
+                digests.failure = foreign_log_text(outcome)
+                self._server.events.publish_problem(DigestFailed(digests.failure), host=self._server.node_id)
         else:
             digests.failure = ""
             digests.note(index, outcome)
@@ -133,14 +135,17 @@ class Verifier:
         server.digests.diverged = found
         compared = _with_usual_version(digests)
         missing = tuple(member for member in members if member not in compared)
-        return Verification(index, digests, differing_members(digests), missing)
+        reported = (each for _, report in sorted(answers.reports.items()) for each in report.problems)
+        problems = tuple(each for each in reported if each.code in ("snapshot_failed", "digest_failed"))
+        return Verification(index, digests, differing_members(digests), missing, problems)
 
     async def _verify_now_and_then(self) -> None:
         server, last = self._server, Verification(LogIndex(0), {}, (), ())
         while True:
-            await self._clock.sleep(
-                max(server.config.timeouts.verify_interval, server.digests.seconds / PERIODIC_SHARE)
-            )
+            seconds = server.digests.capture_seconds + server.digests.seconds
+            await self._clock.sleep(max(server.config.timeouts.verify_interval, seconds / PERIODIC_SHARE))
+            if not server.host.guards_state:  # Otherwise the recorder does this, and more often.
+                await check_saveable(server)
             if server.leadership is None:
                 server.digests.diverged = {}  # The leader knows better.
             elif len(server.state.configuration.members) > 1:

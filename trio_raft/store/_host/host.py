@@ -110,6 +110,7 @@ class StoreWithOwnHost(StoreHost):
         self.restores_only = not store._guest.has_snapshots
         self.knows_second_format = self._own.knows_second_format
         self.has_digest_of_all_versions = self._own.has_digest_of_all_versions
+        self.finds_unsaveable = self._own.finds_unsaveable
 
     @property
     def guards_state(self) -> bool:
@@ -154,6 +155,12 @@ class StoreWithOwnHost(StoreHost):
 
     def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
         return self._own.in_steps(capture)
+
+    def digest_in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
+        return self._own.digest_in_steps(capture)
+
+    def why_unsaveable(self) -> str:
+        return self._own.why_unsaveable()
 
     def guest_version(self) -> int:
         return self._with_own.guest_version

@@ -1,0 +1,249 @@
+"""A member copies a large state in steps, and reports a value that cannot be saved."""
+
+import threading
+from typing import Any
+
+import attrs
+import pytest
+import trio
+
+import trio_raft
+from tests.support.status import problem, until_status
+from trio_raft import command
+from trio_raft._classes.host import ClassHost
+from trio_raft._cli.cluster.output import verification_lines
+from trio_raft.testing import ClusterSettings
+
+STEP_SECONDS = 0.01
+
+
+class Shelf(trio_raft.Replicated):
+    count: int = 0
+    items: dict[str, Any] = {}
+
+    @command
+    def add(self) -> int:
+        self.count += 1
+        self.items[f"item {self.count}"] = [self.count]
+        return self.count
+
+    @command
+    def fill(self, count: int) -> None:
+        self.items.update({str(number): [number] for number in range(count)})
+
+    @command
+    def spoil(self) -> None:
+        self.items["secret"] = [0, threading.Lock()]
+
+    @command
+    def mend(self) -> None:
+        del self.items["secret"]
+
+
+class InThread(Shelf):
+    runs_in_thread = True
+
+
+class Unguarded(Shelf):
+    guards_state = False
+
+
+class OwnDigest(Shelf):
+    def state_digest(self):
+        return self.count
+
+
+class ExtendedDigest(Shelf):
+    def state_digest(self):
+        return super().state_digest(), self.count
+
+
+@attrs.define
+class SlowCopies:
+    """Makes the next copies of some machines take virtual time."""
+
+    due: dict = attrs.field(factory=dict)
+    """Seconds, by the id of the machine."""
+    running: int = 0
+    made: int = 0
+
+    def next_takes(self, seconds, *machines):
+        self.due |= {id(machine): seconds for machine in machines}
+
+    async def begun(self):
+        while not self.running:  # noqa: ASYNC110
+            await trio.sleep(STEP_SECONDS)
+
+
+@pytest.fixture
+def slow(monkeypatch):
+    copies = SlowCopies()
+    in_steps = ClassHost.in_steps
+
+    def slowly(host, capture):
+        count = host.machine.count
+        ends = trio.current_time() + copies.due.pop(id(host.machine), 0)
+        copies.made += 1
+        copies.running += 1
+        try:
+            while trio.current_time() < ends:
+                trio.lowlevel.current_clock().jump(STEP_SECONDS / copies.running)
+                yield
+                assert host.machine.count == count
+        finally:
+            copies.running -= 1
+        return (yield from in_steps(host, capture))
+
+    monkeypatch.setattr(ClassHost, "in_steps", slowly)
+    return copies
+
+
+async def begin(cluster):
+    leader = await cluster.wait_leader()
+    await leader.propose(Shelf.add())
+    await trio.sleep(3)
+    return leader
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cls", [Shelf, InThread])
+@pytest.mark.parametrize("call", ["snapshot", "verify"])
+async def test_a_long_copy_only_delays_commands(raft_cluster, slow, cls, call):
+    """It takes longer than every timeout."""
+    timeouts = trio_raft.Timeouts(replication_stall_timeout=5.0)
+    async with raft_cluster(cls, ClusterSettings(timeouts=timeouts)) as cluster, trio.open_nursery() as nursery:
+        leader = await begin(cluster)
+        term = leader.term
+        slow.next_takes(7, cluster.machines[leader.node_id])
+        nursery.start_soon(getattr(leader, call))
+        await slow.begun()
+        if cls is Shelf:
+            assert await leader.read(lambda shelf: shelf.count) == 1
+        nursery.start_soon(leader.propose, Shelf.add())
+        await trio.sleep(6)
+        assert {each.code for each in (await leader.status()).problems} <= {"lagging"}
+        assert [machine.count for machine in cluster.machines.values()].count(2) == 2
+        assert slow.running
+        assert await leader.propose(Shelf.add()) == 3
+        verification = await leader.verify()
+        assert (verification.diverged, verification.missing, leader.term) == ((), (), term)
+
+
+async def test_verify_waits_for_a_member_that_copies(raft_cluster, slow):
+    async with raft_cluster(Shelf) as cluster:
+        leader = await begin(cluster)
+        slow.next_takes(2, *cluster.machines.values())
+        verification = await leader.verify()
+        assert (len(verification.digests), verification.diverged) == (3, ())
+
+
+async def test_a_cancelled_snapshot_lets_commands_go_on(raft_cluster, slow):
+    async with raft_cluster(Shelf, size=1) as cluster:
+        node = await begin(cluster)
+        slow.next_takes(1000, *cluster.machines.values())
+        with trio.move_on_after(0.5) as scope:
+            await node.snapshot()
+        assert scope.cancelled_caught
+        with trio.fail_after(1):
+            assert await node.propose(Shelf.add()) == 2
+
+
+async def test_one_snapshot_after_the_other_does_not_starve_commands(raft_cluster, slow):
+    async def take_snapshots():
+        while True:
+            slow.next_takes(0.5, *cluster.machines.values())
+            await node.snapshot()
+
+    limits = trio_raft.Limits(apply_batch_entries=1)
+    async with raft_cluster(Shelf, ClusterSettings(size=1, limits=limits)) as cluster, trio.open_nursery() as nursery:
+        node = await begin(cluster)
+        nursery.start_soon(take_snapshots)
+        await slow.begun()
+        with trio.fail_after(1):
+            async with trio.open_nursery() as callers:
+                for _ in range(100):
+                    callers.start_soon(node.propose, Shelf.add())
+        assert await node.read(lambda shelf: shelf.count) == 101
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.slow
+async def test_a_read_that_changes_the_state_during_a_copy_fails_only_the_snapshot(raft_cluster):
+    async def disturb():
+        for number in range(1000):
+            machine.items[f"new {number}"] = None
+            await trio.lowlevel.checkpoint()
+
+    async with raft_cluster(Shelf, size=1) as cluster:
+        node = await begin(cluster)
+        [machine] = cluster.machines.values()
+        await node.propose(Shelf.fill(10_000))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(disturb)
+            with pytest.raises(trio_raft.SnapshotUnavailable, match="changed"):
+                await node.snapshot()
+        for number in range(1000):
+            del machine.items[f"new {number}"]
+        assert await node.propose(Shelf.add()) == 2
+        await until_status(node, "healthy", within=3)
+
+
+@pytest.mark.parametrize(("cls", "copies"), [(Shelf, 1), (OwnDigest, 0), (ExtendedDigest, 1)])
+async def test_a_digest_has_a_copy_only_if_it_needs_one(raft_cluster, slow, cls, copies):
+    async with raft_cluster(cls, size=1) as cluster:
+        node = await begin(cluster)
+        await trio.sleep(0.2)
+        before = slow.made
+        assert (await node.verify()).missing == ()
+        assert slow.made - before == copies
+
+
+@pytest.mark.parametrize(
+    ("cls", "size", "seconds"),
+    [(Shelf, 3, 3), (Shelf, 1, 3), (InThread, 1, 3), (OwnDigest, 1, 3), (ExtendedDigest, 1, 3), (Unguarded, 1, 11)],
+)
+async def test_status_reports_an_unsaveable_value_until_it_is_gone(raft_cluster, cls, size, seconds):
+    async with raft_cluster(cls, size=size) as cluster:
+        leader = await begin(cluster)
+        await leader.propose(Shelf.spoil())
+        failed = [("snapshot_failed", name) for name in cluster.ids]
+        status = await until_status(leader, "degraded", *failed, within=seconds)
+        for each in status.problems:
+            assert f"{cls.__name__}.items[...][1] cannot be saved: its type is lock" in each.text
+            assert "secret" not in each.text
+            assert each.remedy.startswith("Remove or replace that value by a command")
+        assert (await leader.verify()).problems == status.problems
+        with pytest.raises(trio_raft.SnapshotUnavailable, match=r"items\['secret'\]\[1\]"):
+            await leader.snapshot()
+        assert await leader.propose(Shelf.add()) == 2
+        await leader.propose(Shelf.mend())
+        await until_status(leader, "healthy", within=seconds)
+
+
+async def test_verify_reports_an_unsaveable_value_at_once(raft_cluster):
+    async with raft_cluster(Shelf, size=1) as cluster:
+        node = await begin(cluster)
+        await node.propose(Shelf.spoil())
+        verification = await node.verify()
+        assert "Shelf.items[...][1]" in problem(verification, "snapshot_failed").text
+        assert "Shelf.items[...][1]" in "\n".join(verification_lines(attrs.asdict(verification)))
+        await node.propose(Shelf.mend())
+        verification = await node.verify()
+        assert (verification.missing, verification.problems) == ((), ())
+
+
+async def test_an_unsaveable_value_is_logged_once_a_minute(raft_cluster):
+    async with raft_cluster(Shelf, size=1) as cluster:
+        node = await begin(cluster)
+        seen = []
+        with node.events() as events:
+            await node.propose(Shelf.spoil())
+            for _ in range(9):
+                await node.propose(Shelf.add())
+                await node.verify()
+                await trio.sleep(10)
+            await node.propose(Shelf.mend())
+            with trio.move_on_after(1):
+                async for event in events:
+                    seen.append(type(event))  # noqa: PERF401  # A cancel ends the loop.
+        assert (seen.count(trio_raft.events.SnapshotFailed), seen.count(trio_raft.events.DigestFailed)) == (2, 0)

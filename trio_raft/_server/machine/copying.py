@@ -1,0 +1,155 @@
+"""Capturing the state for a snapshot or a digest, in the steps of ``MachineHost.in_steps``.
+
+Between the steps the event loop runs, but the apply task waits (``Copies.running``).  A copy also finds a value that
+cannot be saved.  So when there is no other reason for one, a server makes one now and then, just to look.
+
+House rule: a capture of one step has no checkpoint on the event loop, and holds nothing up.
+"""
+
+from collections.abc import Generator
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import Generic, TypeVar
+
+import trio
+
+from trio_raft._runtime.environment import no_work
+from trio_raft._server.core.machine_thread import THREAD_SECONDS
+from trio_raft._server.core.server import Server
+from trio_raft.events import SnapshotFailed
+
+T = TypeVar("T")
+
+CHECK_SHARE = 0.005
+"""Of the time, for copies that only look for a value that cannot be saved."""
+
+CHECK_PAUSE_SECONDS = 0.5
+"""At least, between any copy and such a one."""
+
+REPORT_SECONDS = 60.0
+"""Between two events about such a value."""
+
+
+class Capture(Generic[T]):
+    """One capture.  Nothing may be applied between its first step and ``finish``."""
+
+    def __init__(self, server: Server, name: str, steps: Generator[None, None, T], *, is_copy: bool = True) -> None:
+        """``name``: the machine's method.  ``is_copy``: do the steps update ``MachineHost.why_unsaveable``?"""
+        self._server = server
+        self._name = name
+        self._steps = steps
+        self._is_copy = is_copy
+        self._stopwatch = server.environment.clock.stopwatch
+        self.seconds = 0.0
+        """That the steps have taken so far."""
+        self.is_done = False
+        self.result: T
+        """Once it is done."""
+
+    def step(self) -> None:
+        """Runs where the machine is called.  Raises what the capture raises."""
+        began = self._stopwatch()
+        try:
+            next(self._steps)
+        except StopIteration as done:
+            self.result = done.value
+            self.is_done = True
+        finally:
+            self.seconds += self._stopwatch() - began
+
+    async def finish(self) -> T:
+        """Run the remaining steps.  The caller has ``machines_turn``.  Raises what the capture raises."""
+        server = self._server
+        copies = server.copies
+        index = server.state.last_applied
+        try:
+            await self._advance()
+            if not self.is_done:
+                await self._hold_and_finish()
+        finally:
+            if self._is_copy:
+                copies.index = index
+                copies.seconds = self.seconds
+                copies.ended_at = server.environment.clock.now()
+        return self.result
+
+    async def _hold_and_finish(self) -> None:
+        server = self._server
+        server.copies.running += 1
+        try:
+            while not self.is_done:
+                await trio.lowlevel.checkpoint()
+                await self._advance()
+        finally:
+            server.copies.running -= 1
+            server.copies.delayed_through = server.applicable_index
+            server.apply_lot.unpark_all()
+            server.change_lot.unpark_all()
+
+    async def _advance(self) -> None:
+        server = self._server
+        if server.machine_thread is not None:
+            await server.machine_thread.run(self._name, self._steps_in_thread)
+            return
+        began = server.stalls.begin()
+        try:
+            self.step()
+        finally:
+            blocked = self._stopwatch() - began
+            if blocked > server.config.timeouts.loop_blocked_threshold:
+                server.note_blocked(f"{type(server.host.machine).__name__}.{self._name}", blocked)
+
+    def _steps_in_thread(self) -> None:
+        """It returns soon, so that a cancel ends the copy, and nobody takes it for a call that hangs."""
+        until = self.seconds + THREAD_SECONDS
+        while not self.is_done and self.seconds < until:
+            self.step()
+
+
+def machines_turn(server: Server) -> AbstractAsyncContextManager[None]:
+    """In the block, the machine's thread runs only the caller's calls.  No checkpoint if there is no such thread."""
+    return nullcontext() if server.machine_thread is None else server.machine_thread.turn
+
+
+async def let_commands_pass(server: Server) -> None:
+    """Before a copy: wait for the one that runs, and for the commands that it has delayed.
+
+    They get as much time as it took.  No checkpoint after a capture of one step.
+    """
+    copies = server.copies
+    while copies.running:
+        await server.change_lot.park()
+    if server.state.last_applied < copies.delayed_through:
+        with server.environment.clock.move_on_at(copies.ended_at + copies.seconds):
+            while server.state.last_applied < copies.delayed_through:
+                await server.change_lot.park()
+
+
+async def check_saveable(server: Server) -> None:
+    """Copy the state if that is due, and report a value that cannot be saved.  No checkpoint if it is not due."""
+    if _is_check_due(server):
+        async with machines_turn(server):
+            if _is_check_due(server):
+                await Capture(server, "snapshot", server.host.in_steps(no_work)).finish()
+    report_unsaveable(server)
+
+
+def _is_check_due(server: Server) -> bool:
+    copies = server.copies
+    applied = server.state.last_applied
+    pause = max(CHECK_PAUSE_SECONDS, copies.seconds / CHECK_SHARE)
+    return (
+        server.host.finds_unsaveable
+        and applied > copies.index
+        and applied >= server.start_index
+        and server.environment.clock.now() >= copies.ended_at + pause
+        and not (copies.running or server.snapshots.restore_due or server.fence.is_halted)
+    )
+
+
+def report_unsaveable(server: Server) -> bool:
+    """Has the last copy found a value that cannot be saved?  Then publish that, unless it was done lately."""
+    reason = server.host.why_unsaveable()
+    if reason and server.events.last(SnapshotFailed, within=REPORT_SECONDS) is None:
+        server.copies.reported = SnapshotFailed(reason)
+        server.events.publish(server.copies.reported)
+    return bool(reason)
