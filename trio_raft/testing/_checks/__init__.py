@@ -9,7 +9,8 @@ violation.
 
 **Failures**: ``run_checker`` decides whether an injected fault explains that a node failed.
 
-**State machines**: ``equality`` says when two of the user's machines hold the same state, with ``value_comparison`` for
-single values and ``sqlite_rows`` for databases.  ``state_comparison`` compares their snapshots, and replays the log.
+**State machines**: ``equality`` says when two of the user's machines hold the same state, with ``sqlite_rows`` for
+databases.  For single values, ``value_equality`` is a quick test, and ``value_comparison`` names the differences by way
+of ``object_graph``.  ``state_comparison`` compares their snapshots, and replays the log.
 ``result_comparison`` compares their results.
 """

@@ -17,8 +17,10 @@ from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._server.machine.host import host_of
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Committed, SavedState, StateMachine
+from trio_raft.testing._checks.object_graph import fields
 from trio_raft.testing._checks.sqlite_rows import connections_of, database_of, rows_of
-from trio_raft.testing._checks.value_comparison import Parts, compare, fields, parts, values_in
+from trio_raft.testing._checks.value_comparison import Parts, compare, parts, values_in
+from trio_raft.testing._checks.value_equality import are_equal
 from trio_raft.testing._world.machine_files import path_in
 from trio_raft.testing._world.own_storage import MakeMachine, Storage
 
@@ -104,7 +106,7 @@ class Equality:
         ``names`` says where each state was seen, for example ("after a restore", "without").
         """
         if self.by_method:
-            if one.machine == other.machine:
+            if are_equal(one.machine, other.machine):
                 return ""
             lines = compare(self.parts(one), self.parts(other), names=names)
             return lines or f"  {type(one.machine).__name__}.__eq__ says that two machines with equal attributes differ"
@@ -125,9 +127,9 @@ def _has_database(machine: AnyMachine) -> bool:
 
 
 def _have_equal_attributes(one: Compared, other: Compared) -> bool:
-    """Much faster than their parts, for a large state."""
+    """Faster than their parts.  It also leaves out what the ``__eq__`` of a record leaves out."""
     with suppress(Exception):
-        return one.attributes() == other.attributes()
+        return are_equal(one.attributes(), other.attributes())
     return False
 
 

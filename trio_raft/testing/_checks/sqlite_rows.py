@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trio_raft._sqlite.machine import ReplicatedSQLite
-from trio_raft.testing._checks.value_comparison import Parts, fields, objects_in
+from trio_raft.testing._checks.object_graph import fields
+from trio_raft.testing._checks.value_comparison import Parts, objects_in
 from trio_raft.testing._world.machine_files import sqlite_files
 
 if TYPE_CHECKING:

@@ -4,27 +4,35 @@
 ``accounts['ann'].balance``.  Two values are equal if their parts are equal.  So a comparison needs no ``__eq__``, works
 between two processes, and can show the parts that differ instead of two long texts.
 
-What a state machine may change without harm makes no difference here: the order of a set or a dict, a tuple in place of
-a list, another class of mapping, and the address of an object in memory.
+What a state machine may change without harm makes no difference here: the order of a set or a plain dict, a tuple in
+place of a list, another class of mapping, and the address of an object in memory.
+
+Time and space grow with the number of objects (``object_graph``).  A small object is described at each of its places.
+Any other is described at its *home*, the first of its nearest places, and the other places name that one.
 
 House rule: nothing here changes the value, except ``reorder_sets``, and this changes only the order.
 """
 
-import enum
-import sys
-from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
-from types import BuiltinFunctionType, FunctionType, MemberDescriptorType, MethodType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
-from trio_raft._values.sql_rows import is_row_class
+from trio_raft.testing._checks.object_graph import (
+    ORDER,
+    PLAIN,
+    SMALL,
+    Object,
+    explore,
+    fingerprint,
+    look_into,
+    plain_text,
+)
 
 Parts = Mapping[str, str]
 """The description of each part of a value, by its place."""
 
-MOST_PARTS = 200_000
+MOST_PARTS = 2_000_000
 """The rest of a larger value is not looked at."""
 
 LINES_SHOWN = 4
@@ -33,105 +41,76 @@ LINES_SHOWN = 4
 TEXT_SHOWN = 60
 """How many characters of each part it shows."""
 
-LIBRARIES = sys.stdlib_module_names | {"trio", "trio_raft"}
-"""Their classes have no attributes that belong to a user's state."""
+LEVELS_SHOWN = 12
+"""After each so many levels, the middle of a place is left out.  Otherwise a chain would need quadratic space."""
 
-_PLAIN = (str, bytes, int, float, complex, type(None), enum.Enum)
-_NAMED = (type, FunctionType, BuiltinFunctionType, MethodType, ModuleType)
+
+class _Home(NamedTuple):
+    place: str
+    prefix: str
+    """How the places of its parts begin."""
 
 
 def parts(value: object, place: str = "") -> Parts:
     """Describe every part of the value.  ``place`` is a name for the value itself."""
+    if isinstance(value, PLAIN):
+        return {place: plain_text(value)}
     found: dict[str, str] = {}
-    _add_parts(value, place, found, set())
-    return found
+    # The members of a set may have one name.  They have no order, so their texts are sorted.
+    further: dict[str, list[str]] = {}
+    for name, text in _described(explore(value, most_objects=MOST_PARTS), place):
+        if len(found) >= MOST_PARTS:
+            break
+        if name in found:
+            further.setdefault(name, [found[name]]).append(text)
+        found[name] = text
+    return found | {name: " and ".join(sorted(texts)) for name, texts in further.items()}
 
 
-def _add_parts(value: Any, place: str, found: dict[str, str], enclosing: set[int]) -> None:
-    if len(found) >= MOST_PARTS:
-        return
-    if isinstance(value, _PLAIN):
-        found[place] = _plain_text(value)
-        return
-    if id(value) in enclosing:
-        found[place] = "an object that contains itself"
-        return
-    summary, inner = _look_into(value)
-    found[place] = summary
-    enclosing.add(id(value))
-    for name, each in inner:
-        _add_parts(each, f"{place}{name}", found, enclosing)
-    enclosing.discard(id(value))
+def _described(root: Object, root_place: str) -> Iterator[tuple[str, str]]:
+    """Places and texts.  An object comes just before its parts."""
+    homes = _homes(root, root_place)
+    done: set[Object] = set()
+    waiting: list[tuple[str, Object | str]] = [(root_place, root)]
+    while waiting:
+        place, part = waiting.pop()
+        if isinstance(part, str):
+            yield place, part
+            continue
+        prefix = place
+        if part.size > SMALL:
+            home = homes[part]
+            if place != home.place or part in done:
+                yield place, f"the same as {home.place}" if home.place else "an object that contains itself"
+                continue
+            done.add(part)
+            prefix = home.prefix
+        yield place, part.summary
+        waiting += [(prefix + name, each) for name, each in reversed(part.parts())]
 
 
-def _look_into(value: Any) -> tuple[str, Iterator[tuple[str, Any]]]:
-    """A summary of a value that is not plain, and what it contains, by name."""
-    cls = _class_of(value)
-    if issubclass(cls, Mapping):
-        return _count(value), ((f"[{_as_text(key)}]", item) for key, item in list(value.items()))
-    if issubclass(cls, list | tuple | deque) or is_row_class(cls):
-        return _count(value), ((f"[{number}]", item) for number, item in enumerate(value))
-    if issubclass(cls, set | frozenset):
-        return _count(value), ((f"{{{_as_text(item)}}}", True) for item in list(value))
-    if isinstance(value, _NAMED):
-        return getattr(value, "__qualname__", value.__name__), iter(())
-    if hasattr(cls, "tolist"):  # arrays
-        return cls.__name__, iter([("", value.tolist())])
-    if _library(cls) in LIBRARIES:
-        text = repr(value)
-        # The address of a lock, for example, says nothing.
-        return cls.__name__ if " at 0x" in text else text, iter(())
-    return cls.__name__, ((f".{name}", each) for name, each in fields(value).items())
+def _homes(root: Object, root_place: str) -> dict[Object, _Home]:
+    """Of the objects that are not small."""
+    homes: dict[Object, _Home] = {}
+    level = {root: root_place} if root.size > SMALL else {}
+    depth = 0
+    while level:
+        homes |= {each: _Home(place, _shortened(place, depth)) for each, place in level.items()}
+        following: dict[Object, str] = {}
+        for owner in level:
+            for name, part in owner.parts():
+                if isinstance(part, Object) and part.size > SMALL and part not in homes:
+                    place = homes[owner].prefix + name
+                    following[part] = min(following.get(part, place), place)
+        level = following
+        depth += 1
+    return homes
 
 
-def _count(value: Any) -> str:
-    return f"{len(value)} item{'' if len(value) == 1 else 's'}"
-
-
-def _plain_text(value: object) -> str:
-    """Python refuses to write a very long integer in decimal."""
-    return hex(value) if isinstance(value, int) and value.bit_length() > 2000 else repr(value)
-
-
-def _as_text(value: Any) -> str:
-    """A key or a member of a set, as one text that is the same in every process."""
-    if isinstance(value, _PLAIN):
-        return _plain_text(value)
-    if issubclass(type(value), tuple):
-        return f"({', '.join(map(_as_text, value))})"
-    return " ".join(f"{place}={text}" for place, text in sorted(parts(value).items()))
-
-
-def fields(value: Any) -> dict[str, Any]:
-    """The attributes of an object that hold data.  Those of its class count, too: they may be defaults, or shared."""
-    cls = _class_of(value)
-    found = {name: getattr(value, name) for name in _class_names(cls) if hasattr(value, name)}
-    return {**found, **getattr(value, "__dict__", {})}
-
-
-@lru_cache(maxsize=256)
-def _class_names(cls: type) -> tuple[str, ...]:
-    """The names of slots, and of data in the class and in its base classes, but not in those of libraries."""
-    return tuple(
-        name
-        for base in reversed(cls.__mro__)
-        if _library(base) not in LIBRARIES
-        for name, item in vars(base).items()
-        if not name.startswith(("__", "_abc_")) and _holds_data(item)
-    )
-
-
-def _holds_data(item: object) -> bool:
-    """Whether this item of a class is a slot or a value, and not a method or a property."""
-    return isinstance(item, MemberDescriptorType) or not hasattr(type(item), "__get__")
-
-
-def _class_of(value: object) -> Any:
-    return type(value)
-
-
-def _library(cls: type) -> str:
-    return cls.__module__.partition(".")[0]
+def _shortened(place: str, depth: int) -> str:
+    if not depth or depth % LEVELS_SHOWN or len(place) <= TEXT_SHOWN:
+        return place
+    return f"{place[: TEXT_SHOWN // 2]}… (level {depth}, #{fingerprint(place)}) "
 
 
 def compare(one: Parts, other: Parts, *, names: tuple[str, str]) -> str:
@@ -140,6 +119,8 @@ def compare(one: Parts, other: Parts, *, names: tuple[str, str]) -> str:
     ``names`` says where each value was seen, for example ("after a restore", "without").
     """
     places = [place for place in {**one, **other} if one.get(place) != other.get(place)]
+    # A plain dict equals an ``OrderedDict`` in any order.
+    places = [place for place in places if not place.endswith(ORDER) or (place in one and place in other)]
     lines: list[str] = []
     for place in places[:LINES_SHOWN]:
         texts = _excerpts(one.get(place, "missing"), other.get(place, "missing"))
@@ -184,7 +165,7 @@ def _fillers(count: int) -> list[object]:
 
 def objects_in(value: object) -> list[Any]:
     """The value and the objects in it, each once.  Plain values and the members of sets are left out."""
-    return [each for each in values_in(value) if not isinstance(each, _PLAIN)]
+    return [each for each in values_in(value) if not isinstance(each, PLAIN)]
 
 
 def values_in(value: object) -> list[Any]:
@@ -196,8 +177,8 @@ def values_in(value: object) -> list[Any]:
         each = waiting.pop()
         if isinstance(each, str):
             texts.append(each)
-        elif not isinstance(each, _PLAIN) and id(each) not in found:
+        elif not isinstance(each, PLAIN) and id(each) not in found:
             found[id(each)] = each
             with suppress(Exception):
-                waiting.extend(inner for _, inner in _look_into(each)[1])
+                waiting.extend(inner for _, inner in look_into(each)[1])
     return [*found.values(), *texts]

@@ -274,6 +274,7 @@ class _Check:
         sees_state = restarts is None or self.replicas.equality.by_method
         for index, step in enumerate(self._steps, start=1):
             outcome = self._apply_first(index, step, plain)
+            self._check_saveable(index, plain)
             sees_state = sees_state or plain.state() != self._empty
             if step.data is not None:
                 self._check_travel(index, outcome)
@@ -315,6 +316,16 @@ class _Check:
             problem = f"it needs version {missing.version} ({missing.problem})"
             raise self._fail(index, problem, OLD_TABLES, f"{missing.advice(type(command).__qualname__)}.")
         return outcome
+
+    def _check_saveable(self, index: int, replica: Replica) -> None:
+        """Before the comparisons, which such a value may disturb.  The snapshot of a class changes nothing."""
+        for machine in host_of(replica.machine).machines:
+            if isinstance(machine, Replicated) and not isinstance(machine, ReplicatedSQLite):
+                try:
+                    with replica.here.entered():
+                        machine.snapshot()
+                except ValueError as error:
+                    raise self._fail(index, "it leaves a value that no snapshot can hold", f"  {error}") from None
 
     def _check_expiries(self, replica: Replica, index: int) -> None:
         """Few things expire in the seconds that the commands take."""

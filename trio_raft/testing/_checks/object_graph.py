@@ -1,0 +1,227 @@
+"""The objects in a value of the user, for ``value_comparison``.  Each is looked into once, and without recursion.
+
+House rule: a name or a text is the same in every process, whatever the order of sets and dicts.
+"""
+
+import enum
+import math
+import sys
+from collections import OrderedDict, UserList, deque
+from collections.abc import Hashable, Iterator, Mapping
+from functools import lru_cache
+from hashlib import blake2b
+from types import BuiltinFunctionType, FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
+from typing import Any, NamedTuple
+
+from trio_raft._values.classes import cached_names, is_record, type_of
+from trio_raft._values.sql_rows import is_row_class
+
+SMALL = 100
+"""An object with at most so many parts, counted as in a tree, is *small*."""
+
+LONGEST_KEY = 300
+"""Characters of the text of a compound key or member."""
+
+ORDER = " (order)"
+"""The name of the part of an ``OrderedDict`` that lists its keys."""
+
+LIBRARIES = sys.stdlib_module_names | {"trio", "trio_raft"}
+"""Their classes have no attributes that belong to a user's state."""
+
+PLAIN = (str, bytes, int, float, complex, type(None), enum.Enum)
+_NAMED = (type, FunctionType, BuiltinFunctionType, MethodType, ModuleType)
+
+
+class Key(NamedTuple):
+    """In place of a name: a key of a mapping, or a member of a set, that is not plain."""
+
+    value: Any
+    is_member: bool
+
+
+class Object:
+    """A value that is not plain."""
+
+    __slots__ = ("_text", "inner", "size", "summary", "value")
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+        self.summary = ""
+        self.inner: list[tuple[str | Key, Object | str]] = []
+        """What it holds, by name.  A plain value is its text, and the value of a ``Key`` is an ``Object``."""
+        self.size = math.inf
+        """Its parts as in a tree, counted up to one more than ``SMALL``.  Infinite if it leads to a cycle."""
+        self._text = ""
+
+    def parts(self) -> "list[tuple[str, Object | str]]":
+        """By their names, which may be equal for two keys.  A key that is not small is a part, too."""
+        found: list[tuple[str, Object | str]] = []
+        for name, part in self.inner:
+            if isinstance(name, str):
+                found.append((name, part))
+                continue
+            key: Object = name.value
+            if name.is_member or key.size > SMALL:
+                found.append((f"{{{key.text()}}}", key if key.size > SMALL else part))
+            if not name.is_member:
+                found.append((f"[{key.text()}]", part))
+        if isinstance(self.value, OrderedDict):
+            found.append((ORDER, "".join(name for name, _ in found if name.startswith("["))))
+        return found
+
+    def text(self) -> str:
+        """As a key or a member.  It leaves out the objects inside that are not small."""
+        if not self._text:
+            inner = [(_brief(name).removeprefix("."), _brief(part)) for name, part in self.inner]
+            if _is_sequence(type_of(self.value)):
+                text = f"({', '.join(part for _, part in inner)})"
+            else:
+                inner = inner if isinstance(self.value, OrderedDict) else sorted(inner)
+                text = f"{self.summary}({', '.join(map('='.join, inner))})"
+            self._text = text if len(text) <= LONGEST_KEY else f"{text[: LONGEST_KEY // 2]}… #{fingerprint(text)}"
+        return self._text
+
+
+def _brief(part: Key | Object | str) -> str:
+    if isinstance(part, str):
+        return part
+    found: Object = part.value if isinstance(part, Key) else part
+    return found.text() if found.size <= SMALL else "…"
+
+
+def fingerprint(text: str) -> str:
+    return blake2b(text.encode(errors="surrogatepass"), digest_size=6).hexdigest()
+
+
+def explore(value: object, *, most_objects: int) -> Object:
+    """For a value that is not plain.  Further objects count as empty.
+
+    A restore may copy a shared object.  So equal objects become one, unless they are small or lead to a cycle.
+    """
+    root = Object(value)
+    objects = {id(value): root}
+    first_equal: dict[Hashable, Object] = {}
+    met: list[object] = []  # So that no other object gets one of their ids.
+
+    def fill(one: Object) -> Iterator[Object]:
+        """Yields each new object inside, which must be complete before this goes on."""
+        one.summary, inner = look_into(one.value)
+        size: float = 1
+        for name, item in inner if len(objects) <= most_objects else ():
+            found: list[Any] = []
+            for each in (item,) if isinstance(name, str) else (item, name.value):
+                if isinstance(each, PLAIN):
+                    size += 1
+                    found.append(plain_text(each))
+                    continue
+                if id(each) not in objects:
+                    met.append(each)
+                    objects[id(each)] = Object(each)
+                    yield objects[id(each)]
+                size += objects[id(each)].size
+                found.append(objects[id(each)])
+            one.inner.append((name if isinstance(name, str) else Key(found[1], name.is_member), found[0]))
+        one.size = size if size == math.inf else min(size, SMALL + 1)
+        if SMALL < one.size < math.inf and one is not root:
+            objects[id(one.value)] = first_equal.setdefault(_content(one), one)
+
+    unfinished = [fill(root)]
+    while unfinished:
+        if (new := next(unfinished[-1], None)) is None:
+            unfinished.pop()
+        else:
+            unfinished.append(fill(new))
+    return root
+
+
+def _content(one: Object) -> Hashable:
+    """Equal for equal objects, if those inside that are not small have become one already."""
+    parts = [(name, _content_of_part(part)) for name, part in one.parts()]
+    return one.summary, tuple(sorted(parts))
+
+
+def _content_of_part(part: Object | str) -> str:
+    if isinstance(part, str):
+        return part
+    return f"@{id(part)}" if part.size > SMALL else part.text()
+
+
+def look_into(value: Any) -> tuple[str, list[tuple[str | Key, Any]]]:
+    """A summary of a value that is not plain, and what it contains, by name."""
+    cls = type_of(value)
+    if issubclass(cls, Mapping):
+        return _count(value), [(_name_of(key, is_member=False), item) for key, item in list(value.items())]
+    if _is_sequence(cls):
+        return _count(value), [(f"[{number}]", item) for number, item in enumerate(value)]
+    if issubclass(cls, set | frozenset):
+        return _count(value), [(_name_of(item, is_member=True), True) for item in list(value)]
+    if isinstance(value, _NAMED):
+        return getattr(value, "__qualname__", value.__name__), []
+    if hasattr(cls, "tolist"):  # arrays
+        items = value.tolist()
+        return (plain_text(items), []) if isinstance(items, PLAIN) else look_into(items)
+    if _library(cls) in LIBRARIES and cls is not SimpleNamespace:
+        text = repr(value)
+        # The address of a lock, for example, says nothing.
+        return cls.__name__ if " at 0x" in text else text, []
+    return cls.__name__, [(f".{name}", each) for name, each in state_fields(value).items()]
+
+
+@lru_cache(maxsize=256)
+def _is_sequence(cls: type) -> bool:
+    return issubclass(cls, list | tuple | deque | UserList) or is_row_class(cls)
+
+
+def _name_of(key: object, *, is_member: bool) -> str | Key:
+    if not isinstance(key, PLAIN):
+        return Key(key, is_member)
+    return f"{{{plain_text(key)}}}" if is_member else f"[{plain_text(key)}]"
+
+
+def _count(value: Any) -> str:
+    return f"{len(value)} item{'' if len(value) == 1 else 's'}"
+
+
+def plain_text(value: object) -> str:
+    """Python refuses to write a very long integer in decimal."""
+    return hex(value) if isinstance(value, int) and value.bit_length() > 2000 else repr(value)
+
+
+def fields(value: Any) -> dict[str, Any]:
+    """The attributes of an object that hold data.  Those of its class count, too: they may be defaults, or shared."""
+    found = {name: getattr(value, name) for name in _class_names(type_of(value)) if hasattr(value, name)}
+    return {**found, **getattr(value, "__dict__", {})}
+
+
+def state_fields(value: Any) -> dict[str, Any]:
+    """``fields`` without the caches of a record, which no snapshot has."""
+    found = fields(value)
+    for name in _caches(type_of(value)):
+        found.pop(name, None)
+    return found
+
+
+@lru_cache(maxsize=256)
+def _caches(cls: type) -> frozenset[str]:
+    return cached_names(cls) if is_record(cls) else frozenset()
+
+
+@lru_cache(maxsize=256)
+def _class_names(cls: type) -> tuple[str, ...]:
+    """The names of slots, and of data in the class and in its base classes, but not in those of libraries."""
+    return tuple(
+        name
+        for base in reversed(cls.__mro__)
+        if _library(base) not in LIBRARIES
+        for name, item in vars(base).items()
+        if not name.startswith(("__", "_abc_")) and _holds_data(item)
+    )
+
+
+def _holds_data(item: object) -> bool:
+    """Whether this item of a class is a slot or a value, and not a method or a property."""
+    return isinstance(item, MemberDescriptorType) or not hasattr(type(item), "__get__")
+
+
+def _library(cls: type) -> str:
+    return cls.__module__.partition(".")[0]
