@@ -21,12 +21,12 @@ from trio_raft import Replicated, command, query
 from trio_raft.testing import InvariantViolation, MachineCheckFailed, check_machine, run
 from trio_raft.testing._checks.value_comparison import compare, parts
 from trio_raft.testing._checks.value_equality import are_equal
-from trio_raft.testing._final_check import required_members
+from trio_raft.testing._final_check import repair_and_check, required_members
 from trio_raft.testing._world.determinism import divide
 
 pytestmark = pytest.mark.filterwarnings("ignore:check_machine did not check other hash seeds")
 
-LINKS = extent(1500, 100_000)
+LINKS = extent(1100, 100_000)
 STAGES = extent(40, 1000)
 """Too few for a RecursionError, which would end a walk along all paths."""
 
@@ -147,7 +147,7 @@ async def add_and_save(cluster, calls):
 @pytest.mark.slow
 async def test_the_simulator_accepts_all_shapes(raft_cluster):
     async with raft_cluster(Shapes) as cluster:
-        await add_and_save(cluster, map(Shapes.add, SHAPES))
+        await add_and_save(cluster, map(Shapes.add, reversed(SHAPES)))
         await cluster.restart("n2", disk="wiped")
         report = await (await cluster.wait_leader()).verify()
         assert report.diverged == ()
@@ -295,10 +295,10 @@ async def plan_under_faults(seed):
         acknowledged[number] = await session.propose(Plan.add(number))
         assert await node.query(Plan.at(9, number)) == 0
 
-    always = tuple(dict.fromkeys((*ALWAYS, "wiped disk")))
+    always = (*ALWAYS, "wiped disk")
     async with after_faults(seed, divide(seed, "plan"), Plan, WiderPlan, call, always=always) as cluster:
         await cluster.restart(required_members(cluster)[0], disk="wiped")
-        await trio.sleep(5)
+        await repair_and_check(cluster)
         for member in required_members(cluster):
             plan = cluster.machines[member]
             assert all(plan.latest[position - 1].value == number for number, position in acknowledged.items())
