@@ -148,6 +148,7 @@ async def test_a_cancelled_snapshot_lets_commands_go_on(raft_cluster, slow):
             assert await node.propose(Shelf.add()) == 2
 
 
+@pytest.mark.slow
 async def test_one_snapshot_after_the_other_does_not_starve_commands(raft_cluster, slow):
     async def take_snapshots():
         while True:

@@ -47,7 +47,8 @@ class Setup:
         self.server = server
         self.store = store
         self.machine = Saving()
-        self.applier = Applier(server, host_of(self.machine), CommandCodec[bytes](bytes))
+        server.host = host_of(self.machine)
+        self.applier = Applier(server, server.host, CommandCodec[bytes](bytes))
         self.snapshotter = SnapshotTaker(server, self.machine)
         self.recorder: Recorder = record(server)
 
