@@ -287,6 +287,14 @@ class WiderPlan(Plan):
     latest: deque[Task | Tag] = deque()
 
 
+async def test_the_simulator_names_a_key_that_a_read_has_added(raft_cluster):
+    with pytest.raises(InvariantViolation, match=r"by_place\[\(8, 9\)\]: "):
+        async with raft_cluster(Plan) as cluster:
+            leader = await cluster.wait_leader()
+            assert await leader.read(lambda plan: len(plan.by_place[8, 9])) == 0
+            await add_and_save(cluster, [Plan.add(1)])
+
+
 async def plan_under_faults(seed):
     numbers, acknowledged = itertools.count(), {}
 

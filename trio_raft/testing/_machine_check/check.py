@@ -142,6 +142,8 @@ def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_t
     That call is interrupted, in the main thread by SIGVTALRM.  In other threads nothing ends a sleep or a lock, so the
     report is printed to ``stderr``, and the wait goes on.
 
+    For a ``Replicated``, the first command that leaves a value that cannot be saved is reported, with the value's path.
+
     A warning names the first result or rejection that would not reach a session or a client unchanged.
 
     Raises MachineCheckFailed, whose message names the first command with a wrong result or state, and the probable
