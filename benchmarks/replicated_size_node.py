@@ -39,6 +39,10 @@ class Numbers(trio_raft.Replicated):
         """Change one entry."""
         self.entries[key] += 1
 
+    def size(self) -> int:
+        """Count the entries."""
+        return len(self.entries)
+
 
 class Records(trio_raft.Replicated):
     """A state of mutable records."""
@@ -55,6 +59,10 @@ class Records(trio_raft.Replicated):
         """Change one entry."""
         self.entries[key].balance += 1
 
+    def size(self) -> int:
+        """Count the entries."""
+        return len(self.entries)
+
 
 class RecordsInThread(Records):
     """The same, copied off the event loop."""
@@ -62,13 +70,56 @@ class RecordsInThread(Records):
     runs_in_thread = True
 
 
-STATES: dict[str, type[Numbers | Records]] = {"numbers": Numbers, "records": Records, "thread": RecordsInThread}
+class Nested(trio_raft.Replicated):
+    """A state whose entries are all one level down."""
+
+    tables: dict[str, dict[str, int]] = {"main": {}}
+
+    @trio_raft.command
+    def fill(self, start: int, end: int) -> None:
+        """Create these entries."""
+        self.tables["main"].update({f"{number:08d}": number for number in range(start, end)})
+
+    @trio_raft.command
+    def add(self, key: str) -> None:
+        """Change one entry."""
+        self.tables["main"][key] += 1
+
+    def size(self) -> int:
+        """Count the entries."""
+        return len(self.tables["main"])
+
+
+State = type[Numbers | Records | Nested]
+STATES: dict[str, State] = {"numbers": Numbers, "records": Records, "nested": Nested, "thread": RecordsInThread}
+
+
+class LongestStep(trio.abc.Instrument):
+    """Notes the CPU time of the event loop's longest step, which other programs hardly change."""
+
+    def __init__(self) -> None:
+        self._began = time.thread_time()
+        self._longest = 0.0
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:  # noqa: ARG002
+        """Begin a step."""
+        self._began = time.thread_time()
+
+    def after_task_step(self, task: trio.lowlevel.Task) -> None:  # noqa: ARG002
+        """End it."""
+        self._longest = max(self._longest, time.thread_time() - self._began)
+
+    def take(self) -> float:
+        """Return the longest since the last call, in seconds."""
+        longest = self._longest
+        self._longest = 0.0
+        return longest
 
 
 class Writer:
     """A light load that goes on through an election, and notes the longest time of a write."""
 
-    def __init__(self, node: trio_raft.Node[Any], state: type[Numbers | Records]) -> None:
+    def __init__(self, node: trio_raft.Node[Any], state: State) -> None:
         self._node = node
         self._state = state
         self._longest = 0.0
@@ -94,10 +145,12 @@ class Writer:
         return longest
 
 
-async def serve(config: trio_raft.Config, state: type[Numbers | Records]) -> None:
+async def serve(config: trio_raft.Config, state: State) -> None:
     """Run the node, and answer requests until standard input ends."""
     async with trio_raft.open_node(config, state()) as node, trio.open_nursery() as nursery:
         writer = Writer(node, state)
+        steps = LongestStep()
+        trio.lowlevel.add_instrument(steps)
 
         async def handle(request: Request) -> Answer:
             match request["do"]:
@@ -111,6 +164,8 @@ async def serve(config: trio_raft.Config, state: type[Numbers | Records]) -> Non
                     return {}
                 case "pause":
                     return {"seconds": await writer.take_longest()}
+                case "step":
+                    return {"seconds": steps.take()}
                 case "snapshot":
                     return {"bytes": (await node.snapshot()).size}
                 case "verify":
@@ -123,7 +178,7 @@ async def serve(config: trio_raft.Config, state: type[Numbers | Records]) -> Non
                     return {"seconds": seconds, "has_snapshot": any(config.data_directory.glob("closing-*"))}
                 case "catch up":
                     await node.wait_applied(request["index"])
-                    keys = await node.read(lambda machine: len(machine.entries), consistency="stale")
+                    keys = await node.read(lambda machine: machine.size(), consistency="stale")
                     return {"keys": keys, "installed": node.statistics().snapshots.installed}
                 case unknown:
                     raise RequestFailed(f"unknown request {unknown!r}")
@@ -132,7 +187,7 @@ async def serve(config: trio_raft.Config, state: type[Numbers | Records]) -> Non
         nursery.cancel_scope.cancel()
 
 
-async def fill(node: trio_raft.Node[Any], state: type[Numbers | Records], keys: int) -> None:
+async def fill(node: trio_raft.Node[Any], state: State, keys: int) -> None:
     """Create the entries. The session goes on through an election."""
     async with node.session() as session:
         for start in range(0, keys, KEYS_PER_COMMAND):

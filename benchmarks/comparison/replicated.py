@@ -17,7 +17,7 @@ from .systems import BASELINE, BENCHMARKS, PEERS, SUBJECT, System
 from .tables import Row, at_least, by_round, side_by_side, spread, yes_or_no
 from .writes import measure_request
 
-STATES = ("numbers", "records", "thread")
+STATES = ("numbers", "records", "nested", "thread")
 LOADS = ("hand-written", "pysyncobj", *STATES)
 
 COLUMNS = {

@@ -40,6 +40,10 @@ class _Members:
     async def term(self) -> int:
         return max([int((await self.ask(server, "usage"))["term"]) for server in self.servers])
 
+    async def longest_step(self) -> float:
+        """Of all event loops since the last call, in seconds of CPU time."""
+        return max([float((await self.ask(server, "step"))["seconds"]) for server in self.servers])
+
     async def catch_up(self, server: str) -> Answer:
         """Wait until it has applied what the first leader has applied by now."""
         index = (await self.ask(self.turn.leader, "usage"))["applied"]
@@ -78,6 +82,7 @@ async def _event(members: _Members, name: str) -> AsyncIterator[None]:
     await members.ask(members.turn.leader, "pause")
     for pid in members.pids():
         reset_peak_resident_bytes(pid)
+    await members.longest_step()
     term = await members.term()
     meter = Meter(members.pids())
     yield
@@ -86,6 +91,7 @@ async def _event(members: _Members, name: str) -> AsyncIterator[None]:
     others = {"others_percent": 100 * spent.others_share} if set(spent.by_process) == set(members.pids()) else {}
     members.record(f"{name}: seconds", spent.seconds, **others)
     members.record(f"{name}: longest pause, ms", 1000 * (await members.ask(members.turn.leader, "pause"))["seconds"])
+    members.record(f"{name}: longest step, ms", 1000 * await members.longest_step())
     members.record(f"{name}: peak MB", max(map(peak_resident_bytes, members.pids())) / 1e6)
     members.record(f"{name}: {ELECTIONS}", await members.term() - term)
 

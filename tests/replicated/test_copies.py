@@ -12,6 +12,7 @@ from tests.support.status import problem, until_status
 from trio_raft import command
 from trio_raft._classes.host import ClassHost
 from trio_raft._cli.cluster.output import verification_lines
+from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings
 
 STEP_SECONDS = 0.01
@@ -137,6 +138,57 @@ async def test_verify_waits_for_a_member_that_copies(raft_cluster, slow):
         assert (len(verification.digests), verification.diverged) == (3, ())
 
 
+@pytest.mark.slow
+async def test_followers_that_copy_store_entries_and_elect_a_leader(raft_cluster, slow):
+    async with raft_cluster(Shelf) as cluster, trio.open_nursery() as nursery:
+        leader = await begin(cluster)
+        followers = [node for node in cluster.nodes.values() if node is not leader]
+        for node in followers:
+            slow.next_takes(1000, cluster.machines[node.node_id])
+            nursery.start_soon(node.snapshot)
+        await cluster.until(lambda: slow.running == 2, "both copy")
+        with trio.fail_after(1):
+            assert await leader.propose(Shelf.add()) == 2
+        await cluster.kill(leader.node_id)
+        await cluster.until(
+            lambda: any(node.role is trio_raft.Role.LEADER for node in followers), "one of them leads", within=8
+        )
+        assert slow.running == 2
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.slow
+async def test_a_leaders_snapshot_is_restored_only_after_a_copy(raft_cluster, slow):
+    settings = ClusterSettings(snapshots=trio_raft.Snapshots(trailing_entries=0))
+    async with raft_cluster(Shelf, settings) as cluster, trio.open_nursery() as nursery:
+        leader = await begin(cluster)
+        follower = next(node for node in cluster.nodes.values() if node is not leader)
+        cluster.partition([follower.node_id], {*cluster.ids} - {follower.node_id})
+        await leader.propose(Shelf.add())
+        await trio.sleep(15)
+        await leader.snapshot()
+        slow.next_takes(4, cluster.machines[follower.node_id])
+        nursery.start_soon(follower.snapshot)
+        await slow.begun()
+        cluster.heal()
+        await cluster.until(lambda: follower.statistics().snapshots.installed, "it has installed the snapshot")
+        await trio.sleep(0.5)
+        assert (slow.running, cluster.machines[follower.node_id].count) == (1, 1)
+        assert await follower.read(lambda shelf: shelf.count) == 2
+
+
+async def test_close_timeout_ends_the_copy_for_the_closing_snapshot(raft_cluster, slow, caplog):
+    settings = ClusterSettings(size=1, timeouts=trio_raft.Timeouts(close_timeout=1.0))
+    async with raft_cluster(Shelf, settings) as cluster:
+        node = await begin(cluster)
+        slow.next_takes(1000, *cluster.machines.values())
+        began = trio.current_time()
+        await cluster.deploy(Shelf, node.node_id, orderly=True)
+        assert trio.current_time() - began < 2
+        assert "closes without a snapshot" in caplog.text
+        assert await (await cluster.wait_leader()).propose(Shelf.add()) == 2
+
+
 async def test_a_cancelled_snapshot_lets_commands_go_on(raft_cluster, slow):
     async with raft_cluster(Shelf, size=1) as cluster:
         node = await begin(cluster)
@@ -219,6 +271,17 @@ async def test_status_reports_an_unsaveable_value_until_it_is_gone(raft_cluster,
         assert await leader.propose(Shelf.add()) == 2
         await leader.propose(Shelf.mend())
         await until_status(leader, "healthy", within=seconds)
+
+
+async def test_an_unsaveable_value_beside_the_store(raft_cluster):
+    async with raft_cluster(lambda: StoreMachine(Shelf()), size=1) as cluster:
+        node = await cluster.wait_leader()
+        async with use_store(node) as store:
+            await store.propose(Shelf.spoil())
+            status = await until_status(node, "degraded", ("snapshot_failed", node.node_id), within=3)
+            assert "Shelf.items[...][1]" in status.problems[0].text
+            await store.propose(Shelf.mend())
+            await until_status(node, "healthy", within=3)
 
 
 async def test_verify_reports_an_unsaveable_value_at_once(raft_cluster):
