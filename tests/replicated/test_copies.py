@@ -15,7 +15,7 @@ from trio_raft._cli.cluster.output import verification_lines
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings
 
-STEP_SECONDS = 0.01
+STEP_SECONDS = 0.02
 
 
 class Shelf(trio_raft.Replicated):
@@ -151,7 +151,7 @@ async def test_followers_that_copy_store_entries_and_elect_a_leader(raft_cluster
             assert await leader.propose(Shelf.add()) == 2
         await cluster.kill(leader.node_id)
         await cluster.until(
-            lambda: any(node.role is trio_raft.Role.LEADER for node in followers), "one of them leads", within=8
+            lambda: any(node.role.value == "leader" for node in followers), "one of them leads", within=8
         )
         assert slow.running == 2
         nursery.cancel_scope.cancel()
