@@ -29,7 +29,7 @@ from trio_raft._client.client import Client, take_command, take_question
 from trio_raft._errors import ConfigurationError
 from trio_raft._log_text import with_log_text
 from trio_raft._server.machine.hooks import defines_expiry, hooks_of
-from trio_raft._server.machine.host import ExtraTask, MachineHost, Propose, check_state_version, host_of
+from trio_raft._server.machine.host import ExtraTask, MachineHost, Propose, Steps, check_state_version, host_of
 from trio_raft._server.machine.lifetime import defines_check, defines_digest, migrate, next_expiry_of
 from trio_raft._types.entry import SLEW, seconds_of
 from trio_raft._values import classes
@@ -54,6 +54,7 @@ __all__ = [
     "MachineKind",
     "Propose",
     "StateInParts",
+    "Steps",
     "declarations",
     "latest_state_version",
     "seconds_of",

@@ -79,9 +79,9 @@ class SlowCopies:
 @pytest.fixture
 def slow(monkeypatch):
     copies = SlowCopies()
-    in_steps = ClassHost.in_steps
+    copy = ClassHost._copy
 
-    def slowly(host, capture):
+    def slowly(host):
         count = host.machine.count
         ends = trio.current_time() + copies.due.pop(id(host.machine), 0)
         copies.made += 1
@@ -93,9 +93,9 @@ def slow(monkeypatch):
                 assert host.machine.count == count
         finally:
             copies.running -= 1
-        return (yield from in_steps(host, capture))
+        return (yield from copy(host))
 
-    monkeypatch.setattr(ClassHost, "in_steps", slowly)
+    monkeypatch.setattr(ClassHost, "_copy", slowly)
     return copies
 
 
@@ -115,13 +115,14 @@ async def test_a_long_copy_only_delays_commands(raft_cluster, slow, cls, call):
     async with raft_cluster(cls, ClusterSettings(timeouts=timeouts)) as cluster, trio.open_nursery() as nursery:
         leader = await begin(cluster)
         term = leader.term
-        slow.next_takes(7, cluster.machines[leader.node_id])
+        began = trio.current_time()
+        slow.next_takes(9, cluster.machines[leader.node_id])
         nursery.start_soon(getattr(leader, call))
         await slow.begun()
         if cls is Shelf:
             assert await leader.read(lambda shelf: shelf.count) == 1
         nursery.start_soon(leader.propose, Shelf.add())
-        await trio.sleep(6)
+        await trio.sleep_until(began + 6.5)
         assert {each.code for each in (await leader.status()).problems} <= {"lagging"}
         assert [machine.count for machine in cluster.machines.values()].count(2) == 2
         assert slow.running
@@ -150,9 +151,7 @@ async def test_followers_that_copy_store_entries_and_elect_a_leader(raft_cluster
         with trio.fail_after(1):
             assert await leader.propose(Shelf.add()) == 2
         await cluster.kill(leader.node_id)
-        await cluster.until(
-            lambda: any(node.role.value == "leader" for node in followers), "one of them leads", within=8
-        )
+        await cluster.until(lambda: any(node.role == "leader" for node in followers), "one of them leads", within=8)
         assert slow.running == 2
         nursery.cancel_scope.cancel()
 
@@ -249,6 +248,19 @@ async def test_a_digest_has_a_copy_only_if_it_needs_one(raft_cluster, slow, cls,
         before = slow.made
         assert (await node.verify()).missing == ()
         assert slow.made - before == copies
+
+
+@pytest.mark.slow
+async def test_a_large_state_is_built_off_the_loop_for_a_digest_that_calls_ours(raft_cluster):
+    async with raft_cluster(ExtendedDigest, size=1) as cluster:
+        node = await begin(cluster)
+        await node.propose(Shelf.fill(3000))
+        await trio.sleep(2)
+        quick = await node.verify()
+        cluster.slow_restores(3, node.node_id)
+        began = trio.current_time()
+        assert (await node.verify()).digests == quick.digests != {}
+        assert trio.current_time() - began >= 3
 
 
 @pytest.mark.parametrize(

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from trio_raft._classes import evolution
 from trio_raft._classes.declaration import Declaration
+from trio_raft._classes.snapshots import Copy
 from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._log_text import foreign_log_text
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.machine.host import MachineHost, Steps
 from trio_raft._state.hashing import parts_of
 from trio_raft._values.digest_parts import StateInParts
 from trio_raft.abc import Committed, StateMachine
@@ -95,31 +96,42 @@ class ClassHost(MachineHost):
     def capture_for_digest(self) -> object:
         if not self.has_digest_of_all_versions:
             return self.machine.state_digest()
-        pieces = cast("Any", self.machine)._raft_copy()  # noqa: SLF001
+        pieces = cast("Any", self.machine)._raft_copy().pieces  # noqa: SLF001
         return StateInParts(partial(parts_of, pieces, self._declaration.state.declared))
 
     def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
         """The steps copy the state, and ``capture`` finds that copy."""
-        copy: list[bytes] | Exception
+        return self._with_copy((yield from self._copy()), capture)
+
+    def digest_in_steps(self, capture: Callable[[], T]) -> Steps[T]:
+        """The program's own ``state_digest`` is first tried without a copy.  It needs one only if it calls ours."""
+        if self.has_digest_of_all_versions:
+            return (yield from self.in_steps(capture))
+        no_copy = ValueError("the state is not copied yet")
+        captured = self._with_copy(no_copy, capture)
+        was_raised = no_copy.__traceback__ is not None
+        if not was_raised:
+            return captured
+        copy = yield from self._copy()
+        if isinstance(copy, Copy) and len(copy.pieces) > 1:
+            yield partial(self._build, copy)
+        return self._with_copy(copy, capture)
+
+    def _copy(self) -> Generator[None, None, Copy | Exception]:
+        copy: Copy | Exception
         try:
-            copy = yield from self._declaration.state.writing(vars(self.machine))
+            copy = Copy((yield from self._declaration.state.writing(vars(self.machine))))
         except Exception as error:
             copy = error
         if self.finds_unsaveable:
             self._why_unsaveable = foreign_log_text(copy) if isinstance(copy, Exception) else ""
-        return self._with_copy(copy, capture)
+        return copy
 
-    def digest_in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
-        """The program's own ``state_digest`` is first tried without a copy.  It needs one only if it calls ours."""
-        if not self.has_digest_of_all_versions:
-            no_copy = ValueError("the state is not copied yet")
-            captured = self._with_copy(no_copy, capture)
-            was_raised = no_copy.__traceback__ is not None
-            if not was_raised:
-                return captured
-        return (yield from self.in_steps(capture))
+    def _build(self, copy: Copy) -> None:
+        with suppress(Exception):  # Then ``state_digest`` tries again, and raises it.
+            copy.attributes = self._declaration.state.read(copy.pieces)
 
-    def _with_copy(self, copy: list[bytes] | Exception, capture: Callable[[], T]) -> T:
+    def _with_copy(self, copy: Copy | Exception, capture: Callable[[], T]) -> T:
         object.__setattr__(self.machine, "_raft_copied", copy)
         try:
             return capture()

@@ -10,7 +10,7 @@ from trio_raft._classes.failures import is_of_this_host, rejection_for
 from trio_raft._classes.host import ClassHost
 from trio_raft._classes.methods import HasMethods
 from trio_raft._classes.query_guard import QueryGuard
-from trio_raft._classes.snapshots import to_the_end
+from trio_raft._classes.snapshots import Copy, to_the_end
 from trio_raft._errors import NotYet
 from trio_raft._runtime.topics import is_applying, is_off_limits, is_run_by_node
 from trio_raft._types.draws import Draws, set_draws
@@ -65,7 +65,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     """
 
     __slots__ = ("_raft_copied", "_raft_draws", "_raft_entry", "_raft_guard", "_raft_has_first_format")
-    _raft_copied: list[bytes] | Exception | None
+    _raft_copied: Copy | Exception | None
     """The copy of the state that a node has just made in steps, or why there is none."""
     _raft_draws: Draws
     """Of all entries in a unit test.  These may be equal, but two commands need different ids."""
@@ -190,7 +190,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     def snapshot(self) -> Iterable[bytes]:
         """Copy the annotated attributes.  Raises ValueError for a value that cannot be saved."""
         declaration: Declaration = self.__raft_declaration__
-        pieces = self._raft_copy()
+        pieces = self._raft_copy().pieces
         return declaration.state.in_first_format(pieces) if self._raft_has_first_format else iter(pieces)
 
     def restore(self, state: SavedState) -> None:
@@ -202,7 +202,8 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     def state_digest(self) -> object:
         """Copy the annotated attributes.  What has its default does not count, because older code may lack it."""
         declaration: Declaration = self.__raft_declaration__
-        state = declaration.state.read(self._raft_copy())
+        copy = self._raft_copy()
+        state = copy.attributes or declaration.state.read(copy.pieces)
         return WithoutDefaults(
             each for each in state.items() if not declaration.attributes[each[0]].is_default(each[1])
         )
@@ -218,12 +219,12 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
             has_own_snapshot=cls.snapshot is not Replicated.snapshot,
         )
 
-    def _raft_copy(self) -> list[bytes]:
+    def _raft_copy(self) -> Copy:
         """Raises ValueError."""
         if isinstance(self._raft_copied, Exception):
             raise self._raft_copied
         declaration: Declaration = self.__raft_declaration__
-        return self._raft_copied or to_the_end(declaration.state.writing(vars(self)))
+        return self._raft_copied or Copy(to_the_end(declaration.state.writing(vars(self))))
 
     def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
         """``ResultCodec.prepare`` for a command.  What this raises counts as raised by the method."""

@@ -9,6 +9,8 @@ from contextlib import suppress
 from itertools import chain
 from typing import Any, TypeVar
 
+import attrs
+
 from trio_raft._classes import first_format
 from trio_raft._log_text import log_text, with_log_text
 from trio_raft._state import fitting, writing
@@ -29,6 +31,15 @@ def to_the_end(steps: Generator[Any, None, T]) -> T:
         except StopIteration as done:
             result: T = done.value
             return result
+
+
+@attrs.define
+class Copy:
+    """Of all attributes at one moment."""
+
+    pieces: list[bytes]
+    attributes: dict[str, Any] | None = None
+    """Built from the pieces, if that was done beforehand."""
 
 
 class Attribute:

@@ -6,15 +6,16 @@ cannot be saved.  So when there is no other reason for one, a server makes one n
 House rule: a capture of one step has no checkpoint on the event loop, and holds nothing up.
 """
 
-from collections.abc import Generator
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Generic, TypeVar
 
 import trio
 
-from trio_raft._runtime.environment import no_work
+from trio_raft._runtime.environment import Worker, no_work
 from trio_raft._server.core.machine_thread import THREAD_SECONDS
 from trio_raft._server.core.server import Server
+from trio_raft._server.machine.host import Steps
 from trio_raft.events import SnapshotFailed
 
 T = TypeVar("T")
@@ -32,24 +33,28 @@ REPORT_SECONDS = 60.0
 class Capture(Generic[T]):
     """One capture.  Nothing may be applied between its first step and ``finish``."""
 
-    def __init__(self, server: Server, name: str, steps: Generator[None, None, T], *, is_copy: bool = True) -> None:
+    def __init__(self, server: Server, name: str, steps: Steps[T], *, is_copy: bool = True) -> None:
         """``name``: the machine's method.  ``is_copy``: do the steps update ``MachineHost.why_unsaveable``?"""
         self._server = server
         self._name = name
         self._steps = steps
         self._is_copy = is_copy
+        self._slow_work: Callable[[], None] | None = None
+        """What the last step has left for a thread."""
         self._stopwatch = server.environment.clock.stopwatch
         self.seconds = 0.0
         """That the steps have taken so far."""
+        self._has_begun = False
         self.is_done = False
         self.result: T
         """Once it is done."""
 
     def step(self) -> None:
         """Runs where the machine is called.  Raises what the capture raises."""
+        self._has_begun = True
         began = self._stopwatch()
         try:
-            next(self._steps)
+            self._slow_work = next(self._steps)
         except StopIteration as done:
             self.result = done.value
             self.is_done = True
@@ -62,7 +67,8 @@ class Capture(Generic[T]):
         copies = server.copies
         index = server.state.last_applied
         try:
-            await self._advance()
+            if not self._has_begun:
+                await self._advance()
             if not self.is_done:
                 await self._hold_and_finish()
         finally:
@@ -87,6 +93,11 @@ class Capture(Generic[T]):
 
     async def _advance(self) -> None:
         server = self._server
+        if self._slow_work is not None:
+            began = self._stopwatch()
+            await server.environment.run_blocking(Worker.RESTORE, self._slow_work)
+            self.seconds += self._stopwatch() - began
+            self._slow_work = None
         if server.machine_thread is not None:
             await server.machine_thread.run(self._name, self._steps_in_thread)
             return
@@ -101,7 +112,7 @@ class Capture(Generic[T]):
     def _steps_in_thread(self) -> None:
         """It returns soon, so that a cancel ends the copy, and nobody takes it for a call that hangs."""
         until = self.seconds + THREAD_SECONDS
-        while not self.is_done and self.seconds < until:
+        while not self.is_done and self._slow_work is None and self.seconds < until:
             self.step()
 
 

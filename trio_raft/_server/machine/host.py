@@ -38,6 +38,9 @@ LAST_VERSION = (1 << 63) - 1
 ExtraTask = tuple[str, Callable[[], Awaitable[None]]]
 """The name and the function of a task that only some nodes have."""
 
+Steps = Generator[Callable[[], None] | None, None, T]
+"""Short steps.  One may yield a slow function that never raises, to be called off the event loop before the next."""
+
 Propose = Callable[[Any], Awaitable[object]]
 
 
@@ -233,7 +236,7 @@ class MachineHost:
         yield from ()
         return capture()
 
-    def digest_in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
+    def digest_in_steps(self, capture: Callable[[], T]) -> Steps[T]:
         """``in_steps`` for a digest, which may need no copy.  ``capture`` never raises, and may be called twice."""
         return self.in_steps(capture)
 

@@ -8,7 +8,16 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import attrs
 
 from trio_raft import Committed, Figure, Problem, ServerId, StateMachine
-from trio_raft._guest import FIRST_VERSION, Code, ExtraTask, MachineHost, Propose, latest_state_version, with_log_text
+from trio_raft._guest import (
+    FIRST_VERSION,
+    Code,
+    ExtraTask,
+    MachineHost,
+    Propose,
+    Steps,
+    latest_state_version,
+    with_log_text,
+)
 from trio_raft._types.figure import amount_text
 from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.commands_v1 import StoreWatchV1
@@ -156,7 +165,7 @@ class StoreWithOwnHost(StoreHost):
     def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
         return self._own.in_steps(capture)
 
-    def digest_in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
+    def digest_in_steps(self, capture: Callable[[], T]) -> Steps[T]:
         return self._own.digest_in_steps(capture)
 
     def why_unsaveable(self) -> str:
