@@ -147,7 +147,7 @@ async def add_and_save(cluster, calls):
 @pytest.mark.slow
 async def test_the_simulator_accepts_all_shapes(raft_cluster):
     async with raft_cluster(Shapes) as cluster:
-        await add_and_save(cluster, map(Shapes.add, reversed(SHAPES)))
+        await add_and_save(cluster, map(Shapes.add, extent([each for each in SHAPES if each != "chain"], SHAPES)))
         await cluster.restart("n2", disk="wiped")
         report = await (await cluster.wait_leader()).verify()
         assert report.diverged == ()
@@ -242,7 +242,7 @@ def journal(container, entry, *, migrates):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("migrates", [False, True])
+@pytest.mark.parametrize("migrates", extent([True], [False, True]))
 async def test_a_deploy_may_widen_a_type(raft_cluster, migrates):
     old, new = journal(list, Task, migrates=migrates), journal(deque, Task | Tag | None, migrates=migrates)
     async with raft_cluster(old) as cluster:

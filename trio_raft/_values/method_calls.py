@@ -145,11 +145,12 @@ def wrong_call(calls: type[MethodCalls], call: Any) -> TypeError:
     is_class = isinstance(call, type)
     given: Any = call if is_class else call.__class__
     name, wanted = given.__qualname__, calls.kind.__name__.lower()
+    shadowed = next((each for each in calls.shadowed if each.has_made(given)), None)
     if not issubclass(given, Command | Query):
         return TypeError(f"expected a {wanted} of {calls.owner}, as in {calls.owner}.method(...), got {name}")
     if is_class:
         return TypeError(f"{name} lacks its arguments: write {name}(...)")
-    if shadowed := next((each for each in calls.shadowed if each.has_made(given)), None):
+    if shadowed is not None:
         return shadowed.error(calls.owner)
     if issubclass(given, calls.kind):
         return TypeError(f"{name} is no {wanted} of {calls.owner}")

@@ -169,7 +169,7 @@ def look_into(value: Any) -> tuple[str, list[tuple[str | Key, Any]]]:
 
 @lru_cache(maxsize=256)
 def _is_sequence(cls: type) -> bool:
-    return issubclass(cls, list | tuple | deque | UserList) or is_row_class(cls)
+    return is_row_class(cls) or issubclass(cls, list | tuple | deque | UserList)
 
 
 def _name_of(key: object, *, is_member: bool) -> str | Key:

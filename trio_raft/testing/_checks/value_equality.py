@@ -47,18 +47,20 @@ def are_equal(one: object, other: object) -> bool:
 def _pairing_of(cls: Any, other: Any) -> _Pairing | None:
     """None if ``==`` must decide."""
     if cls is not other:
-        is_mapping = {cls.__eq__, other.__eq__} <= {dict.__eq__, OrderedDict.__eq__}
-        return _of_mappings if is_mapping and cls.__eq__ is not other.__eq__ else _of_collections(cls, other)
+        pairings = {_of_collection(cls), _of_collection(other)}
+        if pairings == {_of_mappings, _of_ordered_mappings}:
+            return _of_mappings
+        return _of_collection(cls) if cls.__eq__ is other.__eq__ else None
     if cls is SimpleNamespace or (is_record(cls) and cls.__eq__ is object.__eq__):
         return lambda left, right: _of_mappings(state_fields(left), state_fields(right))
     if is_model(cls) and cls.__eq__.__module__.startswith("pydantic."):
         return lambda left, right: [(_of_model(left), _of_model(right))]
     names = _compared_fields(cls)
-    return _of_collections(cls, cls) if names is None else partial(_of_fields, names)
+    return _of_collection(cls) if names is None else partial(_of_fields, names)
 
 
-def _of_collections(cls: Any, other: Any) -> _Pairing | None:
-    return next((pairing for base, pairing in _COLLECTIONS if cls.__eq__ is other.__eq__ is base.__eq__), None)
+def _of_collection(cls: Any) -> _Pairing | None:
+    return next((pairing for base, pairing in _COLLECTIONS if cls.__eq__ is base.__eq__), None)
 
 
 def _compared_fields(cls: Any) -> list[str] | None:
@@ -79,7 +81,7 @@ def _of_fields(names: list[str], left: object, right: object) -> _Pairs:
 
 
 def _of_model(model: Any) -> list[object]:
-    values = [vars(model).get(name) for name in type_of(model).model_fields]
+    values = [model.__dict__.get(name) for name in type_of(model).model_fields]
     return [values, model.__pydantic_extra__, model.__pydantic_private__]
 
 
