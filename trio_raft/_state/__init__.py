@@ -12,10 +12,13 @@ classes exist, and what becomes of stored values when a type changes.
 * ``paths.py``: where a value lies that cannot be saved.
 * ``fitting.py``: converts a graph that was written with other types.
 * ``building.py``: from a graph to objects.
-* ``sealing.py``: builds tuples and frozen sets that lie on cycles.
+* ``sealing.py``: builds tuples, frozen sets and keys that lie on cycles.
+* ``hash_costs.py``: refuses keys whose hashes would never end.
 * ``shallow.py``: a quick copy of a small state, to notice a change and undo it.
-* ``topology.py``: which objects are shared, and which lead to a cycle.
 * ``hashing.py``: the digest of a graph.
+* ``topology.py``: which parts count for it, and which objects lead to a cycle.
+* ``fingerprints.py``: the bytes that stand for a leaf or a key in it.
+* ``sums.py``: its sums, one for each attribute and field.
 
 House rule: no function recurses along the data, and a loop over many objects of one class runs in C if it can.
 """

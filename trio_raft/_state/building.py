@@ -4,22 +4,26 @@
 2. Make the tuples and frozen sets (``sealing.py``).
 3. Set the attributes, and fill the collections.  Those whose keys are objects come last, because they need hashes.
 
-Of the program's code it runs ``__hash__`` and ``__eq__`` of keys, the default of a new field, and the constructor of a
-record with an attribute that cannot be saved.
+Of the program's code it runs ``__hash__`` and ``__eq__`` of keys, ``_missing_`` of a flag, the default of a new field,
+and the constructor of a record with an attribute that cannot be saved.  Python runs ``__del__`` of what is dropped.
 
 House rule: an attribute or a field that the class lacks is passed over if it has its default.  Nothing else is.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import cache
 from itertools import chain, islice, repeat
+from operator import is_
 from typing import Any
 
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._state.declared import Declared
 from trio_raft._state.graph import CHUNK, ROOT, Block, Column, Damaged, Graph
+from trio_raft._state.hash_costs import require_hashable_keys
 from trio_raft._state.layouts import Layout
-from trio_raft._state.sealing import UNBUILT, Later, seal
+from trio_raft._state.sealing import UNBUILT, Later, Needed, seal
 from trio_raft._values import classes
 from trio_raft._values.defaults import varying_defaults
 
@@ -55,7 +59,7 @@ def is_passed_over(block: Block, place: int, layout: Layout, declared: Declared)
     name = block.kind.names[place]
     if name in layout.fields or name in layout.slots:
         return False
-    if name not in block.kind.fields:  # A command or the constructor has added it.
+    if name not in block.kind.fields and block.kind.label != ROOT:  # A command or the constructor has added it.
         return name.startswith(_MODEL_SLOTS) or name in layout.caches or layout.setter(name) is None
     if block.at_default[place]:
         return True
@@ -69,41 +73,38 @@ def is_passed_over(block: Block, place: int, layout: Layout, declared: Declared)
 class _Builder:
     def __init__(self, graph: Graph, declared: Declared) -> None:
         self._declared = declared
+        self._graph = graph
         self._objects: list[Any] = [UNBUILT] * graph.count
         self.label = ROOT
         """Of the block that is being built, for errors."""
-        layouts = {label: declared.layout_named(label) for label in {block.kind.label for block in graph.blocks}}
+        layout_named = cache(declared.layout_named)
         self._blocks: list[tuple[Block, Layout]] = []
         for block in graph.blocks:
-            layout = layouts[block.kind.label]
+            layout = layout_named(block.kind.label)
             if layout is None:
                 raise unknown_class(block.kind.label, declared)
             if layout.form is not block.kind.form:
                 raise Unreadable(f"a stored {block.kind.label[:200]} is of another kind than the class of that name")
             self._blocks.append((block, layout))
-        self._later: list[Later] = []
+        self._later: list[int] = []
+        """The numbers of the objects that have stand-ins."""
+        self._behind_stand_ins: dict[Block, list[Any]] = {}
+        self._has_own_hashes = any(each.hashed_fields is None for each in {layout for _, layout in self._blocks})
         self._plans: dict[tuple[object, ...], list[tuple[int, Callable[[Any, Any], object]]]] = {}
 
     def run(self) -> dict[str, Any]:
+        require_hashable_keys(self._graph, dict(self._blocks))
         for block, layout in self._each(self._blocks):
             if not layout.is_sealed:
-                self._store(block, _new_objects(block, layout))
+                self._make_empty(block, layout)
         for block, layout in self._each(reversed(self._blocks)):  # Parts mostly come after their owners.
             if layout.is_sealed:
                 self._make_sealed(block, layout)
         if self._later:
-            # Their items may need attributes for their hashes.  Stand-ins take the places of what is not made yet.
-            self._fill(each for each in self._blocks if not each[1].is_sealed)
-            for later in self._later:
-                self._objects[later.number] = seal(later, self._objects)
+            self._seal_the_rest()
         self._fill(self._blocks)
-        for block, layout in self._each(reversed(self._blocks)):
-            if _needs_hashes(block, layout):
-                self._add_items(block, layout)
-        for block, layout in self._each(self._blocks):
-            if block.kind.rebuilt:
-                for record in self._objects_of(block):
-                    _rebuild(record, layout, block.kind.rebuilt)
+        self._fill_keyed()
+        self._rebuild()
         state: dict[str, Any] = vars(self._objects[0])
         return state
 
@@ -112,13 +113,24 @@ class _Builder:
             self.label = each[0].kind.label
             yield each
 
+    def _make_empty(self, block: Block, layout: Layout) -> None:
+        objects = _new_objects(block, layout)
+        if not (self._has_own_hashes and layout.needs_hashes(block)):
+            self._store(block, objects)
+            return
+        # The program's own ``__hash__`` may read these collections, and must not find them empty.
+        self._behind_stand_ins[block] = empty = list(objects)
+        contents = ([list(each.part(block.places(row))) for each in block.content] for row in range(len(empty)))
+        self._postpone(block, list(map(Later, repeat(layout), contents, empty)))
+
     def _store(self, block: Block, objects: Iterable[Any]) -> None:
-        if any(each is not UNBUILT for each in self._objects_of(block)) or len({*block.numbers}) < len(block.numbers):
+        earlier = map(self._objects.__getitem__, block.numbers)
+        if not all(map(is_, earlier, repeat(UNBUILT))) or len({*block.numbers}) < len(block.numbers):
             raise Damaged("two objects have one number")
         _run(map(self._objects.__setitem__, block.numbers, objects))
 
     def _objects_of(self, block: Block) -> list[Any]:
-        return list(map(self._objects.__getitem__, block.numbers))
+        return self._behind_stand_ins.get(block) or list(map(self._objects.__getitem__, block.numbers))
 
     def _values(self, column: Column) -> Iterator[Any]:
         objects = self._objects
@@ -135,14 +147,21 @@ class _Builder:
         items = list(self._values(column))
         if column.mask and (issubclass(layout.cls, frozenset) or Later in set(map(type, items))):
             places = iter(range(len(items)))
-            later = [
-                Later(number, layout, [*map(column.at, islice(places, length))])
-                for number, length in zip(block.numbers, lengths, strict=True)
-            ]
-            self._later += later
-            self._store(block, later)
+            self._postpone(block, [Later(layout, [[*map(column.at, islice(places, each))]]) for each in lengths])
         else:
             self._store(block, map(layout.new, repeat(layout.cls), map(islice, repeat(iter(items)), lengths)))
+
+    def _postpone(self, block: Block, stand_ins: list[Later]) -> None:
+        self._later += block.numbers
+        self._store(block, stand_ins)
+
+    def _seal_the_rest(self) -> None:
+        """Their items may need attributes for their hashes.  Stand-ins take the places of what is not made yet."""
+        self._fill(each for each in self._blocks if not each[1].is_sealed)
+        for number in self._later:
+            self._objects[number] = seal(self._objects[number], self._objects)
+        for block, layout in self._each(self._blocks):
+            _forget_caches(self._objects_of(block), layout)
 
     def _sealed_items(self, block: Block, layout: Layout) -> tuple[Column, list[int]]:
         """Those of all objects, and how many each has."""
@@ -159,18 +178,19 @@ class _Builder:
     # ------------------------------------------------------------------------------------ attributes and items
 
     def _fill(self, blocks: Iterable[tuple[Block, Layout]]) -> None:
-        """It may run twice."""
+        """All but the collections whose keys are objects.  It may run again."""
         for block, layout in self._each(blocks):
             if block.kind.names or layout.fields:
                 self._set_attributes(block, layout)
-            if block.lengths and not layout.is_sealed and not _needs_hashes(block, layout):
+            if block.lengths and not layout.is_sealed and not layout.needs_hashes(block):
                 self._add_items(block, layout)
 
     def _set_attributes(self, block: Block, layout: Layout) -> None:
         kind = block.kind
         objects = self._objects_of(block)
         for place, put in self._setters(block, layout):
-            _run(map(put, objects, self._values(block.fields[place])))
+            with suppress(Needed):  # An exception reads its ``args``.  They are set again, without stand-ins.
+                _run(map(put, objects, self._values(block.fields[place])))
         if layout.caches_hash:
             _run(map(object.__setattr__, objects, repeat("_attrs_cached_hash"), repeat(None)))
         if kind.label == ROOT or layout.is_sealed:
@@ -179,9 +199,12 @@ class _Builder:
             _complete_models(objects, layout, kind.names)
         for name, field in layout.fields.items():
             is_new = name not in kind.fields and name not in kind.names and name not in kind.rebuilt
-            if is_new and (field.parameter or field.default) and (put_default := layout.setter(name)):
+            # The constructor of a dataclass leaves it to the class, if it does not take the field.
+            is_set = field.parameter or (field.default and (name in layout.slots or not hasattr(layout.cls, name)))
+            if is_new and is_set and (put_default := layout.setter(name)):
                 for record in objects:
-                    put_default(record, _default(layout, name, layout.attributes(record)))
+                    with suppress(Needed):
+                        put_default(record, _default(layout, name, layout.attributes(record)))
 
     def _setters(self, block: Block, layout: Layout) -> list[tuple[int, Callable[[Any, Any], object]]]:
         """Each with the position of its column."""
@@ -195,16 +218,51 @@ class _Builder:
     def _add_items(self, block: Block, layout: Layout) -> None:
         content: Any = layout.content
         objects = self._objects_of(block)
-        if self._later:
-            _run(map(content.base.clear, objects))
+        _run(map(content.base.clear, objects))
         owners = chain.from_iterable(map(repeat, objects, block.lengths))
-        calls = map(content.add, owners, *map(self._values, block.content))
-        for _ in range(0, sum(block.lengths), 5 * CHUNK):  # Other threads get the GIL in between.
-            _run(islice(calls, 5 * CHUNK))
+        _run_in_slices(map(content.add, owners, *map(self._values, block.content)), sum(block.lengths))
+
+    def _fill_keyed(self) -> None:
+        """The collections whose keys are objects.  One at a time, because a hash may read another."""
+        for block, layout in self._each(self._blocks):
+            if layout.is_sealed or not layout.needs_hashes(block):
+                continue
+            content: Any = layout.content
+            columns = [self._values(each) for each in block.content]
+            for owner, length in zip(self._objects_of(block), block.lengths, strict=True):
+                content.base.clear(owner)
+                _run_in_slices(map(content.add, repeat(owner, length), *columns), length)
+
+    # ------------------------------------------------------------------------------------ constructors
+
+    def _rebuild(self) -> None:
+        """Run the constructors that make what could not be saved.  Then put back all else that they have changed."""
+        records = [
+            (record, layout)
+            for block, layout in self._each(self._blocks)
+            if any(map(layout.is_rebuildable, block.kind.rebuilt))
+            for record in self._objects_of(block)
+        ]
+        if not records:
+            return
+        kept: list[tuple[Any, Any, Any]] = []
+        for record, layout in records:
+            self.label = layout.cls.__name__
+            kept += [(layout.setter(name), record, value) for name, value in _construct(record, layout).items()]
+        self._fill(self._blocks)
+        self._fill_keyed()
+        for put, record, value in kept:
+            put(record, value)
 
 
 def _run(calls: Iterator[object]) -> None:
     deque(calls, maxlen=0)
+
+
+def _run_in_slices(calls: Iterator[object], count: int) -> None:
+    """Other threads get the GIL in between."""
+    for _ in range(0, count, 10 * CHUNK):
+        _run(islice(calls, 10 * CHUNK))
 
 
 def _new_objects(block: Block, layout: Layout) -> Iterator[Any]:
@@ -213,9 +271,12 @@ def _new_objects(block: Block, layout: Layout) -> Iterator[Any]:
     return map(layout.new, repeat(layout.cls, len(block.numbers)))
 
 
-def _needs_hashes(block: Block, layout: Layout) -> bool:
-    content = layout.content
-    return content is not None and content.hashes and content.add is not None and bool(block.content[0].mask)
+def _forget_caches(objects: list[Any], layout: Layout) -> None:
+    """What a hash has cached may hold a stand-in."""
+    for name in layout.cached_properties:
+        for each in objects:
+            with suppress(AttributeError):
+                object.__delattr__(each, name)
 
 
 def _default(layout: Layout, name: str, others: dict[str, Any]) -> Any:
@@ -254,14 +315,15 @@ def _complete(model: Any, layout: Layout, name: str, *, is_used: bool) -> None:
         object.__setattr__(model, name, {} if is_used else None)
 
 
-def _rebuild(record: Any, layout: Layout, rebuilt: tuple[str, ...]) -> None:
-    """Run the constructor on the finished record, and then put back what it has changed."""
+def _construct(record: Any, layout: Layout) -> dict[str, Any]:
+    """Returns the attributes that came out as they were saved.  They stay, because a rebuilt one may refer to them."""
     saved = layout.attributes(record)
     arguments = {field.parameter: getattr(record, name) for name, field in layout.fields.items() if field.parameter}
     layout.cls.__init__(record, **arguments)
     made = layout.attributes(record)
-    for name, value in saved.items():
-        # What came out the same stays, because a rebuilt attribute may refer to it.
-        is_derived = name not in arguments and name in made and classes.are_alike(made[name], value)
-        if name not in rebuilt and not is_derived and (put := layout.setter(name)):
-            put(record, value)
+    derived = [name for name in saved if name in made and not (name in layout.fields and layout.fields[name].parameter)]
+    return {name: made[name] for name in derived if _are_same(made[name], saved[name])}
+
+
+def _are_same(made: Any, saved: Any) -> bool:
+    return classes.are_alike(made, saved) and (not issubclass(type(made), dict) or list(made) == list(saved))

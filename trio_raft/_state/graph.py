@@ -13,7 +13,7 @@ House rule: nothing is allocated for a count.  Counts are only compared with wha
 
 import enum
 from array import array
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import accumulate, compress
 from typing import Any, NamedTuple, cast
@@ -32,8 +32,11 @@ TYPES, KIND, BLOCK, MORE = range(4)
 
 PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 
-CHUNK = 2000
+CHUNK = 1000
 """Objects in a block, and items in a frame, at most."""
+
+MOST_FIELDS = 10_000
+"""That one class declares."""
 
 
 class Form(enum.IntEnum):
@@ -98,6 +101,10 @@ class Column:
     def part(self, places: range) -> Iterator[Any]:
         return map(self.at if self.mask else self.values.__getitem__, places)
 
+    def take(self, places: Sequence[int]) -> "Column":
+        mask = bytearray(map(self.mask.__getitem__, places) if self.mask else ())
+        return Column(list(map(self.values.__getitem__, places)), mask if any(mask) else bytearray())
+
     def extend(self, more: "Column") -> None:
         if self.mask or more.mask:
             self.mask += bytes(len(self.values) - len(self.mask))
@@ -161,10 +168,11 @@ class Graph:
         """In steps, because freeing a million texts takes long."""
         while self.blocks:
             block = self.blocks.pop()
-            for column in block.content:
-                while len(column.values) > CHUNK:
-                    del column.values[-5 * CHUNK :]
+            for values in block.numbers, *(column.values for column in (*block.fields, *block.content)):
+                while len(values) > CHUNK:
+                    del values[-10 * CHUNK :]
                     yield
+                values.clear()  # Others may still have the block.
             if len(block.numbers) > 100 or not len(self.blocks) % 100:
                 yield
 
@@ -195,7 +203,7 @@ def read_graph(pieces: Iterable[bytes]) -> Generator[None, None, Graph]:
             frames.feed(piece)
             for frame in frames:
                 reader.take(frame)
-        except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
+        except (ValueError, TypeError, LookupError, OverflowError, msgpack.UnpackException) as error:
             raise error if isinstance(error, Damaged) else Damaged("a frame is malformed") from None
         yield
     _require(frames.tell() == size, "it ends within a frame")
@@ -206,12 +214,14 @@ class _Reader:
     def __init__(self) -> None:
         self._graph = Graph([], 0)
         self._kinds: list[Kind] = []
+        self._skipper = msgpack.Unpacker(max_buffer_size=0)
         self._highest = 0
         """Of all numbers."""
         self._missing = 0
         """Items of the last block."""
 
     def take(self, frame: bytes) -> None:
+        self._require_whole(frame)
         unpack = cast("Any", msgpack).unpackb
         what, *parts = unpack(frame, ext_hook=long_integer_in, unicode_errors="surrogatepass")
         if what == MORE:
@@ -226,19 +236,34 @@ class _Reader:
             _require(what == TYPES, "a frame is of an unknown type")
             [self._graph.terms] = parts
 
+    def _require_whole(self, frame: bytes) -> None:
+        """msgpack allocates a list for its count, before the items.  Skipping allocates nothing."""
+        self._skipper.feed(frame)
+        end = self._skipper.tell() + len(frame)
+        self._skipper.skip()
+        _require(self._skipper.tell() == end, "a frame is malformed")
+
     def _take_kind(self, label: str, form: int, *lists: list[str]) -> None:
         names, fields, rebuilt = map(tuple, lists)
         _require({str} >= {*map(type, [label, *names, *fields, *rebuilt])}, "a name is no text")
+        _require(len({*names}) == len(names), "two attributes have one name")
+        _require(len(fields) + len(rebuilt) <= MOST_FIELDS, "a class has too many fields")
         self._kinds.append(Kind(label, Form(form), names, fields, rebuilt))
 
     def _take_block(
         self, place: int, numbers: list[int], lengths: list[int], at_default: list[bool], fields: Any, content: Any
     ) -> None:
         kind = self._kinds[place]
-        self._note_numbers(numbers)
+        is_first = not self._graph.blocks
+        _require((kind.label == ROOT) == is_first, "it does not begin with its attributes")
+        if is_first:
+            _require(kind.form is Form.RECORD and _are_counts(numbers) and numbers == [0], "a number is wrong")
+        else:
+            self._note_numbers(numbers)
         block = Block(kind, numbers, lengths, at_default, [*map(self._column, fields)], [*map(self._column, content)])
         is_collection = kind.form in (Form.ITEMS, Form.PAIRS)
         _require(_are_counts(lengths) and len(lengths) == (len(numbers) if is_collection else 0), "a length is wrong")
+        _require(at_default.__class__ is list and {bool}.issuperset(map(type, at_default)), "a flag is wrong")
         _require(len(at_default) == len(fields) == len(kind.names), "a block has the wrong attributes")
         _require(all(len(each.values) == len(numbers) for each in block.fields), "an attribute lacks values")
         _require(len(content) == kind.form.columns, "a block has the wrong content")
@@ -271,15 +296,13 @@ class _Reader:
         return Column(values, bytearray(mask))
 
     def _note_numbers(self, numbers: list[int]) -> None:
-        _require(_are_counts(numbers), "a number is wrong")
+        _require(_are_counts(numbers) and min(numbers, default=0) > 0, "a number is wrong")
         self._highest = max(self._highest, *numbers)
 
     def finish(self) -> Graph:
         graph = self._graph
         _require(not self._missing, "a collection lacks items")
         _require(self._highest < graph.count, "it refers to an object that it lacks")
-        root = graph.blocks[0]
-        _require((root.kind.label, root.kind.form, root.numbers) == (ROOT, Form.RECORD, [0]), "it has no attributes")
         return graph
 
 

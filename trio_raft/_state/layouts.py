@@ -3,13 +3,14 @@
 import enum
 import types
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partial
 from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 import attrs
 
-from trio_raft._state.graph import Form
+from trio_raft._state.graph import Block, Form
 from trio_raft._state.leaves import LEAVES, Leaf, leaf_of
 from trio_raft._values import classes
 from trio_raft._values.defaults import constant_defaults
@@ -112,6 +113,25 @@ class Layout:
         members = [each for base in self.cls.__mro__ for each in vars(base).items()]
         return {name for name, each in members if hasattr(classes.type_of(each), "__set__")} - self.slots.keys()
 
+    def needs_hashes(self, block: Block) -> bool:
+        """Has it objects as keys?"""
+        return self.content is not None and self.content.hashes and bool(block.content[0].mask)
+
+    @property
+    def hashed_fields(self) -> Collection[str] | None:
+        """The fields that each call of ``__hash__`` visits.  None if the program has written that method."""
+        function = self.cls.__hash__
+        if not isinstance(function, types.FunctionType) or self.leaf is not None or self.caches_hash:
+            return ()
+        code = function.__code__
+        if code.co_filename.startswith("<attrs gen") or code.co_qualname.startswith("__create_fn__"):
+            return code.co_names
+        return self.fields if str(function.__module__).startswith("pydantic.") else None
+
+    @property
+    def cached_properties(self) -> frozenset[str]:
+        return self.caches - {_HASH_CACHE, "__orig_class__"}
+
     @property
     def caches_hash(self) -> bool:
         """Then attrs needs None there."""
@@ -162,5 +182,14 @@ def _slots_of(cls: Any) -> dict[str, Slot]:
     for base in reversed(cls.__mro__):
         for name, member in vars(base).items():
             if type(member) is types.MemberDescriptorType and name not in _NO_STATE:
-                slots[name] = Slot(member.__get__, member.__set__)
+                is_of_error = issubclass(base, Exception) and base.__module__ == "builtins"
+                slots[name] = Slot(partial(_unless_none, member) if is_of_error else member.__get__, member.__set__)
     return slots
+
+
+def _unless_none(member: Any, error: Exception) -> object:
+    """An unset ``filename`` reads as None, but a None would show in the error's text."""
+    value = member.__get__(error)
+    if value is None:
+        raise AttributeError(member.__name__)
+    return value

@@ -78,7 +78,7 @@ def _parts(declared: Declared, owner: Any) -> Iterator[tuple[str, Any, object]]:
     if layout is None:
         return
     for name, part in layout.attributes(owner).items():
-        if not (layout.cls, name) in declared.doubtful or not holds_unsaveable(declared, part):  # noqa: E713
+        if (layout.cls, name) not in declared.doubtful or not holds_unsaveable(declared, part):
             yield "attribute", name, part
     if (content := layout.content) is None:
         return
@@ -95,20 +95,32 @@ def _step(layout: Any, how: str, place: Any) -> Step:
     if how == "attribute":
         return Step(layout, place, f".{place}", f".{place}")
     if how == "value":
-        return Step(layout, "", f"[{reprlib.repr(place) if type(place) in PLAIN else '...'}]", "[...]")
+        return Step(layout, "", f"[{_shown(place)}]", "[...]")
     text = f"[{place}]" if how == "item" else f"<a {how}>"
     return Step(layout, "", text, text)
 
 
+def _shown(key: Any) -> str:
+    is_long = type(key) is int and key.bit_length() > 256  # Python refuses to print the longest.
+    return reprlib.repr(key) if type_of(key) in PLAIN and not is_long else "..."
+
+
 def rebuildable_attribute(path: list[Step]) -> tuple[type, str] | None:
-    """That of the last record on the path, if its constructor may make it."""
-    last = next((step for step in reversed(path) if step.layout.fields), None)
-    is_rebuildable = last is not None and last.name and last.layout.is_rebuildable(last.name)
-    return (last.layout.cls, last.name) if last is not None and is_rebuildable else None
+    """That of the last record on the path, if its constructor may make it.  Or one that holds this record, and is no
+    field: a constructor may put its lock into a helper."""
+    records = [at for at, step in enumerate(path) if step.layout.fields]
+    if not records:
+        return None
+    last = path[records[-1]]
+    before = path[records[-1] - 1] if records[-1] else last
+    for step in [last] if before.name in before.layout.fields else [last, before]:
+        if step.name and step.layout.is_rebuildable(step.name):
+            return step.layout.cls, step.name
+    return None
 
 
 def holds_unsaveable(declared: Declared, value: object) -> bool:
-    """Is it such a value, or a collection with one?  Records answer for their own parts."""
+    """Is it such a value, or a collection or a record with one?  Inner records answer for their own parts."""
     objects = [value]
     seen: set[int] = set()
     for each in objects:
@@ -123,6 +135,8 @@ def holds_unsaveable(declared: Declared, value: object) -> bool:
             return True
         if not layout.fields:
             objects += [part for _, _, part in _parts(declared, each)]
+        elif each is value:
+            objects += [part for name, part in layout.attributes(each).items() if not layout.is_rebuildable(name)]
     return False
 
 

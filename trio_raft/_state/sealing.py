@@ -1,17 +1,18 @@
 """Tuples and frozen sets get their items when they are made.  So those must exist first, and have their hashes.
 
-A hash may need any attribute, and so another tuple or frozen set.  A ``Later`` stands in for one that is not made yet.
-If a hash touches it, it raises, and is made first.  So nothing has to know what a ``__hash__`` reads.
+A hash may need any attribute, and so another tuple, or the items of another set.  A ``Later`` stands in for a
+collection that is not made yet.  If a hash touches it, it raises, and is made first.  So nothing has to know what a
+``__hash__`` reads.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
 from trio_raft._state.graph import Damaged, Number
 from trio_raft._state.layouts import Layout
 
 
-class _Needed(BaseException):
+class Needed(BaseException):
     """No Exception, so that a ``__hash__`` does not catch it."""
 
     def __init__(self, later: "Later") -> None:
@@ -19,79 +20,93 @@ class _Needed(BaseException):
 
 
 class Later:
-    """Once its object is made, it passes all on to that."""
+    """Once its object is made, it passes all on to that.  Its own names must not hide those of the object."""
 
-    __slots__ = ("is_begun", "items", "layout", "made", "number")
+    __slots__ = ("raft_columns", "raft_empty", "raft_is_begun", "raft_layout", "raft_made")
 
-    def __init__(self, number: int, layout: Layout | None, items: list[Any]) -> None:
-        """``items``: plain values and numbers."""
-        self.number = number
-        self.layout: Any = layout
-        self.items = items
-        self.made: Any = None
-        self.is_begun = False
-
-    def _get(self) -> Any:
-        if self.made is None:
-            raise _Needed(self)
-        return self.made
-
-    def __hash__(self) -> int:
-        return hash(self._get())
-
-    def __eq__(self, other: object) -> bool:
-        return bool(self._get() == other)
-
-    def __iter__(self) -> Iterator[Any]:
-        return iter(self._get())
-
-    def __len__(self) -> int:
-        return len(self._get())
-
-    def __getitem__(self, place: Any) -> Any:
-        return self._get()[place]
+    def __init__(self, layout: Layout | None, columns: list[list[Any]], empty: Any = None) -> None:
+        """``columns``: of plain values and numbers.  ``empty``: its object, if that is mutable."""
+        self.raft_layout: Any = layout
+        self.raft_columns = columns
+        self.raft_empty = empty
+        self.raft_made: Any = None
+        self.raft_is_begun = False
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._get(), name)
+        return getattr(_object_of(self), name)
 
 
-UNBUILT = Later(0, None, [])
+def _object_of(value: Any) -> Any:
+    if type(value) is not Later:
+        return value
+    if value.raft_made is None:
+        raise Needed(value)
+    return value.raft_made
+
+
+def _passing_on(name: str) -> Callable[..., Any]:
+    def method(later: Later, *others: Any) -> Any:
+        return getattr(_object_of(later), name)(*map(_object_of, others))
+
+    return method
+
+
+# Python looks for these on the class.
+for _name in ("hash", "repr", "iter", "len", "getitem", "contains", "eq", "lt", "le", "gt", "ge", "add", "or", "and"):
+    setattr(Later, f"__{_name}__", _passing_on(f"__{_name}__"))
+
+
+UNBUILT = Later(None, [])
 """In the place of each object, until its block has had its turn."""
 
 
 def seal(first: Later, objects: list[Any]) -> Any:
     """Make its object, and before that all that it needs.  Raises Damaged, and what a hash raises."""
-    stack = [] if first.made is not None else [_making(first, objects)]
+    stack = [] if first.raft_made is not None else [_making(first, objects)]
     while stack:
         needed = next(stack[-1], None)
         if needed is None:
             stack.pop()
         else:
             stack.append(_making(needed, objects))
-    return first.made
+    return first.raft_made
 
 
 def _making(later: Later, objects: list[Any]) -> Iterator[Later]:
     """Yields each that must be made before it can go on."""
-    if later.is_begun:
+    if later.raft_is_begun:
         raise Damaged("a tuple or a frozen set contains itself")
-    later.is_begun = True
-    cls = later.layout.cls
-    items = [objects[each] if each.__class__ is Number else each for each in later.items]
+    later.raft_is_begun = True
+    later.raft_made = later.raft_empty  # A key may read an attribute of the collection that it is in.
+    layout = later.raft_layout
+    items, *values = (
+        [objects[each] if each.__class__ is Number else each for each in column] for column in later.raft_columns
+    )
     for place, item in enumerate(items):
         if type(item) is Later:
-            if item.made is None:
-                yield item
-            items[place] = item.made
-        if issubclass(cls, frozenset):
+            items[place] = yield from _item_for(item)
+        if layout.content is not None and layout.content.hashes:
             yield from _until_it_works(hash, items[place])
-    later.made = yield from _until_it_works(later.layout.new, cls, items)
+    if layout.is_sealed:
+        later.raft_made = yield from _until_it_works(layout.new, layout.cls, items)
+        return
+    for parts in zip(items, *values, strict=True):
+        yield from _until_it_works(layout.content.add, later.raft_made, *parts)
 
 
-def _until_it_works(function: Any, *arguments: Any) -> Any:
+def _item_for(later: Later) -> Generator[Later, None, Any]:
+    """A collection without a hash may get its items afterwards.  They may need the tuple that it is in."""
+    if later.raft_layout.cls.__hash__ is None and later.raft_empty is not None:
+        return later.raft_empty
+    if later.raft_made is None:
+        yield later
+    return later.raft_made
+
+
+def _until_it_works(function: Any, *arguments: Any) -> Generator[Later, None, Any]:
     while True:
         try:
             return function(*arguments)
-        except _Needed as needed:
+        except Needed as needed:
             later = needed.later
         yield later

@@ -1,28 +1,45 @@
-"""A graph as its digest sees it: the parts that count, which objects are shared, and which lead to a cycle.
+"""A graph as its digest sees it: the parts that count, and how far they lead.
 
 What does not count for equality does not count here: a field with ``compare=False``, an attribute beside the fields of
 a record, a ``maxlen``, a factory.
 """
 
+import enum
 from array import array
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
+from functools import cache
 from itertools import compress
 from typing import Any, NamedTuple
 
 from trio_raft._state.building import unknown_class
 from trio_raft._state.declared import Declared
-from trio_raft._state.graph import Block, Form, Graph, Kind, Number
+from trio_raft._state.graph import CHUNK, Block, Column, Form, Graph, Kind
 from trio_raft._state.layouts import Layout
 from trio_raft._values import classes
 from trio_raft._values.digest import record_parts
 
-STEP = 3000
-"""Objects and items between two pauses."""
+ENDLESS = (1 << 31) - 1
+"""The height of an object that leads to a cycle."""
+
+_UNKNOWN = -1
 
 _PRIVATE = "__pydantic_private__"
 _EXTRA = "__pydantic_extra__"
 
-_OPEN, _FINITE, _ENDLESS = 1, 2, 3
+
+class Pace:
+    """Says when to pause: after a few milliseconds."""
+
+    def __init__(self) -> None:
+        self._work = 0
+
+    def is_due(self, work: int) -> bool:
+        """``work``: what was just done, in about microseconds."""
+        self._work += work
+        if self._work < 2000:
+            return False
+        self._work = 0
+        return True
 
 
 class Sort(NamedTuple):
@@ -31,8 +48,21 @@ class Sort(NamedTuple):
     layout: Layout
     is_record: bool
     """Do attributes count?"""
-    counted: list[tuple[str, int]]
-    """Their names, and the positions of their columns."""
+    is_member: bool
+    """Of an enum."""
+    counted: dict[str, int]
+    """The names of those attributes, and the positions of their columns."""
+
+
+class Attribute(NamedTuple):
+    """Of several objects of one block."""
+
+    name: str
+    owners: Sequence[int]
+    """The rows that have it."""
+    values: Column
+    is_default: bool
+    """May they all be?"""
 
 
 class View:
@@ -40,7 +70,9 @@ class View:
 
     def __init__(self, graph: Graph, declared: Declared) -> None:
         self.graph = graph
+        self.pace = Pace()
         self._declared = declared
+        self._layout_named = cache(declared.layout_named)
         self._sorts: dict[Kind, Sort] = {}
         self._sort_of: dict[Block, Sort] = {}
 
@@ -51,75 +83,89 @@ class View:
         return sort
 
     def _new_sort(self, kind: Kind) -> Sort:
-        layout = self._declared.layout_named(kind.label)
+        layout = self._layout_named(kind.label)
         if layout is None:
             raise unknown_class(kind.label, self._declared)
-        names: list[str] = [*kind.names] if kind.form is Form.RECORD else []
-        if classes.is_record(layout.cls) and not kind.form.is_leaf:
-            names = [*record_parts(layout.cls)[0], _EXTRA, _PRIVATE]
-        counted = [(name, kind.names.index(name)) for name in names if name in kind.names]
-        sort = self._sorts[kind] = Sort(layout, bool(names) or kind.form is Form.RECORD, counted)
+        is_member = issubclass(layout.cls, enum.Enum)
+        is_record = kind.form is Form.RECORD
+        names = set(kind.names if is_record else ())
+        if classes.is_record(layout.cls) and not is_member:
+            is_record = True
+            names = {*record_parts(layout.cls)[0], _EXTRA, _PRIVATE}
+        counted = {name: place for place, name in enumerate(kind.names) if name in names}
+        sort = self._sorts[kind] = Sort(layout, is_record, is_member, counted)
         return sort
 
-    def fields(self, block: Block, row: int) -> Iterator[tuple[str, Any, bool]]:
-        """Each name with its value, and whether that may be its default.  A model's other attributes begin with +."""
-        for name, place in self.sort_of(block).counted:
-            value = block.fields[place].at(row)
+    def attributes(self, block: Block, rows: Sequence[int]) -> Iterator[Attribute]:
+        """Those that count."""
+        for name, place in self.sort_of(block).counted.items():
+            column = block.fields[place]
             if name not in (_PRIVATE, _EXTRA):
-                yield name, value, block.at_default[place]
-            elif value.__class__ is Number:
-                inner, inner_row = self.graph.find(value)
-                keys, values = (column.part(inner.places(inner_row)) for column in inner.content)
-                yield from ((f"+{key}", each, True) for key, each in zip(keys, values, strict=True))
+                yield Attribute(name, rows, column.take(rows), block.at_default[place])
+            elif column.mask:
+                yield from self._of_models(name, column, rows)
 
-    def inner_objects(self, number: int) -> Iterator[int]:
-        """Those that it has as parts, also leaves."""
+    def _of_models(self, slot: str, column: Column, rows: Sequence[int]) -> Iterator[Attribute]:
+        """Each private attribute is like a field.  Extra ones stay a dict, because their names are data."""
+        found: dict[str, dict[int, Any]] = {}
+        for row in filter(column.mask.__getitem__, rows):
+            block, inner_row = self.graph.find(column.values[row])
+            places = block.places(inner_row)
+            if slot == _PRIVATE:
+                for name, value in zip(*(each.part(places) for each in block.content), strict=True):
+                    found.setdefault(name, {})[row] = value
+            elif places:
+                found.setdefault(slot, {})[row] = column.at(row)
+        for name, values in found.items():
+            yield Attribute(name, list(values), Column.of(values.values()), is_default=True)
+
+    def inner_objects(self, number: int) -> Iterator[list[int]]:
+        """Those that it has as parts, also leaves; some at a time."""
         block, row = self.graph.find(number)
-        if any(column.mask for column in block.fields):
-            yield from (value for _, value, _ in self.fields(block, row) if value.__class__ is Number)
+        fields = map(block.fields.__getitem__, self.sort_of(block).counted.values())
+        yield [each.values[row] for each in fields if each.mask and each.mask[row]]
         for column in block.content:
             places = block.places(row)
-            for start in range(places.start, places.stop if column.mask else 0, STEP):
-                part = slice(start, min(start + STEP, places.stop))
-                yield from compress(column.values[part], column.mask[part])
+            for start in places[::CHUNK] if column.mask else ():
+                part = slice(start, min(start + CHUNK, places.stop))
+                yield list(compress(column.values[part], column.mask[part]))
 
 
-class Topology:
-    """Of what one object leads to."""
+def heights_in(view: View) -> Generator[None, None, "array[int]"]:
+    """For each object, a height above those of its parts, or ``ENDLESS``.  0 for a leaf whose class does not count."""
+    heights = yield from _lowest_heights(view)
+    # Depth first.  The stack has only numbers, because a million objects would start the garbage collector.
+    stack = array("i", [0])
+    while stack:
+        number = stack.pop()
+        if number < 0:  # Its parts are done.
+            highest = 0
+            for parts in view.inner_objects(~number):
+                highest = max([highest, *map(heights.__getitem__, parts)])
+                if view.pace.is_due(3 + len(parts) // 10):
+                    yield
+            heights[~number] = min(highest + 1, ENDLESS)
+        elif heights[number] == _UNKNOWN:
+            heights[number] = ENDLESS  # Whatever meets it before it is done lies on a cycle.
+            stack.append(~number)
+            for parts in view.inner_objects(number):
+                stack.extend([each for each in parts if heights[each] == _UNKNOWN])
+                if view.pace.is_due(3 + len(parts) // 10):
+                    yield
+        elif view.pace.is_due(1):
+            yield
+    return heights
 
-    def __init__(self, view: View) -> None:
-        self._view = view
-        self.arrivals = array("i", [0]) * view.graph.count
-        """For each object, the parts of others that it is."""
-        self._marks = bytearray(view.graph.count)
 
-    def is_endless(self, number: int) -> bool:
-        """Does it lead to a cycle?"""
-        return self._marks[number] == _ENDLESS
-
-    def explore(self, first: int) -> Generator[None, None, None]:
-        """Depth first, in steps."""
-        marks = self._marks
-        self.arrivals[first] = 1
-        marks[first] = _OPEN
-        path = [(first, self._view.inner_objects(first))]
-        endless = bytearray(len(marks))
-        work = 0
-        while path:
-            work += 1
-            if not work % STEP:
-                yield
-            owner, parts = path[-1]
-            part = next(parts, None)
-            if part is None:
-                path.pop()
-                marks[owner] = _ENDLESS if endless[owner] else _FINITE
-                if path and endless[owner]:
-                    endless[path[-1][0]] = True
-                continue
-            self.arrivals[part] += 1
-            if not marks[part]:
-                marks[part] = _OPEN
-                path.append((part, self._view.inner_objects(part)))
-            elif marks[part] != _FINITE:
-                endless[owner] = True
+def _lowest_heights(view: View) -> Generator[None, None, "array[int]"]:
+    """Of the blocks that refer to no object, which mostly are nearly all."""
+    heights = array("i", [_UNKNOWN]) * view.graph.count
+    for block in view.graph.blocks:
+        if not any(column.mask for column in (*block.fields, *block.content)):
+            sort = view.sort_of(block)
+            height = 1 if sort.is_record or sort.is_member or not block.kind.form.is_leaf else 0
+            for number in block.numbers:
+                heights[number] = height
+        if view.pace.is_due(10 + len(block.numbers) // 10):
+            yield
+    return heights

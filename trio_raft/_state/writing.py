@@ -98,9 +98,11 @@ class _Writer:
     def _write_class(self, cls: type, numbers: list[int]) -> Generator[None, None, None]:
         objects = list(map(self._objects.__getitem__, numbers))
         label, layout = self._classes.get(cls) or self._meet(cls, objects[0])
-        size = CHUNK
+        size = CHUNK // (1 + len(layout.fields) // 8) or 1
         if layout.leaf is not None and issubclass(cls, str | bytes | bytearray):
             size = max(1, LEAF_BYTES // max(1, *map(len, objects)))
+        elif layout.leaf is not None:
+            size = CHUNK // 4  # Some take ten microseconds.
         for start in range(0, len(objects), size):
             for names, rebuilt, rows, fields in self._by_attributes(layout, objects[start : start + size]):
                 kind = Kind(label, layout.form, names, tuple(layout.fields), rebuilt)
@@ -158,7 +160,7 @@ class _Writer:
             name in defaults and _are_all(column, defaults[name])
             for name, column in zip(kind.names, fields, strict=True)
         ]
-        self._work += len(numbers)
+        self._work += len(numbers) * (2 + len(fields))
         lengths: list[int] = []
         chunks: Iterator[list[Any]] = iter(())
         if layout.leaf is not None:

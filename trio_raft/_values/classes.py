@@ -6,8 +6,9 @@ import functools
 import sys
 import types
 import weakref
-from collections import Counter, OrderedDict, defaultdict, deque
+from collections import ChainMap, Counter, OrderedDict, UserDict, UserList, defaultdict, deque
 from collections.abc import Callable, Collection
+from fractions import Fraction
 from operator import attrgetter
 from typing import Any, cast
 
@@ -264,6 +265,18 @@ def are_alike(one: Any, other: Any, seen: set[tuple[int, int]] | None = None) ->
         seen.add(pair)
         base = content_base(type_of(one))
         return (base is None or base.__eq__(one, other) is True) and alike(state_of(one), state_of(other))
+    return _are_others_alike(one, other, alike)
+
+
+def _are_others_alike(one: Any, other: Any, alike: Callable[[Any, Any], bool]) -> bool:
+    kind = type_of(one)
+    # The text of these may be too long, or too deep.
+    if kind in (int, range, Fraction):
+        return bool(one == other)
+    if issubclass(kind, (types.SimpleNamespace, ChainMap, UserDict, UserList)):
+        return alike(vars(one), vars(other))
+    if base := next((each for each in (list, tuple, deque, OrderedDict, dict) if issubclass(kind, each)), None):
+        return len(one) == len(other) and alike(base(one), base(other))
     if kind in (datetime.datetime, datetime.time) and one.fold != other.fold:
         return False
     # NaN is not equal to itself.

@@ -1,0 +1,116 @@
+"""Bytes that stand for a leaf or a key in a digest.  Equal values have the same, such as ``1`` and ``Decimal(1)``.
+
+House rule: no fingerprint begins with another, so they may be joined.
+"""
+
+import enum
+from collections import defaultdict
+from collections.abc import Generator, Iterable, Iterator
+from hashlib import blake2s
+from typing import Any
+
+from trio_raft._state.graph import Block, Form, Number
+from trio_raft._state.layouts import Layout
+from trio_raft._state.topology import View
+from trio_raft._values.digest import Hasher
+
+DEEPEST_KEY = 6
+"""Levels of a key that tell it from the others.  What lies deeper still counts, like any value."""
+
+LONGEST = 2000
+"""Bytes of a leaf's fingerprint.  A longer one is hashed.  No text that stands in place is as long."""
+
+_Key = tuple[bytes, bool]
+"""A fingerprint, and whether the value has a record."""
+
+
+def hash_of(data: bytes) -> int:
+    return int.from_bytes(blake2s(data).digest()[:8])
+
+
+class Fingerprints:
+    """Of the values in one graph."""
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+        self._hasher = Hasher(omits_defaults=False)
+        self.leaves: dict[Block, list[bytes]] = {}
+        """By row."""
+        self._keys: defaultdict[tuple[Block, int, bool], dict[int, _Key]] = defaultdict(dict)
+        """By block, depth and exactness, and then by row."""
+
+    def prepare(self) -> Generator[None, None, None]:
+        """Fill ``leaves``."""
+        for block in self._view.graph.blocks:
+            if block.kind.form.is_leaf:
+                layout = self._view.sort_of(block).layout
+                found = self.leaves[block] = []
+                for plain in block.content[0].values:
+                    data = self._of_leaf(layout, plain)
+                    found.append(data if len(data) <= LONGEST else b"#" + blake2s(data).digest())
+                    if self._view.pace.is_due(8 + len(data) // 200):
+                        yield
+            elif self._view.pace.is_due(1):
+                yield
+
+    def free(self) -> Generator[None, None, None]:
+        for table in self.leaves, self._keys:
+            while table:
+                if self._view.pace.is_due(1 + len(table.popitem()[1]) // 10):
+                    yield
+
+    def of_plain(self, value: Any) -> bytes:
+        if value.__class__ is str:
+            return b"s%b\xff" % value.encode("utf-8", "surrogatepass")  # UTF-8 never has this byte.
+        return self._hasher.leaf(value) or b""
+
+    def of_all(self, values: list[Any]) -> list[bytes]:
+        """As ``of_plain``, but quicker."""
+        kinds = set(map(type, values))
+        if kinds == {str}:
+            return [b"s%b\xff" % each.encode("utf-8", "surrogatepass") for each in values]
+        if kinds <= {int, bool}:
+            return [b"i%x;" % each for each in values]
+        return list(map(self.of_plain, values))
+
+    def _of_leaf(self, layout: Layout, plain: Any) -> bytes:
+        """A member of an enum has that of what is stored, so it may be renamed."""
+        if layout.leaf is None or layout.form is Form.NAME or issubclass(layout.cls, enum.Enum | str | int | float):
+            return self.of_plain(plain)
+        return self._hasher.leaf(layout.leaf.from_plain(plain)) or self.of_plain(plain)
+
+    def of_key(self, value: Any, *, is_exact: bool, depth: int = 0) -> Generator[None, None, _Key]:
+        """Only if ``is_exact`` do records differ from each other."""
+        if self._view.pace.is_due(3):
+            yield
+        if value.__class__ is not Number:
+            return self.of_plain(value), False
+        block, row = self._view.graph.find(value)
+        if block in self.leaves:
+            return self.leaves[block][row], False
+        is_record = self._view.sort_of(block).is_record
+        if depth >= DEEPEST_KEY or (is_record and not is_exact):
+            return b"r", is_record
+        known = self._keys[block, depth, is_exact]
+        if row not in known:
+            total = 0
+            has_records = is_record
+            for entry in self._entries(block, row):
+                joined = b""
+                for part in entry:
+                    data, has_more = yield from self.of_key(part, is_exact=is_exact, depth=depth + 1)
+                    joined += data
+                    has_records |= has_more
+                total += hash_of(joined)
+            known[row] = b"(%x)" % total, has_records
+        return known[row]
+
+    def _entries(self, block: Block, row: int) -> Iterator[Iterable[Any]]:
+        """Of an object with parts.  Their order does not count."""
+        sort = self._view.sort_of(block)
+        if sort.is_record:
+            yield [block.kind.label]
+            yield from ([each.name, each.values.at(0)] for each in self._view.attributes(block, [row]))
+        if sort.layout.content is not None:
+            columns = [each.part(block.places(row)) for each in block.content]
+            yield from zip(*columns, strict=True) if sort.layout.content.hashes else enumerate(columns[0])
