@@ -123,6 +123,10 @@ class Planet(enum.Enum):
     MARS = None
 
 
+class Corner(tuple, enum.Enum):
+    ORIGIN = (0, 0)
+
+
 class Rights(enum.IntFlag):
     READ = 1
     WRITE = 2
@@ -180,7 +184,17 @@ LEAVES = [
     *(datetime(2020, 10, 25, 2, 30, tzinfo=BERLIN, fold=fold) for fold in (0, 1)),
     *(datetime(1, 1, 1, fold=1), datetime(2020, 1, 1, tzinfo=timezone(timedelta(hours=2), "my zone"))),
     *(pathlib.Path("/a b"), pathlib.PureWindowsPath("c:/a"), ipaddress.ip_interface("::1/64"), re.compile("a+", re.I)),
-    *(*Color, *Planet, Rights(0), Rights(3), Rights(9), Text("text"), Count(7), pydantic.AnyUrl("https://a.test/b")),
+    *(
+        *Color,
+        *Planet,
+        *Corner,
+        Rights(0),
+        Rights(3),
+        Rights(9),
+        Text("text"),
+        Count(7),
+        pydantic.AnyUrl("https://a.test/b"),
+    ),
 ]
 
 NO_KEYS = [math.nan, Decimal("sNaN"), pydantic.SecretStr("secret")]

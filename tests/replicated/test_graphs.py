@@ -1,6 +1,7 @@
 """A snapshot holds any graph of ordinary objects, and each object once."""
 
 import dataclasses
+import gc
 import re
 import threading
 import types
@@ -15,6 +16,7 @@ import trio_raft
 from tests.replicated.graphs import (
     LEAVES,
     Cached,
+    Derived,
     Named,
     Plain,
     Unique,
@@ -26,6 +28,7 @@ from tests.replicated.graphs import (
 )
 from tests.support.extent import extent, seeds
 from trio_raft._log_text import log_text
+from trio_raft._state.graph import CHUNK
 
 
 class Holder(trio_raft.Replicated):
@@ -143,6 +146,24 @@ def test_bytes_grow_with_the_objects_and_the_digest_stays_small(shape):
     assert len(found) < 2000
 
 
+def test_a_large_state_keeps_deleted_and_added_attributes():
+    records = [Derived(number, 0, "", []) for number in range(3 * CHUNK)]
+    others = [Unique(number, None, [number]) for number in range(2 * CHUNK)]
+    records[0].extra = 1
+    del records[CHUNK].b
+    del others[-1].b
+    others[-1].extra = None
+    world = world_with(records + others)
+    assert_same_graph(world, restored(world))
+
+
+def test_a_snapshot_of_many_records_leaves_the_garbage_collector_no_more_to_do():
+    world = world_with([Derived(number) for number in range(3 * CHUNK)])
+    before = len(gc.get_objects())
+    world.snapshot()
+    assert len(gc.get_objects()) < before + CHUNK
+
+
 def test_a_value_without_a_text_may_replace_a_default():
     class Defaults(trio_raft.Replicated):
         pair: tuple[int] = (0,)
@@ -219,7 +240,7 @@ class Guarded:
 
     def __post_init__(self):
         self.lock = threading.Lock()
-        self.guard = Guard(threading.Lock())
+        self.guards = [Guard(threading.Lock())]
         self.seen = []
         self.note = self.seen.append
         self.greet = self.greeting
@@ -241,12 +262,22 @@ def test_the_constructor_makes_what_cannot_be_saved_and_changes_nothing_else():
     record.visits = 3
     machine = holding([record, Guarded("b", record.siblings), FrozenGuarded("c")])
     replica = restored(machine)
+    assert digest(machine) == digest(replica)
     first, second, third = replica.value
     first.note(1)
     assert (first.greet(), first.visits, first.seen) == ("hello, a", 3, [1])
     assert list(map(id, first.siblings)) == [id(first), id(second)]
-    assert [each.lock.locked() for each in (first, first.guard, third)] == [False] * 3
-    assert digest(machine) == digest(replica)
+    assert [each.lock.locked() for each in (first, *first.guards, third)] == [False] * 3
+
+
+@pytest.mark.parametrize("name", ["added", "lock", "seen"])
+def test_what_the_constructor_does_not_make_is_reported_and_not_dropped(name):
+    records = [Guarded(str(number)) for number in range(120)]
+    machine = holding(records)
+    setattr(records[-1], name, [iter([])])
+    with pytest.raises(ValueError, match=rf"Holder.value\[119\].{name}\[0\] cannot be saved: its type is list_iter"):
+        machine.snapshot()
+    assert {len(each.siblings) for each in records} == {1}
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,9 @@ classes exist, and what becomes of stored values when a type changes.
 * ``layouts.py``: where the objects of one class keep their parts.
 * ``declared.py``: the types that a class declares, and the classes that a snapshot may name.
 * ``writing.py``: from objects to bytes, in short steps.
+* ``columns.py``: reads the attributes of many objects at once.
 * ``paths.py``: where a value lies that cannot be saved.
+* ``rebuilding.py``: attributes that cannot be saved, and that a constructor makes.
 * ``fitting.py``: converts a graph that was written with other types.
 * ``building.py``: from a graph to objects.
 * ``sealing.py``: builds tuples, frozen sets and keys that lie on cycles.

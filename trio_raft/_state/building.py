@@ -105,8 +105,8 @@ class _Builder:
         self._fill(self._blocks)
         self._fill_keyed()
         self._rebuild()
-        state: dict[str, Any] = vars(self._objects[0])
-        return state
+        root: object = self._objects[0]
+        return vars(root)
 
     def _each(self, blocks: Iterable[tuple[Block, Layout]]) -> Iterator[tuple[Block, Layout]]:
         for each in blocks:

@@ -17,6 +17,9 @@ from trio_raft._values.digest import Hasher
 DEEPEST_KEY = 6
 """Levels of a key that tell it from the others.  What lies deeper still counts, like any value."""
 
+LONGEST_FLAT_KEY = 8
+"""Items."""
+
 LONGEST = 2000
 """Bytes of a leaf's fingerprint.  A longer one is hashed.  No text that stands in place is as long."""
 
@@ -78,6 +81,23 @@ class Fingerprints:
         if layout.leaf is None or layout.form is Form.NAME or issubclass(layout.cls, enum.Enum | str | int | float):
             return self.of_plain(plain)
         return self._hasher.leaf(layout.leaf.from_plain(plain)) or self.of_plain(plain)
+
+    def of_flat_key(self, value: Any) -> bytes | None:
+        """Of a plain value, or a short tuple of leaves; otherwise None.  Nothing else of such a key has to count."""
+        if value.__class__ is not Number:
+            return self.of_plain(value)
+        block, row = self._view.graph.find(value)
+        if self._view.sort_of(block).layout.cls is not tuple or block.lengths[row] > LONGEST_FLAT_KEY:
+            return None
+        found = list(map(self._of_item, block.content[0].part(block.places(row))))
+        return b"[%b]" % b"".join(found) if all(found) else None
+
+    def _of_item(self, value: Any) -> bytes:
+        """Empty unless it is a leaf."""
+        if value.__class__ is not Number:
+            return self.of_plain(value)
+        block, row = self._view.graph.find(value)
+        return self.leaves[block][row] if block in self.leaves else b""
 
     def of_key(self, value: Any, *, is_exact: bool, depth: int = 0) -> Generator[None, None, _Key]:
         """Only if ``is_exact`` do records differ from each other."""

@@ -214,6 +214,8 @@ class _Reader:
     def __init__(self) -> None:
         self._graph = Graph([], 0)
         self._kinds: list[Kind] = []
+        self._last_of_sort: dict[tuple[int, ...], Block] = {}
+        """By kind and ``at_default``."""
         self._skipper = msgpack.Unpacker(max_buffer_size=0)
         self._highest = 0
         """Of all numbers."""
@@ -270,8 +272,20 @@ class _Reader:
         _require(not (kind.form.is_leaf and block.content[0].mask), "a leaf has parts")
         self._missing = sum(lengths) if is_collection else len(numbers) * len(content)
         self._count_items(block.content)
-        self._graph.blocks.append(block)
         self._graph.count += len(numbers)
+        self._keep(block, (place, *at_default))
+
+    def _keep(self, block: Block, sort: tuple[int, ...]) -> None:
+        """Small blocks are joined, because a chain has one for each object."""
+        earlier = self._last_of_sort.get(sort)
+        if earlier is None or self._missing or len(earlier.numbers) + len(block.numbers) > CHUNK:
+            self._graph.blocks.append(block)
+            self._last_of_sort[sort] = block
+            return
+        earlier.numbers += block.numbers
+        earlier.lengths += block.lengths
+        for column, more in zip(earlier.fields + earlier.content, block.fields + block.content, strict=True):
+            column.extend(more)
 
     def _take_more(self, content: Any) -> None:
         block = self._graph.blocks[-1]

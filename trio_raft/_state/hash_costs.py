@@ -38,7 +38,7 @@ def require_hashable_keys(graph: Graph, layouts: Mapping[Block, Layout]) -> None
 
 def _hashed_objects(block: Block, layout: Layout) -> list[Column]:
     """The columns with objects that the hash is known to visit."""
-    if layout.cls.__hash__ is tuple.__hash__:
+    if layout.cls.__hash__ is vars(tuple)["__hash__"]:
         columns = block.content or block.fields
     else:
         names = layout.hashed_fields or ()

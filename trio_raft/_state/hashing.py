@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 from trio_raft._state.declared import Declared
 from trio_raft._state.fingerprints import Fingerprints, hash_of
-from trio_raft._state.graph import HEADER, Block, Column, Form, Number, read_graph
+from trio_raft._state.graph import HEADER, Block, Column, Form, read_graph
 from trio_raft._state.sums import PRIME, Sum, Summary, Sums, TooManyPaths
 from trio_raft._state.topology import ENDLESS, View, heights_in
 from trio_raft._values.digest_parts import Part, Parts, short_hash
@@ -174,9 +174,12 @@ class _Walk:
         edges: list[bytes] = []
         for at, weight in enumerate(items.weights):
             key = keys.at(at)
+            if edge := self._prints.of_flat_key(key):
+                edges.append(edge)
+                continue
             edge, has_records = yield from self._prints.of_key(key, is_exact=False)
             edges.append(edge)
-            if key.__class__ is Number and self._heights[key]:
+            if self._heights[key]:
                 self._arrive(place, b"k" + edge, key, weight)
             if has_records:
                 exact_key, _ = yield from self._prints.of_key(key, is_exact=True)

@@ -4,7 +4,7 @@ import enum
 import types
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping
-from functools import partial
+from functools import cached_property, partial
 from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
@@ -40,22 +40,26 @@ class Content(NamedTuple):
     """Does it need the hashes of the first column?"""
 
 
-_METHODS: Any = [
-    (OrderedDict, (OrderedDict.keys, OrderedDict.values), OrderedDict.__setitem__, True),
-    (dict, (dict.keys, dict.values), dict.__setitem__, True),
-    (list, (list.__iter__,), list.append, False),
-    (deque, (deque.__iter__,), deque.append, False),
-    (set, (set.__iter__,), set.add, True),
-    (tuple, (tuple.__iter__,), None, False),
-    (frozenset, (frozenset.__iter__,), None, True),
+def _content(base: Any, columns: str, add: str = "", *, hashes: bool = False) -> Content:
+    """By the names of the methods."""
+    return Content(base, tuple(getattr(base, each) for each in columns.split()), getattr(base, add, None), hashes)
+
+
+_CONTENTS = [
+    _content(OrderedDict, "keys values", "__setitem__", hashes=True),
+    _content(dict, "keys values", "__setitem__", hashes=True),
+    _content(list, "__iter__", "append"),
+    _content(deque, "__iter__", "append"),
+    _content(set, "__iter__", "add", hashes=True),
+    _content(tuple, "__iter__"),
+    _content(frozenset, "__iter__", hashes=True),
 ]
-_CONTENTS = [Content(*each) for each in _METHODS]
 """The first base of a class decides."""
 
 _KNOWN_STORAGE = {object, types.SimpleNamespace, str, bytes, int, float, *(each.base for each in _CONTENTS)}
 
 
-@attrs.frozen(eq=False)
+@attrs.frozen(eq=False, slots=False)
 class Layout:
     """Of one class."""
 
@@ -74,9 +78,17 @@ class Layout:
     new: Callable[..., Any] = object.__new__
     """Takes the class, and the items of a sealed one."""
 
-    @property
+    @cached_property
+    def reads_plainly(self) -> bool:
+        """Is it a record with only a ``__dict__``, whose fields can be read without the program's code?"""
+        members = [each for name, each in _members_of(self.cls) if name in self.fields]
+        has_hooks = self.cls.__getattribute__ is not object.__getattribute__ or hasattr(self.cls, "__getattr__")
+        has_descriptors = any(hasattr(classes.type_of(each), "__get__") for each in members)
+        return bool(self.fields) and self.form is Form.RECORD and not (self.slots or has_hooks or has_descriptors)
+
+    @cached_property
     def is_sealed(self) -> bool:
-        return issubclass(self.cls, tuple | frozenset)
+        return self.leaf is None and issubclass(self.cls, tuple | frozenset)
 
     def attributes(self, value: object) -> dict[str, Any]:
         """Without caches."""
@@ -87,7 +99,7 @@ class Layout:
             except AttributeError:
                 continue
         if self.has_dict:
-            found |= {name: each for name, each in vars(value).items() if name not in self.caches}
+            found |= {name: each for name, each in _dict_of(value).items() if name not in self.caches}
         return found
 
     def setter(self, name: str) -> Callable[[Any, Any], object] | None:
@@ -96,28 +108,34 @@ class Layout:
             return self.slots[name].put
         if not self.has_dict:
             return None
-        if any(hasattr(classes.type_of(vars(base).get(name)), "__set__") for base in self.cls.__mro__):
-            return lambda owner, value: vars(owner).__setitem__(name, value)
+        if name in self._behind_descriptors:
+            return lambda owner, value: _dict_of(owner).__setitem__(name, value)
         return lambda owner, value: object.__setattr__(owner, name, value)  # It needs less memory.
 
     def is_rebuildable(self, name: str) -> bool:
         """May the constructor make this attribute, if it cannot be saved?"""
-        field = self.fields.get(name)
-        is_built = attrs.has(self.cls) or hasattr(self.cls, "__dataclass_fields__")
-        if not is_built or (field is not None and field.parameter and name not in self._hidden()):
-            return False
-        return not classes.only_stores(self.cls)
+        return self._constructor_computes and name not in self._arguments
 
-    def _hidden(self) -> set[str]:
-        """Fields behind a descriptor, which may store something else than it gets."""
-        members = [each for base in self.cls.__mro__ for each in vars(base).items()]
-        return {name for name, each in members if hasattr(classes.type_of(each), "__set__")} - self.slots.keys()
+    @cached_property
+    def _constructor_computes(self) -> bool:
+        is_built = attrs.has(self.cls) or hasattr(self.cls, "__dataclass_fields__")
+        return is_built and not classes.only_stores(self.cls)
+
+    @cached_property
+    def _arguments(self) -> set[str]:
+        """Without fields behind a descriptor, which may store something else than it gets."""
+        return {name for name, field in self.fields.items() if field.parameter} - self._behind_descriptors
+
+    @cached_property
+    def _behind_descriptors(self) -> set[str]:
+        names = {name for name, each in _members_of(self.cls) if hasattr(classes.type_of(each), "__set__")}
+        return names - self.slots.keys()
 
     def needs_hashes(self, block: Block) -> bool:
         """Has it objects as keys?"""
         return self.content is not None and self.content.hashes and bool(block.content[0].mask)
 
-    @property
+    @cached_property
     def hashed_fields(self) -> Collection[str] | None:
         """The fields that each call of ``__hash__`` visits.  None if the program has written that method."""
         function = self.cls.__hash__
@@ -132,7 +150,7 @@ class Layout:
     def cached_properties(self) -> frozenset[str]:
         return self.caches - {_HASH_CACHE, "__orig_class__"}
 
-    @property
+    @cached_property
     def caches_hash(self) -> bool:
         """Then attrs needs None there."""
         return _HASH_CACHE in getattr(getattr(self.cls.__hash__, "__code__", None), "co_names", ())
@@ -143,7 +161,7 @@ def layout_of(cls: Any) -> Layout | None:
     leaf = leaf_of(cls)
     if leaf is not None and (cls in LEAVES or issubclass(cls, enum.Enum) or library_shape(cls)):
         return Layout(cls, leaf.form, leaf)
-    maker = next(each for each in cls.__mro__ if isinstance(vars(each).get("__new__"), types.BuiltinFunctionType))
+    maker = next(each for each in cls.__mro__ if isinstance(_dict_of(each).get("__new__"), types.BuiltinFunctionType))
     if maker not in _KNOWN_STORAGE and not (issubclass(maker, Exception) and maker.__module__ == "builtins"):
         return None
     is_record = classes.is_record(cls)
@@ -176,7 +194,7 @@ def _slots_of(cls: Any) -> dict[str, Slot]:
     if classes.is_named_tuple(cls):
         slots |= {name: Slot(itemgetter(place), None) for place, name in enumerate(cls._fields)}
     if issubclass(cls, deque):
-        slots["maxlen"] = Slot(attrgetter("maxlen"), lambda owner, value: deque[Any].__init__(owner, (), value))
+        slots["maxlen"] = Slot(attrgetter("maxlen"), _set_maxlen)
     if issubclass(cls, Exception):
         slots["args"] = Slot(attrgetter("args"), vars(BaseException)["args"].__set__)
     for base in reversed(cls.__mro__):
@@ -185,6 +203,19 @@ def _slots_of(cls: Any) -> dict[str, Slot]:
                 is_of_error = issubclass(base, Exception) and base.__module__ == "builtins"
                 slots[name] = Slot(partial(_unless_none, member) if is_of_error else member.__get__, member.__set__)
     return slots
+
+
+def _dict_of(owner: object) -> dict[str, Any]:
+    return vars(owner)
+
+
+def _members_of(cls: type) -> list[tuple[str, Any]]:
+    return [each for base in cls.__mro__ for each in vars(base).items()]
+
+
+def _set_maxlen(owner: Any, maxlen: Any) -> None:
+    """It also removes all items."""
+    vars(deque)["__init__"](owner, (), maxlen)
 
 
 def _unless_none(member: Any, error: Exception) -> object:

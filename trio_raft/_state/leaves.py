@@ -12,8 +12,9 @@ from collections.abc import Callable
 from decimal import Decimal
 from fractions import Fraction
 from operator import attrgetter
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
+import attrs
 import msgpack
 
 from trio_raft._state.graph import Form
@@ -25,7 +26,8 @@ _MICROSECOND = datetime.timedelta(microseconds=1)
 _COMPLEX = struct.Struct("<dd")
 
 
-class Leaf(NamedTuple):
+@attrs.frozen
+class Leaf:
     to_plain: Callable[[Any], Any]
     """Raises ValueError for a value that cannot be saved."""
     from_plain: Callable[[Any], Any]

@@ -2,7 +2,7 @@
 
 import reprlib
 from collections import defaultdict, deque
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import Any, NamedTuple
 
 from trio_raft._log_text import with_log_text
@@ -34,20 +34,24 @@ class Step(NamedTuple):
     """Without the program's data."""
 
 
-def path_to(declared: Declared, root: object, wanted: object) -> Generator[None, None, list[Step]]:
+Skips = Callable[[Layout, str, object], bool]
+"""Is this attribute, with this value, left out?"""
+
+
+def path_to(declared: Declared, root: object, wanted: object, skips: Skips) -> Generator[None, None, list[Step]]:
     """A shortest one.  Empty if the state no longer has the value."""
     objects = [root]
     owners: defaultdict[int, dict[int, int]] = defaultdict(dict)
     """For an id, the position of the first object that has it; in small tables, as in the writer."""
     work = 0
     for position, owner in enumerate(objects):
-        for _, _, part in _parts(declared, owner):
+        for _, _, part in parts_in(declared.layout_of(type(owner)), owner, skips):
             table = owners[id(part) >> 20] if type(part) not in PLAIN else None
             if table is not None and id(part) not in table:
                 table[id(part)] = position
                 objects.append(part)
             if part is wanted:
-                return (yield from _steps_to(declared, wanted, objects, owners))
+                return (yield from _steps_to(declared, wanted, objects, owners, skips))
             work += 1
             if not work % STEP:
                 yield
@@ -55,15 +59,16 @@ def path_to(declared: Declared, root: object, wanted: object) -> Generator[None,
 
 
 def _steps_to(
-    declared: Declared, part: object, objects: list[object], owners: dict[int, dict[int, int]]
+    declared: Declared, part: object, objects: list[object], owners: dict[int, dict[int, int]], skips: Skips
 ) -> Generator[None, None, list[Step]]:
     steps = deque[Step]()
     work = 0
     while part is not objects[0]:
         owner = objects[owners[id(part) >> 20][id(part)]]
-        for how, place, each in _parts(declared, owner):
+        layout = declared.layout_of(type(owner))
+        for how, place, each in parts_in(layout, owner, skips):
             if each is part:
-                steps.appendleft(_step(declared.layout_of(type(owner)), how, place))
+                steps.appendleft(_step(layout, how, place))
                 break
             work += 1
             if not work % STEP:
@@ -72,13 +77,12 @@ def _steps_to(
     return list(steps)
 
 
-def _parts(declared: Declared, owner: Any) -> Iterator[tuple[str, Any, object]]:
+def parts_in(layout: Layout | None, owner: Any, skips: Skips) -> Iterator[tuple[str, Any, object]]:
     """How each is held, under which name, position or key, and the part itself."""
-    layout = declared.layout_of(type_of(owner))
     if layout is None:
         return
     for name, part in layout.attributes(owner).items():
-        if (layout.cls, name) not in declared.doubtful or not holds_unsaveable(declared, part):
+        if not skips(layout, name, part):
             yield "attribute", name, part
     if (content := layout.content) is None:
         return
@@ -103,49 +107,6 @@ def _step(layout: Any, how: str, place: Any) -> Step:
 def _shown(key: Any) -> str:
     is_long = type(key) is int and key.bit_length() > 256  # Python refuses to print the longest.
     return reprlib.repr(key) if type_of(key) in PLAIN and not is_long else "..."
-
-
-def rebuildable_attribute(path: list[Step]) -> tuple[type, str] | None:
-    """That of the last record on the path, if its constructor may make it.  Or one that holds this record, and is no
-    field: a constructor may put its lock into a helper."""
-    records = [at for at, step in enumerate(path) if step.layout.fields]
-    if not records:
-        return None
-    last = path[records[-1]]
-    before = path[records[-1] - 1] if records[-1] else last
-    for step in [last] if before.name in before.layout.fields else [last, before]:
-        if step.name and step.layout.is_rebuildable(step.name):
-            return step.layout.cls, step.name
-    return None
-
-
-def holds_unsaveable(declared: Declared, value: object) -> bool:
-    """Is it such a value, or a collection or a record with one?  Inner records answer for their own parts."""
-    objects = [value]
-    seen: set[int] = set()
-    for each in objects:
-        cls = type_of(each)
-        if cls in PLAIN or id(each) in seen:
-            continue
-        seen.add(id(each))
-        layout = declared.layout_of(cls)
-        if layout is None and _is_factory(declared, each):
-            continue
-        if layout is None or declared.label_of(cls) is None:
-            return True
-        if not layout.fields:
-            objects += [part for _, _, part in _parts(declared, each)]
-        elif each is value:
-            objects += [part for name, part in layout.attributes(each).items() if not layout.is_rebuildable(name)]
-    return False
-
-
-def _is_factory(declared: Declared, value: object) -> bool:
-    leaf = declared.factories.leaf
-    try:
-        return leaf is not None and bool(leaf.to_plain(value))
-    except ValueError:
-        return False
 
 
 def unsaveable(declared: Declared, path: list[Step], value: object, reason: str) -> ValueError:

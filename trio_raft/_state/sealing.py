@@ -79,19 +79,21 @@ def _making(later: Later, objects: list[Any]) -> Iterator[Later]:
     later.raft_is_begun = True
     later.raft_made = later.raft_empty  # A key may read an attribute of the collection that it is in.
     layout = later.raft_layout
+    content: Any = layout.content
+    has_keys = bool(content and content.hashes)
     items, *values = (
         [objects[each] if each.__class__ is Number else each for each in column] for column in later.raft_columns
     )
     for place, item in enumerate(items):
         if type(item) is Later:
             items[place] = yield from _item_for(item)
-        if layout.content is not None and layout.content.hashes:
+        if has_keys:
             yield from _until_it_works(hash, items[place])
     if layout.is_sealed:
         later.raft_made = yield from _until_it_works(layout.new, layout.cls, items)
         return
     for parts in zip(items, *values, strict=True):
-        yield from _until_it_works(layout.content.add, later.raft_made, *parts)
+        yield from _until_it_works(content.add, later.raft_made, *parts)
 
 
 def _item_for(later: Later) -> Generator[Later, None, Any]:

@@ -3,17 +3,18 @@
 House rule: the state must not change between the steps.  What they return shares nothing with it.
 """
 
-import logging
 from collections import defaultdict
 from collections.abc import Generator, Iterator, Mapping
 from itertools import chain, islice, repeat
-from operator import is_, itemgetter, length_hint
+from operator import is_, length_hint
 from typing import Any
 
 from trio_raft._state import paths
+from trio_raft._state.columns import uniform_columns, without_dicts
 from trio_raft._state.declared import FACTORY, Declared, Root
 from trio_raft._state.graph import BLOCK, CHUNK, HEADER, KIND, MORE, PLAIN, TYPES, Kind, new_packer
 from trio_raft._state.layouts import Content, Layout
+from trio_raft._state.rebuilding import Rebuilding
 from trio_raft._values.classes import are_alike, type_of
 
 LONG_TEXT = 256
@@ -24,6 +25,9 @@ STEP = 4000
 
 FRAME_STEPS = 20
 """A frame costs as much as so many values."""
+
+LARGE = 2 * CHUNK
+"""Objects of a state whose records should stay without a ``__dict__``."""
 
 LEAF_BYTES = 1 << 20
 """Of long texts in one block, unless one is longer."""
@@ -43,29 +47,48 @@ class _Unsaveable(Exception):
 
 def write(declared: Declared, state: Mapping[str, object], *, with_types: bool = True) -> Steps:
     """The pieces of a snapshot with these attributes.  Raises ValueError for a value that cannot be saved."""
-    root = Root()
-    vars(root).update(state)
+    rebuilding = Rebuilding(declared)
+    root = _root_with(state)
+    pieces, incomplete = yield from _write_what_can_be(declared, rebuilding, root, with_types=with_types)
+
+    def write_copy(attributes: dict[str, Any]) -> Steps:
+        return _Writer(declared, rebuilding, _root_with(attributes)).run(with_types=False)
+
+    if lost := (yield from rebuilding.trial(incomplete, write_copy)):
+        path = yield from paths.path_to(declared, root, lost.record, rebuilding.leaves_out)
+        path += yield from paths.path_to(declared, lost.record, lost.value, lambda _layout, _name, _value: False)
+        raise paths.unsaveable(declared, path, lost.value, "no constructor makes the same again")
+    rebuilding.remember()
+    return pieces
+
+
+def _write_what_can_be(
+    declared: Declared, rebuilding: Rebuilding, root: Root, *, with_types: bool
+) -> Generator[None, None, tuple[list[bytes], list[Any]]]:
+    """Also returns the records with an attribute that was left out."""
     while True:
+        writer = _Writer(declared, rebuilding, root)
         try:
-            return (yield from _Writer(declared, root).run(with_types=with_types))
+            return (yield from writer.run(with_types=with_types)), writer.incomplete
         except _Unsaveable as found:
             value, reason = found.value, found.reason
-        path = yield from paths.path_to(declared, root, value)
-        attribute = paths.rebuildable_attribute(path)
-        if attribute is None or attribute in declared.doubtful:
+        path = yield from paths.path_to(declared, root, value, rebuilding.leaves_out)
+        if not rebuilding.learn_from(path):
             raise paths.unsaveable(declared, path, value, reason)
-        declared.doubtful.add(attribute)
-        cls, name = attribute
-        logging.getLogger("trio_raft").warning(
-            "%s.%s cannot be saved, so a restore makes it by the constructor. It must depend only on the fields",
-            cls.__name__,
-            name,
-        )
+
+
+def _root_with(attributes: Mapping[str, object]) -> Root:
+    root = Root()
+    vars(root).update(attributes)
+    return root
 
 
 class _Writer:
-    def __init__(self, declared: Declared, root: Root) -> None:
+    def __init__(self, declared: Declared, rebuilding: Rebuilding, root: Root) -> None:
         self._declared = declared
+        self._rebuilding = rebuilding
+        self.incomplete: list[Any] = []
+        """Records with an attribute that was left out."""
         self._objects: list[Any] = [root]
         """By their numbers.  It also keeps their ids from being used again."""
         self._numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
@@ -98,7 +121,7 @@ class _Writer:
     def _write_class(self, cls: type, numbers: list[int]) -> Generator[None, None, None]:
         objects = list(map(self._objects.__getitem__, numbers))
         label, layout = self._classes.get(cls) or self._meet(cls, objects[0])
-        size = CHUNK // (1 + len(layout.fields) // 8) or 1
+        size = CHUNK // (10 if self._rebuilding.concerns(layout) else 1 + len(layout.fields) // 8) or 1
         if layout.leaf is not None and issubclass(cls, str | bytes | bytearray):
             size = max(1, LEAF_BYTES // max(1, *map(len, objects)))
         elif layout.leaf is not None:
@@ -126,8 +149,10 @@ class _Writer:
         self, layout: Layout, objects: list[Any]
     ) -> Iterator[tuple[tuple[str, ...], tuple[str, ...], "range | list[int]", list[list[Any]]]]:
         """For those with the same attributes: their names, those to rebuild, the rows, and the columns."""
-        is_doubtful = any(cls is layout.cls for cls, _ in tuple(self._declared.doubtful))
-        columns = None if is_doubtful else _uniform_columns(layout, objects)
+        is_doubtful = self._rebuilding.concerns(layout)
+        columns = without_dicts(layout, objects) if not is_doubtful and len(self._objects) > LARGE else None
+        if columns is None and not is_doubtful:
+            columns = uniform_columns(layout, objects)
         if columns is not None:
             yield tuple(columns), (), range(len(objects)), list(columns.values())
             return
@@ -141,9 +166,9 @@ class _Writer:
         self._work += 10
         if not {str}.issuperset(map(type, state)):
             raise _Unsaveable(owner, "the name of an attribute is no str")
-        declared = self._declared
-        doubtful = [name for name in state if (layout.cls, name) in declared.doubtful]
-        rebuilt = tuple(name for name in doubtful if paths.holds_unsaveable(declared, state[name]))
+        rebuilt = tuple(name for name, value in state.items() if self._rebuilding.leaves_out(layout, name, value))
+        if rebuilt:
+            self.incomplete.append(owner)
         return tuple(name for name in state if name not in rebuilt), rebuilt
 
     # ------------------------------------------------------------------------------------ frames
@@ -169,7 +194,7 @@ class _Writer:
             lengths = list(map(layout.content.base.__len__, objects))
             chunks = self._chunks(layout.content, objects, sum(lengths))
         columns = [*map(self._column, fields)]
-        self._emit([BLOCK, self._kinds[kind], numbers, lengths, at_default, columns, next(chunks, [])])
+        self._emit([BLOCK, self._kinds[kind], numbers, lengths, at_default, columns, next(chunks, list[Any]())])
         while True:
             if self._work >= STEP:
                 self._end_piece()
@@ -236,22 +261,6 @@ def _grouped(keys: list[Any], first: int) -> dict[Any, list[int]]:
     for position, key in enumerate(keys, first):
         groups.setdefault(key, []).append(position)
     return groups
-
-
-def _uniform_columns(layout: Layout, objects: list[Any]) -> dict[str, list[Any]] | None:
-    """The values of each attribute.  None unless all objects have the same ones."""
-    try:
-        columns = {name: list(map(slot.get, objects)) for name, slot in layout.slots.items()}
-    except AttributeError:
-        return None
-    if layout.has_dict:
-        states = list(map(vars, objects))
-        orders = set(map(tuple, states))
-        names = orders.pop()
-        if orders or not {str}.issuperset(map(type, names)):
-            return None
-        columns |= {name: list(map(itemgetter(name), states)) for name in names if name not in layout.caches}
-    return columns
 
 
 def _are_all(values: list[Any], default: Any) -> bool:
