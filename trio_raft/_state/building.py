@@ -41,7 +41,7 @@ def build(graph: Graph, declared: Declared) -> dict[str, Any]:
         return builder.run()
     except (Unreadable, Damaged, MemoryError):
         raise
-    except Exception as error:  # A hash may raise anything.
+    except (Exception, Needed) as error:  # A hash may raise anything.
         problem = f"a stored {builder.label[:200]} cannot be made"
         text = f"{problem}: {foreign_log_text(error)}"
         raise with_log_text(Unreadable(f"{problem}: {error!r:.200}"), text) from error
@@ -298,7 +298,7 @@ def _complete_models(models: list[Any], layout: Layout, names: tuple[str, ...]) 
     cls = layout.cls
     has_extra = cls.model_config.get("extra") == "allow"
     for model in models:
-        if not hasattr(model, "__pydantic_fields_set__"):
+        if _slot_of(model, layout, "__pydantic_fields_set__") is None:
             object.__setattr__(model, "__pydantic_fields_set__", layout.fields.keys() & set(names))
         if not cls.__pydantic_root_model__:
             _complete(model, layout, "__pydantic_extra__", is_used=has_extra)
@@ -307,12 +307,16 @@ def _complete_models(models: list[Any], layout: Layout, names: tuple[str, ...]) 
 
 
 def _complete(model: Any, layout: Layout, name: str, *, is_used: bool) -> None:
-    try:
-        value = layout.slots[name].get(model) if name in layout.slots else None
-    except AttributeError:
-        value = None
-    if value is None:
+    if _slot_of(model, layout, name) is None:
         object.__setattr__(model, name, {} if is_used else None)
+
+
+def _slot_of(model: Any, layout: Layout, name: str) -> object:
+    """None if it is not set.  ``getattr`` would ask pydantic, which expects a finished model."""
+    try:
+        return layout.slots[name].get(model) if name in layout.slots else None
+    except AttributeError:
+        return None
 
 
 def _construct(record: Any, layout: Layout) -> dict[str, Any]:

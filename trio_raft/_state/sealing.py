@@ -16,6 +16,7 @@ class Needed(BaseException):
     """No Exception, so that a ``__hash__`` does not catch it."""
 
     def __init__(self, later: "Later") -> None:
+        super().__init__()
         self.later = later
 
 

@@ -3,7 +3,7 @@
 House rule: the state must not change between the steps.  What they return shares nothing with it.
 """
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Generator, Iterator, Mapping
 from itertools import chain, islice, repeat
 from operator import is_, length_hint
@@ -12,7 +12,7 @@ from typing import Any
 from trio_raft._state import paths
 from trio_raft._state.columns import uniform_columns, without_dicts
 from trio_raft._state.declared import FACTORY, Declared, Root
-from trio_raft._state.graph import BLOCK, CHUNK, HEADER, KIND, MORE, PLAIN, TYPES, Kind, new_packer
+from trio_raft._state.graph import BLOCK, CHUNK, HEADER, KIND, MORE, PLAIN, TYPES, Kind, age_lists, new_packer
 from trio_raft._state.layouts import Content, Layout
 from trio_raft._state.rebuilding import Rebuilding
 from trio_raft._values.classes import are_alike, type_of
@@ -89,8 +89,11 @@ class _Writer:
         self._rebuilding = rebuilding
         self.incomplete: list[Any] = []
         """Records with an attribute that was left out."""
-        self._objects: list[Any] = [root]
-        """By their numbers.  It also keeps their ids from being used again."""
+        self._count = 1
+        """Of the objects that have numbers."""
+        self._waiting = deque[Any]([root])
+        self._written = deque[Any]()
+        """It keeps their ids from being used again.  No list, because growing one of millions would stall."""
         self._numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
         """By id, for each MiB of memory.  Growing one table of millions would stall the event loop."""
         self._classes: dict[type, tuple[str, Layout]] = {}
@@ -103,23 +106,22 @@ class _Writer:
     def run(self, *, with_types: bool) -> Steps:
         if with_types:
             self._emit([TYPES, self._declared.terms])
-        done = 0
-        while done < len(self._objects):
-            some = self._objects[done : done + CHUNK]
-            for cls, numbers in _grouped(list(map(type, some)), done).items():
-                yield from self._write_class(cls, numbers)
-            done += len(some)
+        while self._waiting:
+            batch = _popped(self._waiting, CHUNK)
+            first = len(self._written)
+            self._written += batch
+            for cls, rows in _grouped(list(map(type, batch))).items():
+                yield from self._write_class(cls, [first + row for row in rows], [batch[row] for row in rows])
         self._end_piece()
-        while done > CHUNK and self._numbers:
+        while self._count > CHUNK and self._numbers:
             if len(self._numbers.popitem()[1]) > CHUNK or not len(self._numbers) % 16:
                 yield
-        while len(self._objects) > CHUNK:
-            del self._objects[-10 * CHUNK :]
+        while len(self._written) > CHUNK:
+            _popped(self._written, 10 * CHUNK)
             yield
         return self._pieces
 
-    def _write_class(self, cls: type, numbers: list[int]) -> Generator[None, None, None]:
-        objects = list(map(self._objects.__getitem__, numbers))
+    def _write_class(self, cls: type, numbers: list[int], objects: list[Any]) -> Generator[None, None, None]:
         label, layout = self._classes.get(cls) or self._meet(cls, objects[0])
         size = CHUNK // (10 if self._rebuilding.concerns(layout) else 1 + len(layout.fields) // 8) or 1
         if layout.leaf is not None and issubclass(cls, str | bytes | bytearray):
@@ -129,8 +131,8 @@ class _Writer:
         for start in range(0, len(objects), size):
             for names, rebuilt, rows, fields in self._by_attributes(layout, objects[start : start + size]):
                 kind = Kind(label, layout.form, names, tuple(layout.fields), rebuilt)
-                some = [numbers[start + row] for row in rows]
-                yield from self._write_block(kind, layout, some, fields)
+                some = [objects[start + row] for row in rows]
+                yield from self._write_block(kind, layout, [numbers[start + row] for row in rows], some, fields)
 
     def _meet(self, cls: type, example: object) -> tuple[str, Layout]:
         declared = self._declared
@@ -150,7 +152,7 @@ class _Writer:
     ) -> Iterator[tuple[tuple[str, ...], tuple[str, ...], "range | list[int]", list[list[Any]]]]:
         """For those with the same attributes: their names, those to rebuild, the rows, and the columns."""
         is_doubtful = self._rebuilding.concerns(layout)
-        columns = without_dicts(layout, objects) if not is_doubtful and len(self._objects) > LARGE else None
+        columns = without_dicts(layout, objects) if not is_doubtful and self._count > LARGE else None
         if columns is None and not is_doubtful:
             columns = uniform_columns(layout, objects)
         if columns is not None:
@@ -158,7 +160,7 @@ class _Writer:
             return
         states = list(map(layout.attributes, objects))
         keys = [self._names_in(layout, each, state) for each, state in zip(objects, states, strict=True)]
-        for (names, rebuilt), rows in _grouped(keys, 0).items():
+        for (names, rebuilt), rows in _grouped(keys).items():
             yield names, rebuilt, rows, [[states[row][name] for row in rows] for name in names]
 
     def _names_in(self, layout: Layout, owner: object, state: dict[str, Any]) -> tuple[tuple[str, ...], ...]:
@@ -174,12 +176,11 @@ class _Writer:
     # ------------------------------------------------------------------------------------ frames
 
     def _write_block(
-        self, kind: Kind, layout: Layout, numbers: list[int], fields: list[list[Any]]
+        self, kind: Kind, layout: Layout, numbers: list[int], objects: list[Any], fields: list[list[Any]]
     ) -> Generator[None, None, None]:
         if kind not in self._kinds:
             self._kinds[kind] = len(self._kinds)
             self._emit([KIND, *kind])
-        objects = list(map(self._objects.__getitem__, numbers))
         defaults = layout.defaults
         at_default = [
             name in defaults and _are_all(column, defaults[name])
@@ -230,17 +231,18 @@ class _Writer:
         if kinds <= _NO_TEXTS or (kinds <= PLAIN and max(map(length_hint, values)) <= LONG_TEXT):
             return [values, b""]
         mask = bytearray(len(values))
-        objects = self._objects
+        waiting = self._waiting
         numbers = self._numbers
-        count = len(objects)
+        count = self._count
         for place, value in enumerate(values):
             if type(value) not in PLAIN or length_hint(value) > LONG_TEXT:
                 identity = id(value)
                 number = values[place] = numbers[identity >> 20].setdefault(identity, count)
                 mask[place] = 1
                 if number == count:
-                    objects.append(value)
+                    waiting.append(value)
                     count += 1
+        self._count = count
         return [values, mask]
 
     def _emit(self, frame: list[Any]) -> None:
@@ -250,15 +252,21 @@ class _Writer:
     def _end_piece(self) -> None:
         self._pieces.append(b"".join(self._frames))
         self._frames.clear()
+        if len(self._pieces) == 20:  # The queues will be long.
+            age_lists()
         self._work = 0
 
 
-def _grouped(keys: list[Any], first: int) -> dict[Any, list[int]]:
-    """The positions of equal keys, counted from ``first``."""
+def _popped(queue: deque[Any], most: int) -> list[Any]:
+    return list(map(type(queue).popleft, repeat(queue, min(most, len(queue)))))
+
+
+def _grouped(keys: list[Any]) -> dict[Any, list[int]]:
+    """The positions of equal keys."""
     if keys.count(keys[0]) == len(keys):
-        return {keys[0]: list(range(first, first + len(keys)))}
+        return {keys[0]: list(range(len(keys)))}
     groups: dict[Any, list[int]] = {}
-    for position, key in enumerate(keys, first):
+    for position, key in enumerate(keys):
         groups.setdefault(key, []).append(position)
     return groups
 
