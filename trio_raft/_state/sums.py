@@ -6,6 +6,7 @@ An attribute has a ``Sum``.  Each class in it has an ``Instances``, which has a 
 import enum
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from typing import Any
 
 import attrs
@@ -93,6 +94,7 @@ class Sums:
         return new
 
 
+@lru_cache(1024)
 def _optional_fields(cls: Any) -> set[str]:
     """Those whose values may be the default, for all that is known: it varies, or is derived from the others."""
     if not classes.is_record(cls):
