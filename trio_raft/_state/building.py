@@ -248,7 +248,8 @@ class _Builder:
         kept: list[tuple[Any, Any, Any]] = []
         for record, layout in records:
             self.label = layout.cls.__name__
-            kept += [(layout.setter(name), record, value) for name, value in _construct(record, layout).items()]
+            same = _construct(record, layout)
+            kept += [(put, record, value) for name, value in same.items() if (put := layout.setter(name))]
         self._fill(self._blocks)
         self._fill_keyed()
         for put, record, value in kept:
@@ -322,7 +323,7 @@ def _slot_of(model: Any, layout: Layout, name: str) -> object:
 def _construct(record: Any, layout: Layout) -> dict[str, Any]:
     """Returns the attributes that came out as they were saved.  They stay, because a rebuilt one may refer to them."""
     saved = layout.attributes(record)
-    arguments = {field.parameter: getattr(record, name) for name, field in layout.fields.items() if field.parameter}
+    arguments = {field.parameter: saved[name] for name, field in layout.fields.items() if field.parameter}
     layout.cls.__init__(record, **arguments)
     made = layout.attributes(record)
     derived = [name for name in saved if name in made and not (name in layout.fields and layout.fields[name].parameter)]

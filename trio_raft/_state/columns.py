@@ -16,6 +16,8 @@ Columns = dict[str, list[Any]]
 
 def uniform_columns(layout: Layout, objects: list[Any]) -> Columns | None:
     """None unless all objects have the same attributes."""
+    if layout.indirect_fields:
+        return None
     try:
         columns = {name: list(map(slot.get, objects)) for name, slot in layout.slots.items()}
     except AttributeError:

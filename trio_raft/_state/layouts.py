@@ -1,9 +1,10 @@
-"""Where the objects of one class keep their parts, and how to reach them without calling the program's code."""
+"""Where the objects of one class keep their parts, and how to reach them.  Only a field's descriptor is called."""
 
 import enum
 import types
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from functools import cached_property, partial
 from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
@@ -18,6 +19,9 @@ from trio_raft._values.library import library_shape
 
 _HASH_CACHE = "_attrs_cached_hash"
 _NO_STATE = ("__dict__", "__weakref__", "__suppress_context__")
+
+_RAW, _ABSENT = " (raw)", " (absent)"
+"""After the name of an indirect field: what ``__dict__`` has under that name, or that it has nothing there."""
 
 
 class Slot(NamedTuple):
@@ -100,7 +104,24 @@ class Layout:
                 continue
         if self.has_dict:
             found |= {name: each for name, each in _dict_of(value).items() if name not in self.caches}
+        for name in self.indirect_fields:
+            with suppress(Exception):  # It has no value, and a descriptor may say so in any way.
+                seen = getattr(value, name)
+                if name not in found:
+                    found |= {name: seen, name + _ABSENT: None}
+                elif found[name] is not seen:
+                    found |= {name: seen, name + _RAW: found[name]}
         return found
+
+    @cached_property
+    def indirect_fields(self) -> list[str]:
+        """Those that an instance need not hold itself: behind a descriptor, or left to the default in its class.
+
+        Their values are stored all the same.  The digest needs them, and so does a later class that has plain fields.
+        """
+        left = {name for name, field in self.fields.items() if not field.parameter and hasattr(self.cls, name)}
+        names = (left | self._behind_descriptors) - self.slots.keys() - self.caches
+        return [] if classes.is_model(self.cls) else [name for name in self.fields if name in names]
 
     def setter(self, name: str) -> Callable[[Any, Any], object] | None:
         """None if an instance has no room for this attribute."""
@@ -108,8 +129,11 @@ class Layout:
             return self.slots[name].put
         if not self.has_dict:
             return None
-        if name in self._behind_descriptors:
-            return lambda owner, value: _dict_of(owner).__setitem__(name, value)
+        if (key := name.removesuffix(_RAW)) in self._behind_descriptors:
+            return lambda owner, value: _dict_of(owner).__setitem__(key, value)
+        if name.endswith((_RAW, _ABSENT)):
+            key = name.removesuffix(_ABSENT)
+            return (lambda owner, _: _dict_of(owner).pop(key, None)) if key in self.indirect_fields else None
         return lambda owner, value: object.__setattr__(owner, name, value)  # It needs less memory.
 
     def is_rebuildable(self, name: str) -> bool:

@@ -4,6 +4,7 @@ That is several times as quick as bytes, and so are the comparison and the way b
 """
 
 from collections.abc import Mapping
+from contextlib import suppress
 from operator import is_
 from typing import Any, NamedTuple
 
@@ -63,7 +64,8 @@ class ShallowCopy:
     def put_back(self) -> None:
         for _, value, layout, attributes, content in self._objects:
             for name in layout.attributes(value).keys() - attributes.keys():
-                object.__delattr__(value, name)
+                with suppress(AttributeError):  # It is about an indirect field, which is put back below.
+                    object.__delattr__(value, name)
             for name, part in attributes.items():
                 if put := layout.setter(name):
                     put(value, part)

@@ -1,0 +1,83 @@
+"""Records that keep their fields in unusual ways."""
+
+import dataclasses
+from typing import Any
+
+import pytest
+
+import trio_raft
+from tests.replicated.graphs import digest
+from tests.replicated.machines import restored
+from trio_raft._server.machine.host import host_of
+
+
+def machine_with(kind, *records):
+    machine = type("State", (trio_raft.Replicated,), {"__annotations__": {"x": list[kind]}, "x": []})()
+    machine.x += records
+    return machine
+
+
+def through_first_format(machine):
+    host_of(machine).set_format(is_second=False)
+    return restored(machine)
+
+
+class Elsewhere:
+    def __get__(self, record, owner):
+        return 0 if record is None else record.hidden
+
+    def __set__(self, record, value):
+        record.hidden = value
+
+
+class InCents:
+    def __get__(self, record, owner):
+        return 0 if record is None else vars(record)["n"] // 100
+
+    def __set__(self, record, value):
+        vars(record)["n"] = value * 100
+
+
+@dataclasses.dataclass
+class Hidden:
+    n: int = Elsewhere()
+
+
+@dataclasses.dataclass
+class Scaled:
+    n: int = InCents()
+
+
+@dataclasses.dataclass
+class LeftToClass:
+    n: int = dataclasses.field(default=0, init=False)
+    key: Any = dataclasses.field(default=len, init=False)
+
+
+@dataclasses.dataclass(slots=True)
+class Plain:
+    n: int = 0
+    key: Any = None
+
+
+def two_of(kind, n):
+    machine = machine_with(kind, kind(), kind())
+    machine.x[0].n = n
+    return machine
+
+
+@pytest.mark.parametrize("restore", [restored, through_first_format])
+@pytest.mark.parametrize("kind", [Hidden, Scaled, LeftToClass])
+def test_a_field_counts_by_its_value_wherever_it_is_kept(kind, restore):
+    machine = two_of(kind, 5)
+    replica = restore(two_of(kind, 5))
+    assert replica.x == machine.x
+    assert digest(replica) == digest(machine) != digest(two_of(kind, 6))
+    replica.x[0].n = 6
+    assert digest(restored(replica)) == digest(two_of(kind, 6))
+    assert [*map(vars, restored(machine).x)] == [*map(vars, machine.x)]
+
+
+@pytest.mark.parametrize("kind", [Hidden, Scaled])
+def test_such_a_field_may_become_a_plain_one(kind):
+    assert restored(two_of(kind, 5), type(machine_with(Plain))).x == [Plain(5), Plain(0)]
