@@ -1,6 +1,7 @@
 """Records that keep their fields in unusual ways."""
 
 import dataclasses
+import functools
 from typing import Any
 
 import pytest
@@ -81,3 +82,18 @@ def test_a_field_counts_by_its_value_wherever_it_is_kept(kind, restore):
 @pytest.mark.parametrize("kind", [Hidden, Scaled])
 def test_such_a_field_may_become_a_plain_one(kind):
     assert restored(two_of(kind, 5), type(machine_with(Plain))).x == [Plain(5), Plain(0)]
+
+
+class Computed:
+    @functools.cached_property
+    def n(self):
+        return 0
+
+
+@dataclasses.dataclass
+class Given(Computed):
+    n: int = 1
+
+
+def test_a_field_may_replace_a_cached_property_of_a_base():
+    assert restored(two_of(Given, 5)).x == [Given(5), Given(1)]

@@ -192,7 +192,8 @@ def layout_of(cls: Any) -> Layout | None:
     content = None
     if not classes.is_named_tuple(cls):
         content = next((each for each in _CONTENTS if issubclass(cls, each.base)), None)
-    caches = classes.cached_names(cls)
+    fields = {field.name: field for field in classes.declared_fields(cls)} if is_record else {}
+    caches = classes.cached_names(cls) - {name for name, field in fields.items() if field.parameter}
     return Layout(
         cls,
         Form.VALUE if leaf else _form_of(content),
@@ -201,7 +202,7 @@ def layout_of(cls: Any) -> Layout | None:
         {name: slot for name, slot in _slots_of(cls).items() if name not in caches},
         bool(cls.__dictoffset__),
         caches,
-        {field.name: field for field in classes.declared_fields(cls)} if is_record else {},
+        fields,
         constant_defaults(cls) if is_record else {},
         maker.__new__,
     )
