@@ -2,6 +2,7 @@
 
 import dataclasses
 import functools
+from collections import defaultdict
 from typing import Any
 
 import pytest
@@ -97,3 +98,19 @@ class Given(Computed):
 
 def test_a_field_may_replace_a_cached_property_of_a_base():
     assert restored(two_of(Given, 5)).x == [Given(5), Given(1)]
+
+
+@dataclasses.dataclass
+class Tally:
+    start: int
+
+    def __post_init__(self):
+        self.counts = defaultdict(lambda: self.start)
+
+
+def test_a_constructor_may_make_a_defaultdict_with_a_lambda_while_it_stays_as_made():
+    machine = machine_with(Tally, Tally(3))
+    assert restored(machine).x[0].counts["a"] == 3
+    machine.x[0].counts["a"] += 1
+    with pytest.raises(ValueError, match=r"State\.x\[0\]\.counts\.default_factory cannot be saved"):
+        machine.snapshot()

@@ -20,7 +20,8 @@ from trio_raft._values.annotations import annotations_of, field_type
 _HASH_CACHE = "_attrs_cached_hash"
 _SETTINGS: dict[Any, Callable[[Any], object]] = {
     deque: attrgetter("maxlen"),
-    defaultdict: attrgetter("default_factory"),
+    # A constructor makes a new lambda each time.
+    defaultdict: lambda each: getattr(each.default_factory, "__code__", each.default_factory),
 }
 _classes: "weakref.WeakValueDictionary[tuple[str, str], type]" = weakref.WeakValueDictionary()
 
