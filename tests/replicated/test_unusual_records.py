@@ -114,3 +114,19 @@ def test_a_constructor_may_make_a_defaultdict_with_a_lambda_while_it_stays_as_ma
     machine.x[0].counts["a"] += 1
     with pytest.raises(ValueError, match=r"State\.x\[0\]\.counts\.default_factory cannot be saved"):
         machine.snapshot()
+
+
+@dataclasses.dataclass
+class Loose:
+    n: int
+    history: list[int] = dataclasses.field(init=False)
+
+    def __post_init__(self):
+        self.history = (self.n,)
+
+
+def test_what_a_constructor_derives_need_not_fit_in_a_default():
+    class State(trio_raft.Replicated):
+        x: Loose = Loose(1)
+
+    assert State().x.history == (1,)

@@ -72,11 +72,14 @@ class State:
 
     def _default_graph(self, name: str, default: object) -> Graph:
         codec = self._codecs[name]
+        is_checked = False
         with suppress(TypeError, ValueError):
             # As in release 0.6.0, each place gets an object of its own: ``[[0] * 3] * 3`` has three rows.
             default = codec.decode(codec.encode(default))
+            is_checked = not codec.has_stand_ins
         try:
-            return fitting.converted(self._graph_of({name: default}), self.declared, converts=False)
+            graph = self._graph_of({name: default})
+            return graph if is_checked else fitting.converted(graph, self.declared, converts=False)
         except ValueError as error:
             raise TypeError(f"{self._name}.{name}: {error}") from None
 
