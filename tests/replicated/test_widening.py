@@ -18,6 +18,7 @@ from typing import Any
 
 ACTION = "@dataclasses.dataclass\nclass Action:\n    retries: int\n"
 MAIL = ACTION + "@dataclasses.dataclass\nclass Mail(Action):\n    to: str = ''\n"
+LEVEL = "class Level(enum.IntEnum):\n    LOW = 1\n"
 COLOR = "class Color(enum.Enum):\n    RED = 'red'\n"
 
 
@@ -67,6 +68,7 @@ WIDER = {
     "to a set": ("", "list[int] = []", "[1]", "set[int] = set()", "{1}"),
     "to an enum": (COLOR, "list[str] = []", "['red']", "list[Color] = []", "[<Color.RED: 'red'>]"),
     "from an enum": (COLOR, "list[Color] = []", "[Color.RED]", "list[str] = []", "['red']"),
+    "from an enum to a float": (LEVEL, "list[Level] = []", "[Level.LOW]", "list[float] = []", "[1]"),
     "from JSON": (ACTION, "list[Any] = []", "[{'retries': 1}]", "list[Action] = []", "[Action(retries=1)]"),
 }
 

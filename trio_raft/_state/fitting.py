@@ -203,7 +203,7 @@ class _Fitter:
         if new_label not in _PLAIN_LABELS:
             return self._number_for(value, label, new_label, place)
         plain = block.content[0].values[row]
-        if type(plain).__name__ != new_label:
+        if type(plain).__name__ != new_label and (type(plain), new_label) != (int, "float"):
             raise self._misfit(label, place)
         return plain
 
