@@ -121,10 +121,12 @@ def test_a_value_that_never_fitted_holds_no_deploy_back(version):
     assert list(found) == [0, {1: 2}]
 
 
-def test_a_stored_subclass_has_its_fields_converted(version):
-    mail = ACTION + "@dataclasses.dataclass\nclass Mail(Action):\n    to: {}[str]\n"
-    before = version("list[Action] = []", mail.format("list"))
-    after = version("list[Action] = []", mail.format("deque"))
+@pytest.mark.parametrize("slots", [False, True])
+def test_a_stored_subclass_has_its_fields_converted(version, slots):
+    # With slots there are two classes.  ``first`` stands for a garbage collector that has not run yet.
+    mail = ACTION + "class Mail(Action):\n    to: {}[str]\nfirst, Mail = Mail, dataclasses.dataclass(Mail, slots={})\n"
+    before = version("list[Action] = []", mail.format("list", slots))
+    after = version("list[Action] = []", mail.format("deque", slots))
     assert repr(reopened(before, "[Mail(1, ['ada'])]", after)) == "[Mail(retries=1, to=deque(['ada']))]"
 
 

@@ -188,7 +188,9 @@ class Declared:
         count = len(found)
         for cls in found:
             found += [each for each in cast("Any", type).__subclasses__(cls) if each not in found]
-        return found[count:]
+        # A decorator that adds slots makes a second class.  The first stays until the garbage collector runs.
+        latest = {(_full_name(each), each.__name__): each for each in [*found[count:], *found[:count]]}
+        return [each for each in latest.values() if each not in self._declared]
 
     def _named_by_modules(self) -> Iterator[Any]:
         names = {each.__module__ for each in [*self._owner.__mro__, *self._declared]}
