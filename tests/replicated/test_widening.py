@@ -211,3 +211,36 @@ def test_the_first_format_says_what_it_cannot_hold(version):
     shared = "__import__('functools').reduce(lambda each, _: [each, each], range(60), [])"
     with pytest.raises(ValueError, match=r"State\.x has too many shared objects"):
         reopened(version("Any = None"), shared, None, is_first_format=True)
+
+
+UNIONS = {
+    "a record": ("Action", "Action(0)", "Action(1)"),
+    "a list": ("list[str]", "[]", "['list', 'a']"),
+    "a leaf": ("Decimal", "Decimal(0)", "Decimal(2)"),
+}
+
+
+@pytest.mark.parametrize("case", UNIONS)
+async def test_a_node_goes_back_from_a_union(version, one_node, case):
+    kind, default, value = UNIONS[case]
+    old, new = version(f"{kind} = {default}", ACTION), version(f"{kind} | None = {default}", ACTION)
+    async with one_node(new()) as node:
+        await node.propose(new.run(f"self.x = {value}"))
+    async with one_node(old()) as node:
+        found = await node.read(lambda state: repr(state.x))
+    assert found == repr(reopened(old, value, old))
+    assert found == repr(reopened(new, value, old, is_first_format=True))
+
+
+async def test_a_field_that_was_added_later_may_widen_and_go_back(version, one_node):
+    for field in (
+        "",
+        "    cost: Decimal = Decimal(1)",
+        "    cost: Decimal | None = Decimal(1)",
+        "    cost: Decimal = Decimal(1)",
+    ):
+        program = version("list[Action] = []", ACTION + field)
+        async with one_node(program()) as node:
+            await node.propose(program.run("self.x.append(Action(1))"))
+            found = await node.read(lambda state: state.x.copy())
+    assert [each.cost for each in found] == [1] * 4

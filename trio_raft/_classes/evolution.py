@@ -14,7 +14,7 @@ import msgpack
 
 from trio_raft._classes import first_format
 from trio_raft._classes.declaration import Declaration
-from trio_raft._classes.defaults import Group, GroupedShapes, unpacked
+from trio_raft._classes.defaults import Group, unpacked
 from trio_raft._classes.enums import StoredEnums
 from trio_raft._classes.snapshots import to_the_end
 from trio_raft._values.classes import are_alike
@@ -49,7 +49,8 @@ def _stored_types(declaration: Declaration) -> dict[str, Any]:
 
 
 def _groups(declaration: Declaration) -> list[Group]:
-    return [group for kind in _stored_types(declaration).values() for group in GroupedShapes(kind).groups]
+    kinds = _stored_types(declaration).values()
+    return [group for kind in kinds for group in first_format.ChangedShapes(kind, {}).groups]
 
 
 def _enums(declaration: Declaration, earlier: bytes) -> StoredEnums:
@@ -145,7 +146,7 @@ def _require_no_renaming(group: Group, earlier: _Names) -> None:
 
 
 def _means(first: bytes, group: Group, name: str) -> bool:
-    """Is that the present default?  Its bytes differ if it is a record that has gained a field."""
+    """Is that the present default?  Its bytes differ if it is a record that has gained a field, or in a union."""
     try:
         return are_alike(group.parts[name].structure(unpacked(first), None), group.defaults[name])
     except Exception:  # The decoders raise many kinds.

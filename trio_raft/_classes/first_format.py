@@ -13,7 +13,7 @@ code in a rolling upgrade.
 House rule: nothing else is passed over.  A reader that would lose data raises.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from itertools import chain, islice
@@ -30,8 +30,8 @@ from trio_raft._log_text import with_log_text
 from trio_raft._values import classes, records
 from trio_raft._values.containers import Alternative
 from trio_raft._values.hints import Hint, name_of
-from trio_raft._values.plain import Budget, Exhausted, Shape
-from trio_raft._values.results import why_unreadable
+from trio_raft._values.plain import PRIMITIVES, Budget, Exhausted, Shape
+from trio_raft._values.results import also_from_union, why_unreadable
 
 HEADER = ["trio_raft.Replicated", 1]
 
@@ -81,7 +81,7 @@ class AttributeCodec:
             structure = _StateShapes(self.kind, field_defaults).root.structure
         for data in slices:
             try:
-                [value] = structure(unpacked(data[4:] if data.startswith(PREFIXES) else data), None)
+                value = self._value_in(data[4:] if data.startswith(PREFIXES) else data, structure, field_defaults)
             except MemoryError:
                 raise
             except Exception as error:
@@ -89,6 +89,15 @@ class AttributeCodec:
                 reason = why_unreadable(error, self.title).replace("the command ", "a value ")
                 raise with_log_text(ValueError(f"{problem}: {reason}"), problem) from None
             yield value
+
+    def _value_in(self, data: bytes, structure: Callable[[Any, Any], Any], field_defaults: FieldDefaults) -> Any:
+        try:
+            [value] = structure(unpacked(data), None)
+        except MemoryError:
+            raise
+        except Exception:  # The decoders raise many kinds.
+            [value] = ChangedShapes(self.kind, field_defaults).root.structure(unpacked(data), None)
+        return value
 
 
 class _StateShapes(GroupedShapes):
@@ -129,6 +138,16 @@ class _StateShapes(GroupedShapes):
             return shape.structure(plain, None)
 
         return attrs.evolve(shape, structure=structure)
+
+
+class ChangedShapes(_StateShapes):
+    """Also reads what a union has stored where one of its members is declared again.  That is slower."""
+
+    def _member(self, hint: Hint) -> Alternative:
+        member = super()._member(hint)
+        if member.kind in PRIMITIVES:
+            return member
+        return member._replace(shape=also_from_union(member.name, member.shape))
 
 
 def _readings(plain: Any, members: list[Alternative]) -> list[Any]:
