@@ -287,11 +287,21 @@ class WiderPlan(Plan):
     latest: deque[Task | Tag] = deque()
 
 
+async def test_a_read_of_a_missing_key_leaves_a_defaultdict_as_it_was(raft_cluster):
+    async with raft_cluster(Plan) as cluster:
+        leader = await cluster.wait_leader()
+        await leader.propose(Plan.add(1))
+        assert await leader.read(lambda plan: len(plan.by_place[8, 9])) == 0
+        with pytest.raises(IndexError):
+            await leader.read(lambda plan: plan.by_place[8, 9][0])
+        assert await leader.read(lambda plan: list(plan.by_place)) == [(1, 1)]
+
+
 async def test_the_simulator_names_a_key_that_a_read_has_added(raft_cluster):
-    with pytest.raises(InvariantViolation, match=r"by_place\[\(8, 9\)\]: "):
+    with pytest.raises(InvariantViolation, match=r"counts.*added"):
         async with raft_cluster(Plan) as cluster:
             leader = await cluster.wait_leader()
-            assert await leader.read(lambda plan: len(plan.by_place[8, 9])) == 0
+            await leader.read(lambda plan: plan.counts.update([Tag("added")]))
             await add_and_save(cluster, [Plan.add(1)])
 
 

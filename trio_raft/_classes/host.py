@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from trio_raft._classes import evolution
 from trio_raft._classes.declaration import Declaration
+from trio_raft._classes.query_guard import read_without_adding_keys
 from trio_raft._classes.snapshots import Copy
 from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._log_text import foreign_log_text
@@ -85,6 +86,9 @@ class ClassHost(MachineHost):
             yield
         finally:
             object.__setattr__(self.machine, "_raft_entry", None)
+
+    def reader(self, function: Callable[[Any], T]) -> Callable[[Any], T]:
+        return partial(read_without_adding_keys, function) if self._declaration.attributes else function
 
     def set_format(self, *, is_second: bool) -> None:
         object.__setattr__(self.machine, "_raft_has_first_format", not is_second)

@@ -13,13 +13,15 @@ a few microseconds on average.  After the third and fourth case, the node refuse
 
 import logging
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, TypeVar
 
 from trio_raft._classes.snapshots import State
 from trio_raft._errors import Rejected
 from trio_raft._state.shallow import ShallowCopy
+
+T = TypeVar("T")
 
 SMALL_STEPS = 20_000
 """Of a state that can be checked, as ``ShallowCopy`` counts them.  That takes some milliseconds."""
@@ -81,6 +83,16 @@ class QueryGuard:
         self._refusals[title] = text
         logging.getLogger("trio_raft").error("%s", text)
         return Rejected(text)
+
+
+def read_without_adding_keys(function: Callable[[Any], T], machine: object) -> T:
+    """For a function of ``node.read``, which has only this one of the checks."""
+    state = vars(machine)
+    lengths = {name: len(state[name]) for name in state if state[name].__class__ is defaultdict}
+    try:
+        return function(machine)
+    finally:
+        _forget_missing_keys(state, lengths)
 
 
 def _forget_missing_keys(state: Mapping[str, Any], lengths: Mapping[str, int]) -> None:

@@ -256,6 +256,10 @@ class MachineHost:
     client_queries: Callable[..., Any] | None = None
     """Makes the ``Queries`` of one client, in place of the usual ones (``requests/client_service.py``)."""
 
+    def reader(self, function: Callable[[Any], T]) -> Callable[[Any], T]:
+        """What a read calls with the machine, for this function."""
+        return function
+
     def read(self, thread: "MachineThread", function: Callable[[Any], T]) -> Awaitable[T]:
         """Call the function with a machine that runs in a thread, and has at least the state of ``last_applied``."""
         return thread.call(function, self.machine)
