@@ -152,7 +152,7 @@ class ChangedShapes(_StateShapes):
 
 def _readings(plain: Any, members: list[Alternative]) -> list[Any]:
     """The values that it may stand for.  A record with exactly its fields rules out those that have more."""
-    names: set[Any] = set(plain) if classes.type_of(plain) is dict else set()
+    names = frozenset[Any](plain if classes.type_of(plain) is dict else ())
     exact = [each for each in members if classes.is_record(each.kind) and classes.field_names(each.kind) == names]
     found: list[Any] = []
     for member in exact or members:
@@ -187,7 +187,8 @@ def write(
 def _cut(value: Any, count: int) -> Iterator[Any]:
     kind = classes.type_of(value)
     items = iter(value.items() if kind is dict else value)
-    return (kind(islice(items, SLICE)) for _ in range(count))
+    make: Any = kind
+    return (make(islice(items, SLICE)) for _ in range(count))
 
 
 def read(owner: str, attributes: Mapping[str, AttributeCodec], pieces: Iterable[bytes]) -> dict[str, Any]:

@@ -19,7 +19,7 @@ SHOWN_STEPS = 6
 
 _ADVICE = (
     "Replace it by a command. The state may hold built-in values, standard collections, and the dataclasses, attrs "
-    "classes, named tuples, pydantic models and enums that the class's annotations or its module name"
+    "classes, named tuples, pydantic models and enums that are named in the class's annotations or in its module"
 )
 
 
