@@ -2,6 +2,7 @@
 
 import argparse
 import dataclasses
+import gc
 import time
 from pathlib import Path
 from typing import Any
@@ -164,6 +165,9 @@ async def serve(config: trio_raft.Config, state: State) -> None:
                     return {}
                 case "pause":
                     return {"seconds": await writer.take_longest()}
+                case "collect":
+                    gc.collect()
+                    return {}
                 case "step":
                     return {"seconds": steps.take()}
                 case "snapshot":

@@ -63,6 +63,7 @@ async def measure_turn(plan: Plan, state: str, turn: Turn) -> None:
         for server in members.servers:
             await members.catch_up(server)
         members.record(f"fill: {ELECTIONS}", await members.term() - term)
+        await _collect_garbage(members)
         members.record("at rest: MB", max(map(resident_bytes, members.pids())) / 1e6)
         async with _event(members, "snapshots"):
             await _take_snapshots(members)
@@ -94,6 +95,14 @@ async def _event(members: _Members, name: str) -> AsyncIterator[None]:
     members.record(f"{name}: longest step, ms", 1000 * await members.longest_step())
     members.record(f"{name}: peak MB", max(map(peak_resident_bytes, members.pids())) / 1e6)
     members.record(f"{name}: {ELECTIONS}", await members.term() - term)
+
+
+async def _collect_garbage(members: _Members) -> None:
+    """The fill has made a full collection due, which would otherwise count for the next event."""
+    await members.longest_step()
+    for server in members.servers:
+        await members.ask(server, "collect")
+    members.record("full garbage collection: ms", 1000 * await members.longest_step())
 
 
 async def _take_snapshots(members: _Members) -> None:
