@@ -3,8 +3,9 @@
 import dataclasses
 import functools
 from collections import defaultdict
-from typing import Any
+from typing import Any, Generic, TypeVar
 
+import pydantic
 import pytest
 
 import trio_raft
@@ -130,3 +131,19 @@ def test_what_a_constructor_derives_need_not_fit_in_a_default():
         x: Loose = Loose(1)
 
     assert State().x.history == (1,)
+
+
+def test_a_generic_model_that_a_command_has_parametrized_is_read_after_a_restart():
+    def program():
+        item = TypeVar("item")
+
+        class Box(pydantic.BaseModel, Generic[item]):
+            content: item
+
+        return Box
+
+    before, after = program(), program()
+    machine = machine_with(before, before[int](content=1))
+    replica = restored(machine, type(machine_with(after)))
+    assert replica.x == [after[int](content=1)]
+    assert digest(replica) == digest(machine)

@@ -170,7 +170,8 @@ class Declared:
         for each in label, _full_name(cls):
             if (found := self.class_of(each)) is not None and _full_name(found) == _full_name(cls):
                 return each
-        return None
+        origin = _generic_model_of(cls)
+        return None if origin is None else self.label_of(origin)
 
     def class_of(self, label: str) -> Any:
         """None if there is none, or several."""
@@ -190,7 +191,7 @@ class Declared:
             found += [each for each in cast("Any", type).__subclasses__(cls) if each not in found]
         # A decorator that adds slots makes a second class.  The first stays until the garbage collector runs.
         latest = {(_full_name(each), each.__name__): each for each in [*found[count:], *found[:count]]}
-        return [each for each in latest.values() if each not in self._declared]
+        return [each for each in latest.values() if each not in self._declared and not _generic_model_of(each)]
 
     def _named_by_modules(self) -> Iterator[Any]:
         names = {each.__module__ for each in [*self._owner.__mro__, *self._declared]}
@@ -243,6 +244,11 @@ def _may_be_named(cls: Any) -> bool:
     """Other classes say nowhere what their state is."""
     is_value = cls in LEAVES or library_shape(cls) is not None or issubclass(cls, enum.Enum)
     return is_value or classes.is_record(cls) or issubclass(cls, (str, bytes, int, float, Exception, *_COLLECTIONS))
+
+
+def _generic_model_of(cls: Any) -> Any:
+    """``Box`` for pydantic's ``Box[int]``.  That class is made on demand, so a restarted program may lack it."""
+    return vars(cls).get("__pydantic_generic_metadata__", {}).get("origin")
 
 
 def _full_name(cls: type) -> str:
