@@ -2,6 +2,7 @@
 
 import dataclasses
 import functools
+import threading
 from collections import defaultdict
 from typing import Any, Generic, TypeVar
 
@@ -147,3 +148,27 @@ def test_a_generic_model_that_a_command_has_parametrized_is_read_after_a_restart
     replica = restored(machine, type(machine_with(after)))
     assert replica.x == [after[int](content=1)]
     assert digest(replica) == digest(machine)
+
+
+@dataclasses.dataclass
+class Account:
+    name: str
+
+    def __post_init__(self):
+        self.lock = threading.Lock()
+
+
+@dataclasses.dataclass
+class Waiter:
+    account: Account
+
+    def __post_init__(self):
+        self.acquire = self.account.lock.acquire
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+def test_a_constructor_may_use_what_an_inner_one_makes(order):
+    account = Account("a")
+    replica = restored(machine_with(Account | Waiter, *order([account, Waiter(account)])))
+    account, waiter = order(replica.x)
+    assert waiter.acquire.__self__ is account.lock

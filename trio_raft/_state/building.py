@@ -20,9 +20,10 @@ from typing import Any
 
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._state.declared import Declared
-from trio_raft._state.graph import CHUNK, ROOT, Block, Column, Damaged, Graph
+from trio_raft._state.graph import CHUNK, PLAIN, ROOT, Block, Column, Damaged, Graph
 from trio_raft._state.hash_costs import require_hashable_keys
 from trio_raft._state.layouts import Layout
+from trio_raft._state.paths import parts_in
 from trio_raft._state.sealing import UNBUILT, Later, Needed, seal
 from trio_raft._values import classes
 from trio_raft._values.defaults import varying_defaults
@@ -237,16 +238,18 @@ class _Builder:
 
     def _rebuild(self) -> None:
         """Run the constructors that make what could not be saved.  Then put back all else that they have changed."""
-        records = [
-            (record, layout)
+        records = {
+            id(record): (record, layout)
             for block, layout in self._each(self._blocks)
             if any(map(layout.is_rebuildable, block.kind.rebuilt))
             for record in self._objects_of(block)
-        ]
+        }
         if not records:
             return
         kept: list[tuple[Any, Any, Any]] = []
-        for record, layout in records:
+        # A constructor may use what that of an inner record makes.
+        ordered = _parts_first([record for record, _ in records.values()], self._declared)
+        for record, layout in [records[id(each)] for each in ordered if id(each) in records]:
             self.label = layout.cls.__name__
             same = _construct(record, layout)
             kept += [(put, record, value) for name, value in same.items() if (put := layout.setter(name))]
@@ -318,6 +321,20 @@ def _slot_of(model: Any, layout: Layout, name: str) -> object:
         return layout.slots[name].get(model) if name in layout.slots else None
     except AttributeError:
         return None
+
+
+def _parts_first(objects: list[Any], declared: Declared) -> Iterator[Any]:
+    """These objects and all that they lead to.  Each comes after its parts, except on a cycle."""
+    seen: dict[int, object] = {}
+    stack = [(each, False) for each in reversed(objects)]
+    while stack:
+        value, has_parts_done = stack.pop()
+        if has_parts_done:
+            yield value
+        elif type(value) not in PLAIN and id(value) not in seen:
+            seen[id(value)] = value
+            parts = parts_in(declared.layout_of(type(value)), value, lambda _layout, _name, _value: False)
+            stack += [(value, True), *((part, False) for _, _, part in parts)]
 
 
 def _construct(record: Any, layout: Layout) -> dict[str, Any]:
