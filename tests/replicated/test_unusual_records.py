@@ -172,3 +172,17 @@ def test_a_constructor_may_use_what_an_inner_one_makes(order):
     replica = restored(machine_with(Account | Waiter, *order([account, Waiter(account)])))
     account, waiter = order(replica.x)
     assert waiter.acquire.__self__ is account.lock
+
+
+class Wrapped:
+    def __init__(self, value):
+        self.value = value
+
+
+@pytest.mark.parametrize("key", ["n", "hidden"])
+def test_a_descriptor_may_keep_what_cannot_be_saved(key):
+    kind = dataclasses.make_dataclass("Record", [("n", int)])
+    kind.n = property(lambda self: vars(self)[key].value, lambda self, n: vars(self).update({key: Wrapped(n)}))
+    machine = machine_with(kind, kind(1), kind(2))
+    machine.x[0].n = 5
+    assert restored(machine).x == [kind(5), kind(2)]

@@ -22,7 +22,7 @@ from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._state.declared import Declared
 from trio_raft._state.graph import CHUNK, PLAIN, ROOT, Block, Column, Damaged, Graph
 from trio_raft._state.hash_costs import require_hashable_keys
-from trio_raft._state.layouts import Layout
+from trio_raft._state.layouts import RAW, Layout
 from trio_raft._state.paths import parts_in
 from trio_raft._state.sealing import UNBUILT, Later, Needed, seal
 from trio_raft._values import classes
@@ -211,7 +211,8 @@ class _Builder:
         """Each with the position of its column."""
         key = block.kind, *block.at_default
         if key not in self._plans:
-            places = range(len(block.fields))
+            # A field's value must not replace what its descriptor makes of it.
+            places = [place for place, name in enumerate(block.kind.names) if name + RAW not in block.kind.rebuilt]
             kept = [place for place in places if not is_passed_over(block, place, layout, self._declared)]
             self._plans[key] = [(place, put) for place in kept if (put := layout.setter(block.kind.names[place]))]
         return self._plans[key]
@@ -239,24 +240,30 @@ class _Builder:
     def _rebuild(self) -> None:
         """Run the constructors that make what could not be saved.  Then put back all else that they have changed."""
         records = {
-            id(record): (record, layout)
+            id(record): (record, layout, given)
             for block, layout in self._each(self._blocks)
             if any(map(layout.is_rebuildable, block.kind.rebuilt))
-            for record in self._objects_of(block)
+            for record, given in zip(self._objects_of(block), self._indirect_values(block, layout), strict=False)
         }
         if not records:
             return
         kept: list[tuple[Any, Any, Any]] = []
         # A constructor may use what that of an inner record makes.
-        ordered = _parts_first([record for record, _ in records.values()], self._declared)
-        for record, layout in [records[id(each)] for each in ordered if id(each) in records]:
+        ordered = _parts_first([record for record, _, _ in records.values()], self._declared)
+        for record, layout, given in [records[id(each)] for each in ordered if id(each) in records]:
             self.label = layout.cls.__name__
-            same = _construct(record, layout)
+            same = _construct(record, layout, given)
             kept += [(put, record, value) for name, value in same.items() if (put := layout.setter(name))]
         self._fill(self._blocks)
         self._fill_keyed()
         for put, record, value in kept:
             put(record, value)
+
+    def _indirect_values(self, block: Block, layout: Layout) -> Iterator[dict[str, Any]]:
+        """For each record.  Its descriptors may not work before the constructor has run."""
+        stored = zip(block.kind.names, block.fields, strict=True)
+        columns = {name: self._values(column) for name, column in stored if name in layout.indirect_fields}
+        return ({name: next(values) for name, values in columns.items()} for _ in block.numbers)
 
 
 def _run(calls: Iterator[object]) -> None:
@@ -337,9 +344,9 @@ def _parts_first(objects: list[Any], declared: Declared) -> Iterator[Any]:
             stack += [(value, True), *((part, False) for _, _, part in parts)]
 
 
-def _construct(record: Any, layout: Layout) -> dict[str, Any]:
+def _construct(record: Any, layout: Layout, given: dict[str, Any]) -> dict[str, Any]:
     """Returns the attributes that came out as they were saved.  They stay, because a rebuilt one may refer to them."""
-    saved = layout.attributes(record)
+    saved = layout.attributes(record) | given
     arguments = {field.parameter: saved[name] for name, field in layout.fields.items() if field.parameter}
     layout.cls.__init__(record, **arguments)
     made = layout.attributes(record)

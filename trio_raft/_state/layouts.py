@@ -20,7 +20,7 @@ from trio_raft._values.library import library_shape
 _HASH_CACHE = "_attrs_cached_hash"
 _NO_STATE = ("__dict__", "__weakref__", "__suppress_context__")
 
-_RAW, _ABSENT = " (raw)", " (absent)"
+RAW, _ABSENT = " (raw)", " (absent)"
 """After the name of an indirect field: what ``__dict__`` has under that name, or that it has nothing there."""
 
 
@@ -110,7 +110,7 @@ class Layout:
                 if name not in found:
                     found |= {name: seen, name + _ABSENT: None}
                 elif found[name] is not seen:
-                    found |= {name: seen, name + _RAW: found[name]}
+                    found |= {name: seen, name + RAW: found[name]}
         return found
 
     @cached_property
@@ -129,9 +129,9 @@ class Layout:
             return self.slots[name].put
         if not self.has_dict:
             return None
-        if (key := name.removesuffix(_RAW)) in self._behind_descriptors:
+        if (key := name.removesuffix(RAW)) in self._behind_descriptors:
             return lambda owner, value: _dict_of(owner).__setitem__(key, value)
-        if name.endswith((_RAW, _ABSENT)):
+        if name.endswith((RAW, _ABSENT)):
             key = name.removesuffix(_ABSENT)
             return (lambda owner, _: _dict_of(owner).pop(key, None)) if key in self.indirect_fields else None
         return lambda owner, value: object.__setattr__(owner, name, value)  # It needs less memory.
