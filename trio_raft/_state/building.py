@@ -340,7 +340,7 @@ def _parts_first(objects: list[Any], declared: Declared) -> Iterator[Any]:
             yield value
         elif type(value) not in PLAIN and id(value) not in seen:
             seen[id(value)] = value
-            parts = parts_in(declared.layout_of(type(value)), value, lambda _layout, _name, _value: False)
+            parts = parts_in(declared.layout_of(classes.type_of(value)), value, lambda _layout, _name, _value: False)
             stack += [(value, True), *((part, False) for _, _, part in parts)]
 
 

@@ -116,7 +116,7 @@ class Declared:
             for value in get_args(hint.kind):
                 self._add_alternatives(term, Hint(classes.type_of(value)))
             return
-        cls = dict if classes.is_typed_dict(hint.origin) else _CONCRETE.get(hint.origin, hint.origin)
+        cls = cast("Any", dict) if classes.is_typed_dict(hint.origin) else _CONCRETE.get(hint.origin, hint.origin)
         if cls in PLAIN:
             term[cls.__name__] = Form.VALUE, {}
         elif isinstance(cls, type) and _may_be_named(cls) and (layout := layout_of(cls)):
@@ -248,7 +248,8 @@ def _may_be_named(cls: Any) -> bool:
 
 def _generic_model_of(cls: Any) -> Any:
     """``Box`` for pydantic's ``Box[int]``.  That class is made on demand, so a restarted program may lack it."""
-    return vars(cls).get("__pydantic_generic_metadata__", {}).get("origin")
+    metadata = cls.__dict__.get("__pydantic_generic_metadata__")
+    return metadata["origin"] if metadata else None
 
 
 def _full_name(cls: type) -> str:

@@ -266,7 +266,7 @@ class _Fitter:
         if kind.form is Form.RECORD:
             return by_label.get(label, {})
         # Another collection than the declared one may still hold the declared items.
-        return next((places for form, places in term.values() if form is kind.form), {})
+        return next((places for form, places in term.values() if form is kind.form), Places())
 
     def _as_record(self, kind: Kind, content: list[list[Any]], place: _Place) -> Block:
         keys, values = content

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from trio_raft._state.declared import Declared
 from trio_raft._state.graph import PLAIN
 from trio_raft._state.layouts import Layout
-from trio_raft._values.classes import are_alike
+from trio_raft._values.classes import are_alike, type_of
 
 OBJECT_STEPS = 4
 """An object costs as much as so many plain values."""
@@ -35,7 +35,7 @@ class ShallowCopy:
         pending = list(state.items())
         seen: set[int] = set()
         for attribute, value in pending:
-            layout = None if type(value) in PLAIN or id(value) in seen else declared.layout_of(type(value))
+            layout = None if type(value) in PLAIN or id(value) in seen else declared.layout_of(type_of(value))
             if layout is None or (layout.leaf is not None and layout.cls is not bytearray):
                 continue
             seen.add(id(value))
