@@ -14,6 +14,7 @@ Anything else is refused.  Most graphs need no conversion, which their terms sho
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from itertools import chain
 from typing import Any, NamedTuple
 
@@ -30,7 +31,9 @@ _NOTHING = object()
 def fitted(graph: Graph, declared: Declared) -> Graph:
     """The same graph, if the class can build it as it is.  Raises Unreadable and Damaged."""
     old = _checked(graph.terms)
-    if not _has_changed(old, declared.terms) and all(_is_whole(each, declared) for each in _samples(graph)):
+    layout_named = cache(declared.layout_named)
+    are_whole = (_is_whole(each, layout_named(each.kind.label), declared) for each in _samples(graph))
+    if not _has_changed(old, declared.terms) and all(are_whole):
         return graph
     return _Fitter(graph, old, declared, converts=True).run()
 
@@ -57,9 +60,8 @@ def _samples(graph: Graph) -> Iterator[Block]:
     return iter(dict(zip(sorts, graph.blocks, strict=True)).values())
 
 
-def _is_whole(block: Block, declared: Declared) -> bool:
+def _is_whole(block: Block, layout: Layout | None, declared: Declared) -> bool:
     """False if the class must leave out some objects, which may be of classes that it lacks."""
-    layout = declared.layout_named(block.kind.label)
     if layout is None:
         return False
     try:
