@@ -186,3 +186,13 @@ def test_a_descriptor_may_keep_what_cannot_be_saved(key):
     machine = machine_with(kind, kind(1), kind(2))
     machine.x[0].n = 5
     assert restored(machine).x == [kind(5), kind(2)]
+
+
+def test_a_subclass_is_never_restored_as_another_of_the_same_name():
+    def subclass(factor):
+        return type("Scaling", (Tally,), {"factor": factor, "__post_init__": lambda _: None})
+
+    double, triple = subclass(2), subclass(3)
+    assert restored(machine_with(Tally, triple(1))).x[0].factor == 3
+    with pytest.raises(ValueError, match=r"State\.x\[0\] cannot be saved: its type is Scaling"):
+        machine_with(Tally, double(1)).snapshot()

@@ -168,7 +168,7 @@ class Declared:
             return ROOT
         label = self._declared.get(cls, cls.__name__)
         for each in label, _full_name(cls):
-            if (found := self.class_of(each)) is not None and _full_name(found) == _full_name(cls):
+            if self.class_of(each) is cls:
                 return each
         origin = _generic_model_of(cls)
         return None if origin is None else self.label_of(origin)
