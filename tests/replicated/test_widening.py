@@ -110,6 +110,19 @@ def test_a_conversion_keeps_cycles_and_sharing(version):
     assert type(found["one"].others).__name__ == "deque"
 
 
+@pytest.mark.parametrize("item", ["{}", "Decimal({})", "({}, 'a')", "Tag({})"])
+def test_a_set_becomes_the_same_list_on_every_member(version, item):
+    tag = "@dataclasses.dataclass(frozen=True)\nclass Tag:\n    n: int\n"
+    before, after = version("set[Any] = set()", tag), version("list[Any] = []", tag)
+    found = reopened(before, f"{{{item.format('n')} for n in range(90, 10, -8)}}", after)
+    assert found == eval(f"[{item.format('n')} for n in range(18, 91, 8)]", vars(sys.modules[after.__module__]))
+
+
+def test_a_set_without_an_order_does_not_become_a_list(version):
+    with pytest.raises(ValueError, match=r"State\.x is a set whose items cannot be sorted"):
+        reopened(version("set[Any] = set()"), "{frozenset({1}), frozenset({2})}", version("list[Any] = []"))
+
+
 def test_equal_tuples_become_lists_of_their_own(version):
     first, second = reopened(version("list[tuple[int, ...]] = []"), "[(), ()]", version("list[list[int]] = []"))
     assert (first, second) == ([], [])

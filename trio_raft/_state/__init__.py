@@ -13,6 +13,7 @@ classes exist, and what becomes of stored values when a type changes.
 * ``paths.py``: where a value lies that cannot be saved.
 * ``rebuilding.py``: attributes that cannot be saved, and that a constructor makes.
 * ``fitting.py``: converts a graph that was written with other types.
+* ``set_order.py``: sorts a set that becomes a sequence.
 * ``building.py``: from a graph to objects.
 * ``sealing.py``: builds tuples, frozen sets and keys that lie on cycles.
 * ``hash_costs.py``: refuses keys whose hashes would never end.

@@ -22,6 +22,7 @@ from trio_raft._state.building import Unreadable, is_passed_over, unknown_class
 from trio_raft._state.declared import ANY, FACTORY, WHOLE, Declared, Places, Term
 from trio_raft._state.graph import CHUNK, PLAIN, ROOT, Block, Column, Damaged, Form, Graph, Kind, Number
 from trio_raft._state.layouts import Layout
+from trio_raft._state.set_order import in_order
 
 _PLAIN_LABELS = frozenset(each.__name__ for each in PLAIN)
 _IMMUTABLE = ("tuple", "frozenset")
@@ -253,6 +254,8 @@ class _Fitter:
             block = Block(Kind(label, Form.PAIRS), [], [], [], [], [])
         elif kind.form is not layout.form:
             raise self._misfit(kind.label, place)
+        elif self._is_set(kind.label) and not self._is_set(label):
+            content = [self._in_order(content[0], place)]
         fields, at_default = self._fields(block, row, layout, old, new)
         if label != kind.label and layout.content is not None:
             fields |= self._settings(layout, len(content[0]), place)
@@ -261,6 +264,16 @@ class _Fitter:
         at_default += [False] * (len(fields) - len(at_default))
         new_kind = block.kind._replace(label=label, form=layout.form, names=tuple(fields))
         self._add((new_kind, tuple(at_default)), _Node(number, list(fields.values()), content))
+
+    def _is_set(self, label: str) -> bool:
+        layout = self._layout(label)
+        return layout is not None and issubclass(layout.cls, set | frozenset)
+
+    def _in_order(self, items: list[Any], place: _Place) -> list[Any]:
+        ordered = in_order(items, self._graph, self._is_set)
+        if ordered is None:
+            raise Unreadable(f"{place.title} is a set whose items cannot be sorted. Convert it in switch_version")
+        return ordered
 
     def _places(self, term: Term, kind: Kind, label: str, by_label: dict[str, Places]) -> Places:
         if label in term:

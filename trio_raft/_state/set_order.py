@@ -1,0 +1,38 @@
+"""An order for the items of a stored set that becomes a sequence.  Each member has stored them in another."""
+
+from collections import deque
+from collections.abc import Callable
+from itertools import islice
+from typing import Any
+
+from trio_raft._state.graph import Graph, Number, new_packer
+
+MOST_PARTS = 100
+"""Of one item, that decide its place."""
+
+
+def in_order(items: list[Any], graph: Graph, is_set: Callable[[str], bool]) -> list[Any] | None:
+    """None if two items begin alike.  ``is_set`` takes a label."""
+    pack = new_packer().pack
+    by_key = {b"".join(map(pack, _first_parts(each, graph, is_set))): each for each in items}
+    return [by_key[key] for key in sorted(by_key)] if len(by_key) == len(items) else None
+
+
+def _first_parts(item: Any, graph: Graph, is_set: Callable[[str], bool]) -> list[Any]:
+    """Plain values, breadth first."""
+    found: list[Any] = []
+    pending = deque([item])
+    while pending and len(found) < MOST_PARTS:
+        value = pending.popleft()
+        if value.__class__ is not Number:
+            found.append(value)
+            continue
+        block, row = graph.find(value)
+        if not block.kind.form.is_leaf:
+            found.append(block.kind.label)
+        if not is_set(block.kind.label):
+            for column in block.content:
+                pending += islice(column.part(block.places(row)), MOST_PARTS)
+        columns = dict(zip(block.kind.names, block.fields, strict=True))
+        pending += [columns[name].at(row) for name in sorted(columns)]
+    return found
