@@ -52,7 +52,10 @@ class StateInParts:
 
 def parts_of(state: StateInParts) -> Generator[None, None, tuple[Parts, str]]:
     """Also returns a hash of the names that occur.  Yields now and then.  Raises as ``digest_of``."""
-    parts, names = ({}, "") if state.steps is None else (yield from state.steps())
+    parts: Parts = {}
+    names = ""
+    if state.steps is not None:
+        parts, names = yield from state.steps()
     if state.beside is not None:
         parts = {**parts, b"beside": Part((yield from digest_of(state.beside))[:6], is_optional=False)}
     return parts, names
