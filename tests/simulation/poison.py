@@ -110,7 +110,9 @@ class PoisonRun(HotelRun):
         for member in (*first, last):
             if member == last:
                 await self.wait_for_service()
-            await cluster.until(lambda member=member: not self.nemesis.is_reserved(member), f"{member} is free")
+            await cluster.until(lambda member=member: member in self.free_or_dead(), f"{member} is free")
+            if member in self.nemesis.dead:
+                continue  # It may stay so until the faults end.  The deploy is finished then.
             with self.nemesis.reserve(member):
                 await cluster.kill(member)
                 if member == last and first:
@@ -118,6 +120,9 @@ class PoisonRun(HotelRun):
                 await cluster.deploy(self.new, member)
                 await cluster.start(member)
             await trio.sleep(self.random.uniform(0, 0.5))
+
+    def free_or_dead(self):
+        return [*self.nemesis.free(), *self.nemesis.dead]
 
     async def wait_for_service(self):
         """Otherwise most mistakes would not reach the log."""
