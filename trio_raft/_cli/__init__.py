@@ -9,5 +9,6 @@ Each group of commands has a package, whose ``arguments`` declares them:
 * ``offline/``: inspect and recover data directories, and create certificates.
 
 They share ``arguments`` (types of arguments), ``parser`` (usage errors) with ``help`` and ``completion``, ``location``
-(``-d`` and ``--config``), ``runner`` (errors and exit statuses) and ``console`` (output).
+(``-d`` and ``--config``), ``references`` (``module:name``) with ``machine_option``, ``runner`` (errors and exit
+statuses) and ``console`` (output).
 """

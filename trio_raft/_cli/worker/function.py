@@ -5,17 +5,13 @@ House rule: every mistake is an InvalidArgument that names it.  Found later, it 
 
 import ast
 import functools
-import importlib
 import inspect
-import os
-import sys
-import traceback
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import attrs
 
-from trio_raft._cli.parser import closest
+from trio_raft._cli.references import load_reference
 from trio_raft._cli.worker.log import log
 from trio_raft.store import InvalidArgument
 from trio_raft.store._background.function import check_function
@@ -36,7 +32,6 @@ class Function:
 
 @log.importing()
 def load_function(reference: str, *, style: str | None, value_type: str | None) -> Function:
-    sys.path.insert(0, os.getcwd())
     call = _load(reference)
     try:
         check_function(call)
@@ -51,37 +46,7 @@ def load_function(reference: str, *, style: str | None, value_type: str | None) 
 
 
 def _load(reference: str) -> Any:
-    module, _, path = reference.partition(":")
-    try:
-        found: Any = importlib.import_module(module)
-    except KeyboardInterrupt:
-        raise
-    except BaseException as error:  # Also sys.exit, whose status 0 would tell a supervisor that all is well.
-        raise InvalidArgument(f"cannot import {module}: {_cause(error, module)}") from None
-    owner = f"the module {module} ({getattr(found, '__file__', None) or 'no file'})"
-    for name in path.split("."):
-        try:
-            found, owner = getattr(found, name), name
-        except AttributeError:
-            near = closest(name, dir(found))
-            raise InvalidArgument(f"{owner} has no {name!r}" + (f"; did you mean {near}?" if near else "")) from None
-    return found
-
-
-def _cause(error: BaseException, module: str) -> str:
-    frames = traceback.extract_tb(error.__traceback__)
-    ours = (__file__, importlib.__file__, "<frozen ")
-    places = [f"{each.filename}, line {each.lineno}" for each in frames if not each.filename.startswith(ours)]
-    text = "".join(traceback.format_exception_only(error)).strip()
-    if isinstance(error, SyntaxError) and error.filename:
-        places.append(f"{error.filename}, line {error.lineno}")
-        text = f"{type(error).__name__}: {error.msg}"
-    if places:
-        # The last place may be deep inside a library.
-        return f"{', from '.join(dict.fromkeys([places[-1], places[0]]))}: {text}"
-    if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
-        return f"no module {error.name} is in {os.getcwd()} or on Python's path"
-    return text
+    return load_reference(reference, InvalidArgument)
 
 
 def _style_of(call: Any, reference: str) -> str:

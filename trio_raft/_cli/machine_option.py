@@ -1,0 +1,27 @@
+"""``--machine module:Class``: the user's state machine."""
+
+import inspect
+from functools import partial
+from typing import Any, cast
+
+from trio_raft._cli.references import load_reference
+from trio_raft._errors import ConfigurationError
+from trio_raft._settings.mistakes import must_be
+from trio_raft.abc import StateMachine
+
+
+def load_machine_class(reference: str) -> type[StateMachine[Any, Any]]:
+    """Raises ConfigurationError."""
+    module, _, name = reference.partition(":")
+    if not all(module.split(".")) or not all(part.isidentifier() for part in name.split(".")):
+        raise must_be("machine", "MODULE:CLASS, such as blog:Blog for the class Blog in blog.py", reference)
+    if module.endswith(".py") or "/" in module:
+        raise must_be("machine", "MODULE:CLASS with a module's name, such as blog:Blog, and no file's path", reference)
+    found: object = load_reference(reference, partial(ConfigurationError, "machine"))
+    if not (isinstance(found, type) and issubclass(found, StateMachine)):
+        problem = f"{reference} is no class that derives from trio_raft.ReplicatedSQLite, Replicated or StateMachine"
+        raise ConfigurationError("machine", f"{problem}. Name such a class, not an instance or a function")
+    kind = cast("type[StateMachine[Any, Any]]", found)
+    if inspect.isabstract(kind):
+        raise ConfigurationError("machine", f"{reference} is abstract. Name the class that derives from it")
+    return kind

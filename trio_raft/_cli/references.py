@@ -1,0 +1,47 @@
+"""Imports what the user names as ``module:name``."""
+
+import importlib
+import os
+import sys
+import traceback
+from collections.abc import Callable
+from typing import Any
+
+from trio_raft._cli.parser import closest
+
+
+def load_reference(reference: str, mistake: Callable[[str], Exception]) -> Any:
+    """The working directory comes first on the path.  Raises ``mistake`` with the cause."""
+    if sys.path[:1] != [os.getcwd()]:
+        sys.path.insert(0, os.getcwd())
+    module, _, path = reference.partition(":")
+    try:
+        found: Any = importlib.import_module(module)
+    except KeyboardInterrupt:
+        raise
+    except BaseException as error:  # Also sys.exit, whose status 0 would tell a supervisor that all is well.
+        raise mistake(f"cannot import {module}: {_cause(error, module)}") from None
+    owner = f"the module {module} ({getattr(found, '__file__', None) or 'no file'})"
+    for name in path.split("."):
+        try:
+            found, owner = getattr(found, name), name
+        except AttributeError:
+            near = closest(name, dir(found))
+            raise mistake(f"{owner} has no {name!r}" + (f"; did you mean {near}?" if near else "")) from None
+    return found
+
+
+def _cause(error: BaseException, module: str) -> str:
+    frames = traceback.extract_tb(error.__traceback__)
+    ours = (__file__, importlib.__file__, "<frozen ")
+    places = [f"{each.filename}, line {each.lineno}" for each in frames if not each.filename.startswith(ours)]
+    text = "".join(traceback.format_exception_only(error)).strip()
+    if isinstance(error, SyntaxError) and error.filename:
+        places.append(f"{error.filename}, line {error.lineno}")
+        text = f"{type(error).__name__}: {error.msg}"
+    if places:
+        # The last place may be deep inside a library.
+        return f"{', from '.join(dict.fromkeys([places[-1], places[0]]))}: {text}"
+    if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
+        return f"no module {error.name} is in {os.getcwd()} or on Python's path"
+    return text
