@@ -19,6 +19,7 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, cast
 
 import trio
 
+from trio_raft._bridge.gunicorn import pauses_for_old_worker
 from trio_raft._bridge.thread import Block, Bridge, BridgedCall, bridge_for, refuse_green_threads
 from trio_raft._errors import TimedOutUnsent, is_in_doubt
 from trio_raft._runtime.environment import TrioClock
@@ -88,6 +89,12 @@ def leave_block(bridge: Bridge, block: Block[Any], error: BaseException | None) 
     else:
         with suppress(TimeoutError):
             call(bridge, block.leave, error, patience=bridge.pulse.patience.for_close)
+
+
+def wait_for_old_worker() -> None:
+    """Call this before you open a node: see ``gunicorn``."""
+    for seconds in pauses_for_old_worker():
+        threading.Event().wait(seconds)
 
 
 def start_thread(context: contextvars.Context, function: Callable[[], object], finish: Finish) -> None:

@@ -21,6 +21,7 @@ from typing import Any, TypeVar, TypeVarTuple, cast
 import trio
 
 from trio_raft._bridge.blocking import call_now
+from trio_raft._bridge.gunicorn import pauses_for_old_worker
 from trio_raft._bridge.thread import Block, BridgedCall, bridge_for
 from trio_raft._runtime.pulse import LOOK_SECONDS
 from trio_raft._types.ending import Ending, Finish
@@ -369,3 +370,9 @@ def _to_raise(cancels: list[asyncio.CancelledError], error: BaseException | None
                 cancelled.__cause__ = error
             return cancelled
     return error or cancels[0]
+
+
+async def wait_for_old_worker() -> None:
+    """Call this before you open a node: see ``gunicorn``."""
+    for seconds in pauses_for_old_worker():
+        await asyncio.sleep(seconds)

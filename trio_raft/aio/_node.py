@@ -12,7 +12,7 @@ from typing import Any, Generic, Literal, Never, Self, TypeVar, overload
 import trio
 
 import trio_raft
-from trio_raft._bridge.from_asyncio import Portal, in_own_thread
+from trio_raft._bridge.from_asyncio import Portal, in_own_thread, wait_for_old_worker
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers
 from trio_raft._calls.method_results import for_caller, is_large
@@ -408,5 +408,6 @@ async def open_node(
             config, machine, log_store=log_store, snapshot_store=snapshot_store, transport=transport
         )
 
+    await wait_for_old_worker()
     async with in_own_thread(opening) as (portal, node):
         yield Node(portal, node)

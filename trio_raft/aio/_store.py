@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Generic, Never, TypeVar, cast, overload
 
 from trio_raft import store as on_trio
-from trio_raft._bridge.from_asyncio import Portal, current_task, in_own_thread
+from trio_raft._bridge.from_asyncio import Portal, current_task, in_own_thread, wait_for_old_worker
 from trio_raft._calls.arguments import copy_of
 from trio_raft._client.client import Addresses
 from trio_raft._settings.config import TLS, Config, Timeouts
@@ -330,6 +330,7 @@ async def open_store(
     place: Config | str | os.PathLike[str], *, machine: OwnT | None = None
 ) -> AsyncIterator[Store[OwnT]]:
     """Run a member of a store during a block: see ``trio_raft.store.open_store``."""
+    await wait_for_old_worker()
     async with in_own_thread(partial(on_trio.open_store, place, machine=machine)) as (portal, store):
         yield Store(portal, store)
 

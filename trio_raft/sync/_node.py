@@ -12,7 +12,8 @@ from typing import Any, Generic, Literal, Never, Self, TypeVar, overload
 import trio
 
 import trio_raft
-from trio_raft._bridge.blocking import Opened
+from trio_raft._bridge.blocking import Opened, wait_for_old_worker
+from trio_raft._bridge.gunicorn import has_several_workers
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers
 from trio_raft._calls.session import SESSION_LIFETIME
@@ -416,12 +417,15 @@ def open_node(
     See ``trio_raft.open_node``.  The node runs when this returns, because the other members need its vote.  Without
     ``with``, it runs until ``close`` or the end of the program.  It stays with this process after a fork.
 
+    During a reload of gunicorn with one worker, this first waits until the old worker has ended.
+
     If the node fails, each call raises an error that has the failure as its cause.  The end of the block, or
     ``close``, raises the failure itself.
 
     Raises the errors of ``trio_raft.open_node``; RuntimeError inside a Trio program, and under gevent.
     """
     refuse_trio()
+    wait_for_old_worker()
     opening = partial(
         trio_raft.open_node, config, machine, log_store=log_store, snapshot_store=snapshot_store, transport=transport
     )
@@ -431,4 +435,9 @@ def open_node(
         for variable, command in _RELOADERS.items():
             if os.environ.get(variable) == "true":
                 error.add_note(f"A reloader runs this program in two processes. Turn it off, as in: {command}")
+        if has_several_workers():
+            error.add_note(
+                "Only one of gunicorn's workers can have the node. Use one worker with --threads. Or run the member "
+                "with trio-raft serve --machine, and give the workers a trio_raft.SyncClient"
+            )
         raise

@@ -14,7 +14,15 @@ import trio
 
 import trio_raft
 from trio_raft import store as on_trio
-from trio_raft._bridge.blocking import Opened, OpenOnDemand, call, leave_block, start_thread, within
+from trio_raft._bridge.blocking import (
+    Opened,
+    OpenOnDemand,
+    call,
+    leave_block,
+    start_thread,
+    wait_for_old_worker,
+    within,
+)
 from trio_raft._bridge.thread import Block
 from trio_raft._calls.arguments import copy_of
 from trio_raft._client.client import Addresses, Client
@@ -542,6 +550,7 @@ async def _try(enter: Callable[[], Awaitable[T]]) -> T:
 def open_store(place: Config | str | os.PathLike[str], *, machine: OwnT | None = None) -> Store[OwnT]:
     """A member of a store: see ``trio_raft.store.open_store``."""
     _ = trio_raft.open_node  # Imports the server now, not on the store's event loop at its first call.
+    wait_for_old_worker()
     return Store(partial(on_trio.open_store, place, machine=machine))
 
 
