@@ -2,7 +2,7 @@
 
 Each group of commands has a package, whose ``arguments`` declares them:
 
-* ``serve/``: run a member of a store.
+* ``serve/``: run a member of a store, or of the user's machine.
 * ``store/``: keys and locks, as a client.
 * ``worker/``: call a user's function for each job of a queue.
 * ``cluster/``: operate a running cluster, through the control socket of one node.

@@ -27,6 +27,7 @@ EXAMPLES = {
     "serve": (
         "trio-raft serve",
         "trio-raft serve --config n1.toml --http 127.0.0.1:9101",
+        "trio-raft serve --machine blog:Blog --cluster-id blog",
         "trio-raft serve -d n1 --node-id n1 --tls tls/n1 \\\n    --members n1=a:7101,n2=b:7101,n3=c:7101",
     ),
     "certificates": (

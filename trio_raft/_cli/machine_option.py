@@ -2,7 +2,7 @@
 
 import inspect
 from functools import partial
-from typing import Any, cast
+from typing import Any, TypeGuard
 
 from trio_raft._cli.references import load_reference
 from trio_raft._errors import ConfigurationError
@@ -17,11 +17,14 @@ def load_machine_class(reference: str) -> type[StateMachine[Any, Any]]:
         raise must_be("machine", "MODULE:CLASS, such as blog:Blog for the class Blog in blog.py", reference)
     if module.endswith(".py") or "/" in module:
         raise must_be("machine", "MODULE:CLASS with a module's name, such as blog:Blog, and no file's path", reference)
-    found: object = load_reference(reference, partial(ConfigurationError, "machine"))
-    if not (isinstance(found, type) and issubclass(found, StateMachine)):
+    found = load_reference(reference, partial(ConfigurationError, "machine"))
+    if not _is_machine_class(found):
         problem = f"{reference} is no class that derives from trio_raft.ReplicatedSQLite, Replicated or StateMachine"
         raise ConfigurationError("machine", f"{problem}. Name such a class, not an instance or a function")
-    kind = cast("type[StateMachine[Any, Any]]", found)
-    if inspect.isabstract(kind):
+    if inspect.isabstract(found):
         raise ConfigurationError("machine", f"{reference} is abstract. Name the class that derives from it")
-    return kind
+    return found
+
+
+def _is_machine_class(found: object) -> TypeGuard[type[StateMachine[Any, Any]]]:
+    return isinstance(found, type) and issubclass(found, StateMachine)

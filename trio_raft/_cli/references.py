@@ -20,28 +20,38 @@ def load_reference(reference: str, mistake: Callable[[str], Exception]) -> Any:
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # Also sys.exit, whose status 0 would tell a supervisor that all is well.
-        raise mistake(f"cannot import {module}: {_cause(error, module)}") from None
+        raise mistake(f"cannot import {module}: {_why_not_imported(error, module)}") from None
     owner = f"the module {module} ({getattr(found, '__file__', None) or 'no file'})"
     for name in path.split("."):
         try:
             found, owner = getattr(found, name), name
         except AttributeError:
-            near = closest(name, dir(found))
+            known = {each.lower(): each for each in dir(found) if each}
+            near = known.get(closest(name, list(known)) or "")
             raise mistake(f"{owner} has no {name!r}" + (f"; did you mean {near}?" if near else "")) from None
     return found
 
 
-def _cause(error: BaseException, module: str) -> str:
-    frames = traceback.extract_tb(error.__traceback__)
-    ours = (__file__, importlib.__file__, "<frozen ")
-    places = [f"{each.filename}, line {each.lineno}" for each in frames if not each.filename.startswith(ours)]
+def _why_not_imported(error: BaseException, module: str) -> str:
+    if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}.") and not _places(error):
+        return f"no module {error.name} is in {os.getcwd()} or on Python's path"
+    return cause_of(error)
+
+
+def cause_of(error: BaseException) -> str:
+    """An error of the user's code, and where it was raised."""
+    places = _places(error)
     text = "".join(traceback.format_exception_only(error)).strip()
     if isinstance(error, SyntaxError) and error.filename:
         places.append(f"{error.filename}, line {error.lineno}")
         text = f"{type(error).__name__}: {error.msg}"
-    if places:
-        # The last place may be deep inside a library.
-        return f"{', from '.join(dict.fromkeys([places[-1], places[0]]))}: {text}"
-    if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
-        return f"no module {error.name} is in {os.getcwd()} or on Python's path"
-    return text
+    if not places:
+        return text
+    # The last place may be deep inside a library.
+    return f"{', from '.join(dict.fromkeys([places[-1], places[0]]))}: {text}"
+
+
+def _places(error: BaseException) -> list[str]:
+    frames = traceback.extract_tb(error.__traceback__)
+    ours = (os.path.dirname(__file__) + os.sep, importlib.__file__, "<frozen ")
+    return [f"{each.filename}, line {each.lineno}" for each in frames if not each.filename.startswith(ours)]

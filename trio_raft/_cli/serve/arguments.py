@@ -11,7 +11,12 @@ LOG_FORMATS, LOG_LEVELS = ("text", "json"), ("info", "debug", "warning", "error"
 
 DEFAULTS = {"cluster_id": DEFAULT_CLUSTER, "data_directory": "trio-raft-data", "max_clients": 1024}
 
+DATABASE_NAME = "database.db"
+"""In the data directory."""
+
 _SERVE_FLAGS = {
+    "machine": ("MODULE:CLASS", "run this replicated class or database instead of a store"),
+    "database": ("FILE", f"this member's file of that database (default: {DATABASE_NAME} in the data directory)"),
     "node_id": ("ID", "id of this member (default without --members and --join: n1)"),
     "cluster_id": ("ID", f"id of the cluster (default: {DEFAULT_CLUSTER})"),
     "data_directory": ("DIR", f"where the data is kept (default: {DEFAULTS['data_directory']})"),
@@ -50,6 +55,9 @@ LISTS = ("members", "join", "etcd_hosts")
 
 _SWITCHES = ("forwarding", "io_uring", "insecure", "tls.required")
 
+_ABBREVIATIONS = {"data_directory": ("--d", "--da", "--dat", "--data"), "max_clients": ("--ma",)}
+"""They had these meanings before ``--database`` and ``--machine`` made them ambiguous."""
+
 
 def flag_of(path: str) -> str:
     return "--" + re.sub(r"[._]", "-", path)
@@ -58,8 +66,9 @@ def flag_of(path: str) -> str:
 def add_serve(verbs: Verbs) -> None:
     parser = verbs.add_parser(
         "serve",
-        help="run a member of a store",
-        description=f"Run a member of a store. Without arguments: one node on {DEFAULT_ADDRESS}.",
+        help="run a member of a store, or of your own class",
+        description="Run a member of a store, or with --machine of your own class. Without arguments: one node of a "
+        f"store on {DEFAULT_ADDRESS}.",
         epilog="Every setting in docs/settings.md is a key in the file, an environment variable and a flag: "
         "limits.pending_bytes, TRIO_RAFT_LIMITS_PENDING_BYTES, --limits-pending-bytes. A flag overrides a variable, "
         "and a variable overrides the file. Exit status: 0 after SIGTERM, Ctrl-C or removal from the cluster; "
@@ -76,3 +85,5 @@ def add_serve(verbs: Verbs) -> None:
         else:
             action = "append" if path in LISTS else "store"
             parser.add_argument(*flags, dest=path, metavar=metavar, help=text, action=action)
+    for path, short_flags in _ABBREVIATIONS.items():
+        parser.add_argument(*short_flags, dest=path, help=argparse.SUPPRESS)

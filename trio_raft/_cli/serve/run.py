@@ -1,21 +1,22 @@
-"""``trio-raft serve``: run one member of a store until a signal ends it."""
+"""``trio-raft serve``: run one member of a store, or of the user's machine, until a signal ends it."""
 
 import argparse
 import gc
 import os
 import signal
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from importlib.util import find_spec
 from typing import Any, cast
 
 import trio
 
-from trio_raft import Config, Node
+from trio_raft import Config, Node, StateMachine, open_node
 from trio_raft._cli.console import prepare_signals
 from trio_raft._cli.runner import exit_status
 from trio_raft._cli.serve.arguments import LISTS
 from trio_raft._cli.serve.log import holding_warnings, logger, start_logging
+from trio_raft._cli.serve.machine import new_machine
 from trio_raft._cli.serve.settings import KINDS, TO_BE_A_MEMBER, Settings, read_settings
 from trio_raft._cli.serve.sockets import listening
 from trio_raft._errors import ConfigurationError, RaftError, Removed, StateMachineError, needs_extra
@@ -26,13 +27,15 @@ from trio_raft.store import Store, open_store
 from trio_raft.store._machine.snapshot_timing import SNAPSHOTS
 from trio_raft.store.raw import RawStore
 
-Task = Callable[[Store], Awaitable[None]]
+Task = Callable[[Node[Any]], Awaitable[None]]
+StoreTask = Callable[[Store], Awaitable[None]]
 
 RETRY_SECONDS = 1.0
 
 _OTHER_CODE = (
-    "serve runs only the store. If a program with a state machine of its own wrote this data directory, start that "
-    "program instead. Otherwise install the newest version of trio-raft that any member has run, or report a bug"
+    "Without --machine, serve runs only the store. If a state machine of yours wrote this data directory, name its "
+    "class with --machine, or start that program instead. Otherwise install the newest version of trio-raft that any "
+    "member has run, or report a bug"
 )
 
 
@@ -42,6 +45,9 @@ def serve(options: argparse.Namespace) -> int:
     with holding_warnings():
         settings = read_settings(options.config, os.environ, flags, snapshots=SNAPSHOTS)
         start_logging(settings.log_format, settings.log_level, settings.config.node_id)
+    machine = None
+    if settings.machine is not None:
+        machine = new_machine(settings.machine, settings.database, settings.config.data_directory)
     prepare_signals()
     raise_open_file_limit()
     # See "Tuning" in docs/performance.md.
@@ -51,7 +57,7 @@ def serve(options: argparse.Namespace) -> int:
     try:
         if not settings.may_begin_cluster:
             _require_cluster(settings.config)
-        trio.run(_run, settings)
+        trio.run(_run, settings, machine)
     except KeyboardInterrupt:
         pass  # A signal during the start, or a second one.
     except Removed as error:
@@ -62,7 +68,7 @@ def serve(options: argparse.Namespace) -> int:
         # A mistake needs no traceback, and that of the machine may quote keys and values.
         is_brief = isinstance(error, ConfigurationError | StateMachineError)
         logger.error("%s", log_text(error), exc_info=None if is_brief else error.__cause__)
-        if isinstance(error, StateMachineError):
+        if isinstance(error, StateMachineError) and machine is None:
             logger.error("%s", _OTHER_CODE)
         return exit_status(error, options.group)
     logger.info("%s stopped", settings.config.node_id)
@@ -84,16 +90,19 @@ def _require_cluster(config: Config) -> None:
     )
 
 
-async def _run(settings: Settings) -> None:
+async def _run(settings: Settings, machine: StateMachine[Any, Any] | None) -> None:
     with ExitStack() as until_closed:
         # First, so that a mistake in them leaves the data directory alone.
         tasks = [_prepare_http(settings.http, until_closed)] if settings.http else []
-        tasks.append(_prepare_etcd(settings, until_closed))
-        # Leaving this block hands over the leadership.
-        async with open_store(settings.config) as store:
-            # Only now, so that a signal interrupts a long start; and to the end, so that none interrupts the handover.
-            signals = until_closed.enter_context(trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT))
-            await _beside_node(store, settings, signals, tasks)
+        # Leaving either block hands over the leadership.
+        if machine is not None:
+            async with open_node(settings.config, machine) as node:
+                await _beside_node(node, settings.config, until_closed, tasks)
+        else:
+            serve_etcd = _prepare_etcd(settings, until_closed)
+            async with open_store(settings.config) as store:
+                tasks.append(lambda _: serve_etcd(store))
+                await _beside_node(cast("Node[Any]", store.node), settings.config, until_closed, tasks)
 
 
 def _prepare_http(address: str, until_closed: ExitStack) -> Task:
@@ -102,10 +111,10 @@ def _prepare_http(address: str, until_closed: ExitStack) -> Task:
     from trio_raft._cli.serve.http import serve_http  # noqa: PLC0415
 
     sockets = until_closed.enter_context(listening(address, "http"))
-    return lambda store: serve_http(cast("Node[Any]", store.node), sockets)
+    return lambda node: serve_http(node, sockets)
 
 
-def _prepare_etcd(settings: Settings, until_closed: ExitStack) -> Task:
+def _prepare_etcd(settings: Settings, until_closed: ExitStack) -> StoreTask:
     if settings.etcd is None:
         return lambda store: _withdraw_url(store, settings.config.node_id)
     if not find_spec("httptools"):
@@ -127,12 +136,13 @@ async def _withdraw_url(store: Store, member: str) -> None:
         await trio.sleep(RETRY_SECONDS)
 
 
-async def _beside_node(store: Store, settings: Settings, signals: AsyncIterator[int], tasks: list[Task]) -> None:
+async def _beside_node(node: Node[Any], config: Config, until_closed: ExitStack, tasks: list[Task]) -> None:
     """Tasks that run beside the node belong into this nursery.  They end before the node closes."""
-    config = settings.config
+    # Only now, so that a signal interrupts a long start; and to the end, so that none interrupts the handover.
+    signals = until_closed.enter_context(trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT))
     async with trio.open_nursery() as nursery:
         for task in tasks:
-            nursery.start_soon(task, store)
+            nursery.start_soon(task, node)
         logger.info(
             "%s of cluster %s is serving on %s, with its data in %s",
             *(config.node_id, config.cluster_id, config.listen_address, config.data_directory),

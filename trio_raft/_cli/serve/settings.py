@@ -16,13 +16,15 @@ import attrs
 from trio_raft._cli.serve.arguments import DEFAULTS, LOG_FORMATS, LOG_LEVELS, flag_of
 from trio_raft._errors import ConfigurationError
 from trio_raft._settings.config import TLS, Config, Limits, Snapshots, Timeouts, _read_toml  # pyright: ignore[reportPrivateUsage]
-from trio_raft._settings.mistakes import combined, must_be, shown_text
+from trio_raft._settings.mistakes import combined, must_be, require, shown_text
 from trio_raft._settings.names import check_address, check_listen_address, is_wildcard, split_address
 from trio_raft._settings.paths import as_path
 from trio_raft._settings.variables import DEFAULT_ADDRESS, PREFIX, as_boolean, as_list, variable_of
 
+_OF_THE_STORE = ("etcd", "etcd_url", "etcd_hosts")
+
 TABLES: dict[str, type] = {"tls": TLS, "timeouts": Timeouts, "limits": Limits, "snapshots": Snapshots}
-OWN: dict[str, object] = dict.fromkeys(("log_format", "log_level", "http", "etcd", "etcd_url", "etcd_hosts"), str)
+OWN: dict[str, object] = dict.fromkeys(("machine", "database", "log_format", "log_level", "http", *_OF_THE_STORE), str)
 """Settings of the program, which ``Config`` does not have.  Each is a field of ``Settings``."""
 
 KINDS: dict[str, object] = {
@@ -58,13 +60,17 @@ class Settings:
     """More names that a request's ``Host`` may have, in lower case."""
     may_begin_cluster: bool = True
     """False if the settings look like those of a member whose variable for ``members`` was left empty."""
+    machine: str | None = None
+    """The ``module:Class`` that runs in place of the store."""
+    database: Path | None = None
+    """Its file, if it is a database."""
 
 
 def read_settings(
     file: str | None, environment: Mapping[str, str], flags: Mapping[str, str], *, snapshots: Snapshots
 ) -> Settings:
-    """``flags``: path → text.  ``snapshots``: the defaults of that table.  Raises ConfigurationError."""
-    table: dict[str, Any] = {**DEFAULTS, "snapshots": attrs.asdict(snapshots)}
+    """``flags``: path → text.  ``snapshots``: its defaults for a store.  Raises ConfigurationError."""
+    table: dict[str, Any] = {**DEFAULTS, "snapshots": {}}
     sources: list[str] = []
     if file := file or environment.get(f"{PREFIX}CONFIG"):
         if not (written := _read_toml(as_path("config", file, "the path of a TOML file"))):
@@ -81,6 +87,10 @@ def read_settings(
             _set(table, name, {inner: value} if inner else value)
             sources.append(name_of(path))
     try:
+        machine = _machine(table)
+        database = _database(table, machine)
+        if machine is None and isinstance(table["snapshots"], dict):
+            table["snapshots"] = attrs.asdict(snapshots) | table["snapshots"]
         log_format = _choice(table, "log_format", LOG_FORMATS)
         log_level = _choice(table, "log_level", LOG_LEVELS)
         http, etcd = _listen_address(table, "http"), _listen_address(table, "etcd")
@@ -92,7 +102,9 @@ def read_settings(
             table["members"] = {str(table.setdefault("node_id", "n1")): table.get("address") or _address(table)}
         config = Config.from_mapping(table)
         has_lost_members = is_alone and environment.get(variable_of("members")) == "" and is_wildcard(config.listen)
-        return Settings(config, log_format, log_level, http, etcd, etcd_url, hosts, not has_lost_members)
+        return Settings(
+            config, log_format, log_level, http, etcd, etcd_url, hosts, not has_lost_members, machine, database
+        )
     except ConfigurationError as error:
         raise ConfigurationError(error.key, f"{error.problem} (settings from {', '.join(sources)})") from None
 
@@ -146,6 +158,25 @@ def _set(table: dict[str, Any], name: str, value: object) -> None:
         table[name] |= cast("dict[str, object]", value)
     else:
         table[name] = value
+
+
+def _machine(table: dict[str, Any]) -> str | None:
+    """Take the setting out of the table."""
+    if (machine := table.pop("machine", None)) is None:
+        return None
+    require("machine", machine, str, "MODULE:CLASS, such as blog:Blog")
+    for name in filter(table.__contains__, _OF_THE_STORE):
+        raise ConfigurationError(name, "works only for a store, but machine is set; leave out one of the two")
+    return str(machine)
+
+
+def _database(table: dict[str, Any], machine: str | None) -> Path | None:
+    """Take the setting out of the table."""
+    if (database := table.pop("database", None)) is None:
+        return None
+    if machine is None:
+        raise ConfigurationError("database", "is set without machine; set machine to the MODULE:CLASS of the database")
+    return as_path("database", database, "the path of a file")
 
 
 def _choice(table: dict[str, Any], name: str, choices: tuple[str, ...]) -> str:

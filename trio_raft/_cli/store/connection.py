@@ -110,7 +110,7 @@ async def connect(options: argparse.Namespace, *, limit_writes: bool = False) ->
         try:
             # A read first, so that a call that may wait reports an absent store within the timeout too.
             with connection.reading():
-                await store.holders("any")  # Cheap, and open to every certificate.
+                await _require_store(store)
             yield connection
         except NoLeader as error:
             raise Unavailable(error.waited, _as_flag(error.why)) from None
@@ -118,6 +118,16 @@ async def connect(options: argparse.Namespace, *, limit_writes: bool = False) ->
             raise OutcomeUnknown(_as_flag(error.reason)) from None
         except Rejected as error:
             raise for_the_shell(error, connection.namespace, options) from None
+
+
+async def _require_store(store: Store) -> None:
+    try:
+        await store.holders("any")  # Cheap, and open to every certificate.
+    except RaftError:
+        raise
+    except ValueError as error:
+        problem = f"this command needs a store, but the cluster seems to run a machine of its own ({error})"
+        raise ConfigurationError("", problem) from None
 
 
 @asynccontextmanager
