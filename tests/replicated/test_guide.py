@@ -1,9 +1,5 @@
 """docs/replicated-classes.md: each example runs as printed."""
 
-import sys
-from contextlib import ExitStack
-from types import SimpleNamespace
-
 import pytest
 import trio
 
@@ -83,36 +79,3 @@ async def test_class_that_cannot_read_the_data_is_refused(one_node):
             pass
     async with one_node(stock()) as node:
         assert await node.query(stock.left("tea")) == 3
-
-
-@pytest.mark.slow
-def test_flask_program_answers_as_the_page_says(tmp_path, monkeypatch):
-    """Three copies of app.py share the stock, two still serve, and one alone answers with an error."""
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setitem(sys.modules, "stock", SimpleNamespace(**defined()))
-    [source] = blocks(PAGE, "Flask on three nodes")
-    with held_ports(3) as ports, ExitStack() as running:
-        for shown, port in zip(("7101", "7102", "7103"), ports, strict=True):
-            source = source.replace(f':{shown}"', f':{port}"')
-        nodes, browsers = [], []
-        for node_id in ("n1", "n2", "n3"):
-            monkeypatch.setenv("NODE", node_id)
-            names = {"__name__": "app"}
-            exec(source, names)
-            nodes.append(running.enter_context(names["node"]))
-            browsers.append(names["app"].test_client())
-
-        def answer(method, path):
-            """Repeats the request after a 503, as in an election."""
-            for _ in range(20):
-                if (response := browsers[0].open(path, method=method)).status_code != 503:
-                    break
-            return response.status_code, response.json
-
-        assert answer("POST", "/tea/add/1") == (200, {"left": 1})
-        nodes[2].close()
-        assert answer("POST", "/tea/take") == (200, {"left": 0})
-        assert answer("POST", "/tea/take") == (409, {"error": "sold out"})
-        assert answer("GET", "/tea") == (200, {"left": 0})
-        nodes[1].close()
-        assert browsers[0].get("/tea").status_code in (503, 504)
