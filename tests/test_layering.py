@@ -34,7 +34,10 @@ USE_REAL_FILES = (
     "_sqlite/full_disks.py",
     "testing/_faults/database_files.py",
 )
-READ_REAL_FILES = ("_settings/config.py", "_transport/credentials.py", "monitoring/_application.py")
+READ_REAL_FILES = (
+    *("_settings/config.py", "_transport/credentials.py", "monitoring/_application.py"),
+    "_sqlite/migration_files.py",
+)
 
 USE_TRIOS_CLOCK = (
     "store/_background/call.py",

@@ -14,6 +14,8 @@ from trio_raft import Rejected, Replicated, ReplicatedSQLite, command
 MIGRATIONS = [
     "create table lines (id integer primary key, text)",
     "alter table lines add column added; alter table lines add column luck",
+    # In the first format, a down section runs, and line ends stay as they are.
+    "\ufeff-- +goose Up\r\n-- +goose Down\r\nalter table lines add column note default 'a\r\nb';\r\n",
 ]
 
 
@@ -33,7 +35,7 @@ class Database(ReplicatedSQLite):
         return self.write(text)
 
     def contents(self):
-        return self.db.execute("select text, id, added, luck from lines order by id").fetchall()
+        return self.db.execute("select text, id, added, luck, note from lines order by id").fetchall()
 
 
 @dataclasses.dataclass

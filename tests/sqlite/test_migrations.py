@@ -125,7 +125,7 @@ async def test_a_class_without_a_migration_that_has_run_is_too_old(one_node, pat
     [
         ("create tabel u (n)", "syntax error"),
         ("create table u (n); create unique index once on t (n)", "UNIQUE constraint failed"),
-        ("begin; create table u (n); commit", "one transaction already"),
+        ("create table u (n); commit", "one transaction already"),
         (
             "pragma foreign_keys = on; create table v (m unique, k references v (m)); insert into v values (1, 2)",
             "violates a foreign key",

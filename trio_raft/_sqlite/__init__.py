@@ -11,6 +11,8 @@
 * ``descriptors.py``: waits when SQLite cannot open a temporary file.
 * ``full_disks.py`` and ``outdated_indexes.py``: when "full" and "malformed" are no faults of the disk.
 * ``migrations.py``: runs the new ones, and refuses edited ones.
+* ``migration_files.py``: reads a folder of them.
+* ``script_text.py`` and ``script_statements.py``: their line ends, and which of their statements run.
 * ``switching.py``: a switch of the version, and its trials.
 * ``failed_switch.py``: what a member remembers of one that has failed.
 * ``guards.py`` and ``new_commands.py``: a command that needs a later migration.

@@ -25,6 +25,7 @@ from trio_raft._sqlite import functions
 from trio_raft._sqlite.callbacks import reporting, reporting_aggregate
 from trio_raft._sqlite.descriptors import lacks_descriptors
 from trio_raft._sqlite.refused_sql import NO_SETTINGS, NO_TRANSACTIONS, OWN_PREFIX
+from trio_raft._sqlite.script_text import BYTE_ORDER_MARK
 from trio_raft._sqlite.scripts import statements_in
 from trio_raft._sqlite.steps import CALL_STEPS, DATE_STEPS, ROW_STEPS, STATEMENT_STEPS, Steps
 
@@ -514,6 +515,8 @@ class Cursor(sqlite3.Cursor):
         return self._execute(sqlite3.Cursor.executemany, sql, parameters, is_many=True)
 
     def executescript(self, script: str, /) -> Self:
+        if self.connection.has_second_format:
+            script = script.removeprefix(BYTE_ORDER_MARK)  # It would hide that a trigger begins.
         for statement in statements_in(script):
             for _ in self.execute(statement):
                 pass

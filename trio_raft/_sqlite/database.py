@@ -62,6 +62,8 @@ class Database:
         self._calls_without_node = 0
         self.is_blank = True
         """It had no table at the start, or after any command or restore.  Any thread may read this."""
+        self.scripts_run: Sequence[str] = ()
+        """The migrations as the file has recorded them, once a node has it.  Any thread may read this."""
         self.check_rejection: Callable[[Committed[Any], Exception], object] = lambda _entry, _rejection: None
         """A node's.  It may raise another error."""
 
@@ -139,7 +141,8 @@ class Database:
         writer = self.writer
         with reporting_faults(path):
             self._take_file(claim)
-            done = migrations.scripts_in(writer.db)
+        self._note_scripts()
+        done = self.scripts_run
         try:
             migrations.require_unedited(name, scripts, done)
         except ValueError as error:
@@ -269,6 +272,7 @@ class Database:
         switch = self._switch_at(entry, hook)
         if switch.numbers:
             self.writer.persist(switch.run)
+            self._note_scripts()
 
     def rehearse(self, entry: Committed[None], hook: Hook) -> None:
         """As ``switch``, but without an effect."""
@@ -293,6 +297,10 @@ class Database:
     def has_tables(self) -> bool:
         with reporting_faults(self._definition.path):
             return not self.writer.db.current_schema().is_empty
+
+    def _note_scripts(self) -> None:
+        with reporting_faults(self._definition.path):
+            self.scripts_run = migrations.scripts_in(self.writer.db)
 
     def _note_tables(self) -> None:
         if self.is_blank:
@@ -326,6 +334,7 @@ class Database:
             writer.continue_from(label)
             if writer.file is not None:
                 writer.file.note_restored(state.index)
+        self._note_scripts()
         self._note_tables()
 
     # ------------------------------------------------------------------------------------ without a node

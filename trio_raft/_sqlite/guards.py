@@ -19,7 +19,8 @@ from typing import Any, NamedTuple, cast
 
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._sqlite.connection import Connection
-from trio_raft._sqlite.scripts import statements_in, without_comments
+from trio_raft._sqlite.script_statements import Unreadable, as_meant
+from trio_raft._sqlite.scripts import without_comments
 from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft.abc import Committed
 
@@ -73,7 +74,11 @@ def version_with(need: Need, empty: Connection, scripts: Sequence[str], version:
     if need.is_met(empty):
         return None
     for later, script in enumerate(scripts[version - FIRST_VERSION :], start=version + 1):
-        for statement in statements_in(script):
+        try:
+            statements = as_meant(script).statements
+        except Unreadable:  # That version never comes.
+            return None
+        for statement, _ in statements:
             if _CHANGES_SCHEMA.match(without_comments(statement)):
                 with suppress(sqlite3.Error):  # It may need rows, or a table that ``switch_version`` makes.
                     empty.run(statement)

@@ -6,7 +6,7 @@ The others take a snapshot, so that new code need not replay entries on the old 
 
 import hashlib
 import json
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -21,6 +21,7 @@ from trio_raft._log_text import with_log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._sqlite import failed_switch, old_failures
+from trio_raft._sqlite.script_text import normalized
 from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
 from trio_raft.abc import Committed
 
@@ -233,7 +234,11 @@ class DatabaseHost(ClassHost):
         return database is not None and database.is_blank
 
     def record_of(self, version: int) -> bytes:
-        return _MIGRATIONS + b"%d %s" % (version, self._migration_hash(version).encode())
+        """Of the recorded texts.  The class may have other line ends by now."""
+        return _MIGRATIONS + b"%d %s" % (version, _hash_of(self._scripts_run(version)).encode())
+
+    def _scripts_run(self, version: int) -> Sequence[str]:
+        return self._machine._raft_open().scripts_run[: version - FIRST_VERSION]
 
     def check_record(self, record: bytes) -> None:
         data = no_op_data_in(record)
@@ -248,11 +253,23 @@ class DatabaseHost(ClassHost):
             name = type(self._machine).__name__
             problem = f"one of the first {version - FIRST_VERSION} migrations of {name} was edited"
             advice = "Put back the text that the leader has run, and move this member's database away"
+            if not self._server.versions.has_second_format:
+                advice += ". To replay what trio_raft 0.6.0 has run, even the line ends must be the same"
             raise with_log_text(ValueError(f"{problem}. {advice}"))
         switches = [each for each in self._server.versions.switches if each.version <= version]
-        if len(switches) > 1 or (switches and self._has_migrated_tables):  # The founding one follows no rows.
+        follows_rows = len(switches) > 1 or self._has_migrated_tables  # The founding one does not.
+        if switches and (follows_rows or not self._can_replay(version)):
             self._snapshot_due = max(self._snapshot_due, switches[-1].index)
 
+    def _can_replay(self, version: int) -> bool:
+        """False if the class no longer has the line ends with which its scripts have run."""
+        pairs = zip(self._scripts_run(version), self._machine.migrations, strict=False)
+        return all(done in (script, normalized(script)) for done, script in pairs)
+
     def _migration_hash(self, version: int) -> str:
-        scripts = self._machine.migrations[: version - FIRST_VERSION]
-        return hashlib.sha256(json.dumps(scripts).encode()).hexdigest()
+        """Of the class's."""
+        return _hash_of([normalized(each) for each in self._machine.migrations[: version - FIRST_VERSION]])
+
+
+def _hash_of(scripts: Sequence[str]) -> str:
+    return hashlib.sha256(json.dumps(scripts).encode()).hexdigest()

@@ -4,7 +4,7 @@ import inspect
 import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import wraps
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
 from trio_raft._calls.versions import FIRST_VERSION
@@ -13,6 +13,7 @@ from trio_raft._classes.machine import Replicated
 from trio_raft._runtime.topics import is_run_by_node
 from trio_raft._sqlite import results
 from trio_raft._sqlite.host import DatabaseHost
+from trio_raft._sqlite.migration_files import scripts_in_folder
 from trio_raft._sqlite.probes import guard_probes
 from trio_raft._sqlite.result_codec import DatabaseResultCodec
 from trio_raft._types.entry import LogIndex
@@ -67,8 +68,11 @@ class ReplicatedSQLite(Replicated):
 
     runs_in_thread = True
 
-    migrations: ClassVar[Sequence[str]] = ()
+    migrations: ClassVar[Sequence[str] | Any] = ()  # With Path, a type checker would refuse to iterate it.
     """SQL scripts that make and change the schema.  Only append to them.
+
+    Or the ``Path`` of a folder of numbered ``.sql`` files.  The class statement replaces it by the list of their texts,
+    and raises ConfigurationError for a gap, a duplicate, or a file that it cannot read.
 
     New ones run at one entry, once all members have them.  ``state_version`` is their number plus one, so in a command
     ``self.entry.version > 2`` says that the second has run.  To enforce foreign keys, put ``pragma foreign_keys = on``
@@ -82,6 +86,9 @@ class ReplicatedSQLite(Replicated):
     ``switch_version`` and ``expire`` have none.  Members count only almost alike, so keep it far above the need."""
 
     def __init_subclass__(cls, **options: Any) -> None:
+        folder = cast("object", cls.migrations)
+        if isinstance(folder, PurePath):
+            cls.migrations = scripts_in_folder(Path(folder))
         _check_class(cls)
         super().__init_subclass__(**options)
         for name in cls.__raft_body__.attributes:
@@ -235,7 +242,7 @@ def _check_class(cls: type[ReplicatedSQLite]) -> None:
     name = cls.__name__
     migrations = cast("object", cls.migrations)
     if not isinstance(migrations, list | tuple) or not all(isinstance(each, str) for each in cast("Any", migrations)):
-        raise TypeError(f"{name}.migrations must be a list of SQL scripts, each a str")
+        raise TypeError(f"{name}.migrations must be a list of SQL scripts, each a str, or the Path of a folder")
     steps = cast("object", cls.max_command_steps)
     if steps is not None and (type(steps) is not int or not 0 < steps < 2**63):
         raise TypeError(f"{name}.max_command_steps must be an int from 1 to 2**63 - 1, or None, not {steps!r}")

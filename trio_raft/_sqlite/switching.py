@@ -45,8 +45,13 @@ class Switch:
     """At a start: it leaves out the last call of the hook."""
     is_kept: bool = True
 
+    @property
+    def _has_first_format(self) -> bool:
+        """A trial at a start expects the second: the same deploy may bring it."""
+        return not (self.is_trial or self.writer.db.has_second_format)
+
     def run(self) -> None:
-        if len(self.numbers) == 1 or not (self.is_trial or self.writer.db.has_second_format):
+        if len(self.numbers) == 1 or self._has_first_format:
             with self._all_migrations():
                 self._finish(self.numbers.start)
             return
@@ -66,6 +71,8 @@ class Switch:
 
     def rehearse(self) -> None:
         """Do all that ``run`` does, and roll it back."""
+        if self._has_first_format:
+            migrations.require_no_down_statements(self.scripts, self.numbers)
         with suppress(_Undo):
             attrs.evolve(self, is_kept=False).run()
 
@@ -84,9 +91,9 @@ class Switch:
         *earlier, last = self.numbers
         with self.writer.migrating(self.entry):
             for number in earlier:
-                migrations.run(self.writer.db, self.scripts, [number])
+                self._migrate([number])
                 self._call_hook(number, number + 1)
-            migrations.run(self.writer.db, self.scripts, [last])
+            self._migrate([last])
             migrations.check_foreign_keys(self.writer.db, last)
             self._finish(last)
 
@@ -107,9 +114,12 @@ class Switch:
     def _all_migrations(self) -> Iterator[None]:
         """The block follows them, in their transaction."""
         with self.writer.migrating(self.entry):
-            migrations.run(self.writer.db, self.scripts, self.numbers)
+            self._migrate(self.numbers)
             migrations.check_foreign_keys(self.writer.db, self.numbers[-1])
             yield
+
+    def _migrate(self, numbers: Sequence[int]) -> None:
+        migrations.run(self.writer.db, self.scripts, numbers, is_as_written=self._has_first_format)
 
     def _finish(self, before: int) -> None:
         if not self.is_trial:  # No migration needs the last call of the hook.

@@ -1,0 +1,76 @@
+"""The text of a script, whichever editor or checkout it comes from.  This module needs no ``sqlite3``.
+
+A line end inside quotes is data.  A checkout converts it with all others, but a dump has it as its row had it.  So it
+is converted only if the whole script has that kind of line end, also outside quotes.
+
+House rule: members run and store the result of ``normalized``, so a change to it needs a new format.
+"""
+
+import re
+from collections.abc import Callable
+from typing import Self
+
+BYTE_ORDER_MARK = "\ufeff"
+
+QUOTE_OR_COMMENT = re.compile(r"""(?P<quote>'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*])|--[^\r\n]*|/\*.*?(?:\*/|\Z)""", re.DOTALL)
+
+_LINE_END = re.compile(r"\r\n?")
+
+
+class FileScript(str):
+    """The text of a file."""
+
+    __slots__ = ("file",)
+    file: str
+    """Its name."""
+
+    @classmethod
+    def of(cls, file: str, text: str) -> Self:
+        script = cls(text)
+        script.file = file
+        return script
+
+
+def file_of(script: str) -> str:
+    """Empty if the program has passed the text."""
+    return script.file if isinstance(script, FileScript) else ""
+
+
+def normalized(script: str) -> str:
+    """With line feeds, and without byte order marks."""
+    text = with_line_feeds(script)
+    if BYTE_ORDER_MARK not in text:
+        return text
+    return _outside_quotes(text, lambda part: part.replace(BYTE_ORDER_MARK, ""))  # Joined files have several.
+
+
+def with_line_feeds(script: str) -> str:
+    if "\r" not in script:
+        return script
+    converted = _outside_quotes(script, _converted)
+    if converted == script:
+        return script
+    if "\n" not in script:
+        return script.replace("\r", "\n")
+    if script.count("\n") == script.count("\r\n"):
+        return _outside_quotes(script.replace("\r\n", "\n"), _converted)
+    return converted
+
+
+def is_same_but_for_line_ends(one: str, other: str) -> bool:
+    """Also those in quotes, which ``Path.read_text`` converts in any case."""
+    return _converted(normalized(one)) == _converted(normalized(other))
+
+
+def _converted(text: str) -> str:
+    return _LINE_END.sub("\n", text)
+
+
+def _outside_quotes(script: str, change: Callable[[str], str]) -> str:
+    parts: list[str] = []
+    start = 0
+    for token in QUOTE_OR_COMMENT.finditer(script):
+        if token["quote"]:
+            parts += change(script[start : token.start()]), token["quote"]
+            start = token.end()
+    return "".join([*parts, change(script[start:])])
