@@ -43,8 +43,8 @@ class HasMethods(MachineKind):
 class Method:
     """A decorated method.  Raises TypeError for a function that cannot be one."""
 
-    def __init__(self, function: Any, kind: type[Any]) -> None:
-        """``kind``: ``Command`` or ``Query``."""
+    def __init__(self, function: Any, kind: type[Any], *, base: type[Any] | None = None) -> None:
+        """``kind``: ``Command`` or ``Query``.  ``base``: a subclass of it, from which the calls derive."""
         _check_function(function, kind)
         self.function = function
         self.kind = kind
@@ -55,13 +55,13 @@ class Method:
         _check_signature(signature, self.title)
         self.parameters = list(signature.parameters.values())[1:]
         self.result = signature.return_annotation
-        self.call_class = self._make_call_class()
+        self.call_class = self._make_call_class(base or kind)
         self._by_place = [each.name for each in self.parameters if each.kind is not each.KEYWORD_ONLY]
         self._by_name = [each.name for each in self.parameters if each.kind is each.KEYWORD_ONLY]
         self._checking = self._make_checking()
         self.__doc__ = function.__doc__
 
-    def _make_call_class(self) -> type[Any]:
+    def _make_call_class(self, base: type[Any]) -> type[Any]:
         body: dict[str, Any] = {
             "__qualname__": self.title,
             "__module__": self.function.__module__,
@@ -76,7 +76,7 @@ class Method:
             )
             for each in self.parameters
         }
-        return attrs.frozen(type(self.name, (self.kind,), body), these=fields, slots=False, auto_attribs=False)
+        return attrs.frozen(type(self.name, (base,), body), these=fields, slots=False, auto_attribs=False)
 
     def _new_call(self, call_class: type[object], /, *arguments: object, **_: object) -> object:
         """In these two cases the program means to run the method, and would drop the call."""

@@ -12,6 +12,7 @@ TASKS = {
     "Periodic work": ("schedule",),
     "Applications that share a store": ("clients", "namespace"),
     "Operate a running cluster": ("status", "events", "member", "transfer", "backup", "verify", "unfence", "migrate"),
+    "Read and correct a database": ("sql",),
     "Inspect and recover data directories": ("log", "snapshot", "reject", "recover"),
     "Set up the shell": ("completion",),
 }
@@ -84,6 +85,12 @@ EXAMPLES = {
     "backup": ("trio-raft backup store.backup -d data/n1",),
     "verify": ("trio-raft verify -d data/n1",),
     "migrate": ("trio-raft migrate -d data/n1",),
+    "sql": (
+        'trio-raft sql data/n1 "select * from accounts"',
+        "trio-raft sql data/n1 --csv < report.sql",
+        "trio-raft sql data/n1 --dry-run --file fix.sql",
+        "trio-raft sql data/n1 --write --file fix.sql",
+    ),
     "unfence": ("trio-raft unfence -d data/n3",),
     "log inspect": ("trio-raft log inspect data/n1", "trio-raft log inspect --config n1.toml --entries 1:20"),
     "log verify": ("trio-raft log verify data/n1",),

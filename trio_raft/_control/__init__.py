@@ -1,4 +1,4 @@
-"""The node's side of ``trio-raft status``, ``member``, ``transfer``, ``events``, ``backup`` and ``verify``.
+"""The node's side of ``trio-raft status``, ``member``, ``transfer``, ``events``, ``backup``, ``verify`` and ``sql``.
 
 Reading order: ``address`` (where the socket is, and who may use it), ``service`` (connections and their lines),
 ``requests`` (what each command does), ``quorum``.  The other side is ``_cli/cluster/connection.py``.
@@ -7,5 +7,9 @@ A connection carries one request, a line of JSON with ``secret``, ``verb`` and `
 lines of JSON.  The last has ``result``, ``error`` or ``stopped``.  Those before it have ``progress`` or ``event``, or
 are empty objects, which show that the node is alive.
 
-House rule: only public calls of ``Node``, except to subscribe to events.  Nothing that happens here stops the node.
+For ``sql``, the node first says ``go_on``, and gets a second line with the script.  The answer comes in lines with a
+``part`` each.
+
+House rule: only public calls of ``Node``, except to subscribe to events, and for SQL, which the machine's host runs.
+Nothing that happens here stops the node.
 """

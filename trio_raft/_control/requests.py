@@ -14,6 +14,7 @@ from trio_raft._control.quorum import require_quorum
 from trio_raft._errors import RaftError, one_line
 from trio_raft._runtime.event_hub import LONGEST_LINE, EventReceiver
 from trio_raft._server.core.statistics import Statistics
+from trio_raft._server.machine.host import SqlRequest
 from trio_raft._server.membership.reconfiguration import Member
 from trio_raft._types.clients import ClientList
 from trio_raft._types.status import ClusterStatus, Verification
@@ -23,6 +24,10 @@ from trio_raft.events import Event
 Plain = dict[str, Any]
 Subscribe = Callable[[], AbstractContextManager[EventReceiver]]
 ListClients = Callable[[], Awaitable[ClientList]]
+RunSql = Callable[[SqlRequest], Awaitable[str]]
+
+PART_CHARACTERS = 1 << 18
+"""Of a long answer in one line, so that encoding it does not block the event loop."""
 
 
 class Operated(Protocol):
@@ -66,12 +71,13 @@ class Request:
     _send: Callable[[Plain], Awaitable[None]]
     _wall_time: Callable[[], float]
     _list_clients: ListClients
+    _run_sql: RunSql
     _step: str = attrs.field(default="", init=False)
     _newcomer: str = attrs.field(default="", init=False)
 
     VERBS = (
         *("status", "members", "clients", "events", "snapshot", "verify"),
-        *("add", "remove", "replace", "transfer", "unfence", "migrate"),
+        *("add", "remove", "replace", "transfer", "unfence", "migrate", "sql"),
     )
 
     async def status(self) -> Plain:
@@ -147,6 +153,15 @@ class Request:
             return {"state_version": await self._node.migrate()}
         except ValueError as error:
             raise Refused(str(error)) from None
+
+    async def sql(self, **arguments: Any) -> Plain:
+        try:
+            answer = await self._run_sql(SqlRequest(**arguments))
+        except ValueError as error:
+            raise Refused(str(error)) from None
+        for start in range(0, len(answer), PART_CHARACTERS):
+            await self._send({"part": answer[start : start + PART_CHARACTERS]})
+        return {}
 
     async def events(self, *, follow: bool) -> Plain:
         """A reader that stalls holds up only this task.  The receiver's buffer is bounded."""

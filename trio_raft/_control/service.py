@@ -15,7 +15,7 @@ import attrs
 import trio
 
 from trio_raft._control.address import Address, is_trusted, renew_address, user_of_peer
-from trio_raft._control.requests import ListClients, Operated, Plain, Refused, Request, Subscribe
+from trio_raft._control.requests import ListClients, Operated, Plain, Refused, Request, RunSql, Subscribe
 from trio_raft._errors import DESCRIPTOR_ADVICE, MemberFenced, NoLeader, NotLeader, RaftError, error_text
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._runtime.forks import close_socket_in_children
@@ -27,6 +27,8 @@ MOST_FOLLOWERS = 8
 
 LONGEST_REQUEST = 8192
 """Bytes."""
+LONGEST_ARGUMENTS = 32 << 20
+"""Bytes of the second line of ``sql``.  JSON makes a script up to six times as long."""
 REQUEST_SECONDS = 5.0
 
 ALIVE_SECONDS = 0.25
@@ -51,6 +53,7 @@ class ControlService:
     _subscribe: Subscribe
     _is_removed: Callable[[], bool]
     _list_clients: ListClients
+    _run_sql: RunSql
     _connections: int = attrs.field(default=0, init=False)
     _followers: int = attrs.field(default=0, init=False)
 
@@ -111,15 +114,14 @@ class ControlService:
 
     async def _answer(self, caller: "_Caller", address: Address) -> Plain:
         try:
-            line = b""
-            with self._environment.clock.move_on_after(REQUEST_SECONDS):
-                line = await caller.receive_line()
-            verb, arguments = _parsed(line, address)
+            verb, arguments = _parsed(await self._receive(caller, LONGEST_REQUEST), address)
+            if verb == "sql":  # Only a caller with the secret may send so much.
+                await caller.send({"go_on": True})
+                arguments |= _long_arguments(await self._receive(caller, LONGEST_ARGUMENTS))
         except RaftError as error:
             return _failure(error)
-        request = Request(
-            self._node, self._subscribe, caller.send, self._environment.clock.wall_time, self._list_clients
-        )
+        wall_time = self._environment.clock.wall_time
+        request = Request(self._node, self._subscribe, caller.send, wall_time, self._list_clients, self._run_sql)
         answer: Plain = {}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(caller.wait_gone, nursery.cancel_scope)
@@ -130,6 +132,12 @@ class ControlService:
             async with caller.turn:
                 nursery.cancel_scope.cancel()
         return answer
+
+    async def _receive(self, caller: "_Caller", longest: int) -> bytes:
+        """Empty if the caller is too slow."""
+        with self._environment.clock.move_on_after(REQUEST_SECONDS):
+            return await caller.receive_line(longest)
+        return b""
 
     async def _outcome(self, request: Request, verb: str, arguments: Plain) -> Plain:
         follows = verb == "events"
@@ -175,14 +183,14 @@ class _Caller:
         except OSError:
             return False
 
-    async def receive_line(self) -> bytes:
+    async def receive_line(self, longest: int) -> bytes:
         """Ends early at the limit, or if the caller leaves."""
-        line = b""
-        while not line.endswith(b"\n") and len(line) < LONGEST_REQUEST:
-            if not (more := await self._socket.recv(LONGEST_REQUEST - len(line))):
+        line = bytearray()
+        while not line.endswith(b"\n") and len(line) < longest:
+            if not (more := await self._socket.recv(min(longest - len(line), 1 << 18))):
                 break
             line += more
-        return line
+        return bytes(line)
 
     async def wait_gone(self, scope: trio.CancelScope) -> None:
         with suppress(OSError):
@@ -221,6 +229,13 @@ def _parsed(line: bytes, address: Address) -> tuple[str, Plain]:
     if verb not in Request.VERBS:
         raise Refused("the node does not know this command; use the same version of trio-raft as the node")
     return verb, arguments
+
+
+def _long_arguments(line: bytes) -> Plain:
+    try:
+        return {**json.loads(line)}
+    except (ValueError, TypeError, RecursionError):
+        raise Refused("the node cannot read the request") from None
 
 
 def _failure(error: Exception) -> Plain:

@@ -6,6 +6,9 @@ from contextvars import ContextVar
 listeners: dict[int, Callable[[Hashable], object]] = {}
 """By the ``id()`` of each machine that a node runs.  An attribute would become a part of the machine's state."""
 
+EVERY_TOPIC: Hashable = object()
+"""Wakes all waiting queries of a database."""
+
 
 def _nobody(topic: Hashable) -> None:
     hash(topic)  # Raises for a wrong topic, as a node would.

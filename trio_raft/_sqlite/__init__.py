@@ -22,6 +22,7 @@
 * ``readers.py``: the connections of queries, beside the commands.
 * ``reads.py`` and ``client_queries.py``: the threads and tasks that use them.
 * ``snapshots.py`` and ``digest.py``: a pinned state as bytes, and as a hash.
+* ``operator_requests.py``, ``operator_command.py`` and ``operator_statements.py``: ``trio-raft sql``.
 * ``integrity.py``: tells damage from SQLite's other complaints.
 
 What a method gets as ``self.db``:

@@ -20,14 +20,17 @@ from trio_raft._errors import CannotApply, StorageError
 from trio_raft._log_text import with_log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
+from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._sqlite import failed_switch, old_failures
 from trio_raft._sqlite.script_text import normalized
 from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
+from trio_raft._values.method_calls import OperatorCommand
 from trio_raft.abc import Committed
 
 if TYPE_CHECKING:
     from trio_raft._server.core.machine_thread import MachineThread
     from trio_raft._server.core.server import Server
+    from trio_raft._server.machine.host import SqlNode, SqlRequest
     from trio_raft._server.machine.stored_data import Claim, StoredData
     from trio_raft._sqlite.machine import ReplicatedSQLite
 
@@ -139,6 +142,8 @@ class DatabaseHost(ClassHost):
 
     def _require_guard(self, entry: Committed[Any], rejection: Exception) -> None:
         """Raises CannotApply if an earlier class may have accepted the command."""
+        if isinstance(entry.command, OperatorCommand):  # It is the same in every class.
+            return
         database = self._machine._raft_open()
         method = self._declaration.commands[type(entry.command)].method
         _, sql = database.writer.db.mistake or (None, "")
@@ -179,6 +184,26 @@ class DatabaseHost(ClassHost):
     def read(self, thread: "MachineThread", function: Callable[[Any], T]) -> Awaitable[T]:  # noqa: ARG002
         """Not in that thread, but beside it."""
         return self._reads.call(function)
+
+    # ------------------------------------------------------------------------------------ the operator's SQL
+
+    async def run_sql(self, node: "SqlNode", request: "SqlRequest") -> str:
+        from trio_raft._sqlite.operator_requests import OperatorRequests
+
+        machine = self._machine
+        if not machine.allows_operator_sql:
+            raise ValueError(f"{type(machine).__name__}.allows_operator_sql is False. Use the methods of the class")
+        requests = OperatorRequests(
+            self._server, lambda: machine._raft_open().writer, self._reads.log_time, super().during, self._try_expiry
+        )
+        return await requests.answer(node, request)
+
+    def _try_expiry(self, entry: Committed[None]) -> None:
+        """Inside a trial: what the node would call after this entry.  Raises what the machine raises."""
+        if hooks_of(self._machine).expiry:
+            due = self._machine.next_expiry()
+            if due is not None and due <= entry.time:
+                self._expire(entry.time, entry.index, entry.term)
 
     # ------------------------------------------------------------------------------------ migrations
 

@@ -11,7 +11,7 @@ from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._classes.declaration import TypedMethod
 from trio_raft._classes.machine import Replicated
 from trio_raft._runtime.topics import is_run_by_node
-from trio_raft._sqlite import results
+from trio_raft._sqlite import operator_command, results
 from trio_raft._sqlite.host import DatabaseHost
 from trio_raft._sqlite.migration_files import scripts_in_folder
 from trio_raft._sqlite.probes import guard_probes
@@ -63,7 +63,7 @@ class ReplicatedSQLite(Replicated):
         _raft_pin: Pin | None
         """Set in the read-only copy of the machine that a query gets."""
     __raft_slots__ = (*Replicated.__raft_slots__, *__slots__)
-    __raft_settings__ = (*Replicated.__raft_settings__, "migrations", "max_command_steps")
+    __raft_settings__ = (*Replicated.__raft_settings__, "migrations", "max_command_steps", "allows_operator_sql")
     __raft_result_codec__ = DatabaseResultCodec
 
     runs_in_thread = True
@@ -85,6 +85,11 @@ class ReplicatedSQLite(Replicated):
     removes the budget, and a progress handler that ``connection_opened`` sets replaces it.  Queries, migrations,
     ``switch_version`` and ``expire`` have none.  Members count only almost alike, so keep it far above the need."""
 
+    allows_operator_sql: ClassVar[bool] = True
+    """May the operator read and write with ``trio-raft sql``?
+
+    Only the member that gets the request asks this.  So all members apply a write that one of them has allowed."""
+
     def __init_subclass__(cls, **options: Any) -> None:
         folder = cast("object", cls.migrations)
         if isinstance(folder, PurePath):
@@ -93,6 +98,7 @@ class ReplicatedSQLite(Replicated):
         super().__init_subclass__(**options)
         for name in cls.__raft_body__.attributes:
             raise TypeError(f"{cls.__name__}.{name} would not be stored. Keep it in a table, or annotate it ClassVar")
+        cls.__raft_body__.methods[operator_command.NAME] = [(ReplicatedSQLite, operator_command.WRITE)]
         cls.state_version = FIRST_VERSION + len(cls.migrations)
         guard_probes(cls, ReplicatedSQLite)
         results.mark_hooks(cls, ReplicatedSQLite)
@@ -246,6 +252,8 @@ def _check_class(cls: type[ReplicatedSQLite]) -> None:
     steps = cast("object", cls.max_command_steps)
     if steps is not None and (type(steps) is not int or not 0 < steps < 2**63):
         raise TypeError(f"{name}.max_command_steps must be an int from 1 to 2**63 - 1, or None, not {steps!r}")
+    if not isinstance(cast("object", cls.allows_operator_sql), bool):
+        raise TypeError(f"{name}.allows_operator_sql must be True or False")
     if "state_version" in vars(cls):
         raise TypeError(f"{name}.state_version follows from the migrations. To raise it, append one; it may be empty")
     if not cls.runs_in_thread:

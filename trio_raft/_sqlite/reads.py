@@ -83,7 +83,7 @@ class DatabaseReads:
         if self._is_closed:
             raise trio.ClosedResourceError(_CLOSED)
         self._server.fence.require_none()
-        read = self._begin(self._log_time())
+        read = self._begin(self.log_time())
         scope = trio.CancelScope()
         self._callers[scope] = None
         with scope:
@@ -96,7 +96,7 @@ class DatabaseReads:
                 del self._callers[scope]
         raise trio.ClosedResourceError(_CLOSED)
 
-    def _log_time(self) -> float:
+    def log_time(self) -> float:
         """In seconds since 1970.  A follower's estimate may be behind the entries that it has applied."""
         estimate = sum(self._log_clock.last_known()) or self._environment.clock.wall_time()
         return max(estimate, seconds_of(self._log_clock.newest))

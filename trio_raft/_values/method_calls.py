@@ -31,6 +31,10 @@ class Command(Generic[ResultT_co]):
         def __getattr__(self, name: str) -> Any: ...
 
 
+class OperatorCommand(Command[Any]):
+    """One that the package adds to a class.  Members refuse it from a client, and do not show it to ``check``."""
+
+
 class Query(Generic[ResultT_co]):
     """A call of a ``query``, such as ``Stock.left("tea")``.  Pass it to the method ``query`` of a node or a client."""
 

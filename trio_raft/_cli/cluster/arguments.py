@@ -1,9 +1,11 @@
 """The arguments of the commands for a running cluster."""
 
 import argparse
+import sys
 from collections.abc import Callable
+from os.path import isdir
 
-from trio_raft._cli.arguments import Verbs, add_location, lazily, lenient_duration
+from trio_raft._cli.arguments import Verbs, add_location, duration, lazily, lenient_duration
 from trio_raft._cli.serve.arguments import DEFAULTS
 from trio_raft._errors import ConfigurationError
 from trio_raft._settings.names import check_address, check_id
@@ -11,6 +13,7 @@ from trio_raft._settings.names import check_address, check_id
 STATUS_TIMEOUT = 1.2
 """Seconds of silence.  With the start of Python, ``status`` has two."""
 WORK_TIMEOUT = 600.0
+SQL_TIMEOUT = 60.0
 
 _STATUSES = (
     "Exit status: 0 success; 1 the command was refused or failed; 2 wrong arguments, or an unknown member; 3 the "
@@ -42,6 +45,45 @@ def add_cluster_commands(verbs: Verbs) -> None:
     _add(verbs, "verify", "compare the members' states")
     _add(verbs, "unfence", "let this fenced member serve again, because its state is right and the majority's is wrong")
     _add(verbs, "migrate", "try a database's failed migrations again, after you have corrected the cause")
+    _add_sql(verbs)
+
+
+def _add_sql(verbs: Verbs) -> None:
+    more = "All statements are one transaction, and a write goes through the log. It cannot change the schema."
+    sql = _add(verbs, "sql", "read a database with SQL, or correct its rows on all members", more=more, timeout=False)
+    sql.set_defaults(command=lazily("cluster.sql", "run"), check=_check_sql)
+    sql.usage = "%(prog)s [options] [DIRECTORY] [SQL]"
+    # With nargs="?", argparse would take no SQL after an option that follows the directory.
+    sql.add_argument("directory", metavar="DIRECTORY", help="the same as -d").required = False
+    text = "one or more statements (default: --file, or standard input)"
+    sql.add_argument("statement", metavar="SQL", help=text).required = False
+    sql.add_argument("-f", "--file", metavar="FILE", help="read the SQL from this file")
+    sql.add_argument("--write", action="store_true", help="let the SQL change rows")
+    sql.add_argument("--dry-run", action="store_true", help="try a write on this member alone, and roll it back")
+    sql.add_argument("--csv", action="store_true", help="print the rows as CSV")
+    text = "how long to wait for the result (default: 1min)"
+    sql.add_argument("--timeout", type=duration, default=SQL_TIMEOUT, metavar="TIME", help=text)
+
+
+def _check_sql(options: argparse.Namespace) -> None:
+    """Also decides whether a lone argument is the directory or the SQL."""
+    has_location = options.data_directory is not None or options.config is not None
+    first = options.directory
+    if first is not None and options.statement is None:
+        is_path = options.file is not None or isdir(first) or (first != "-" and len(first.split()) == 1)
+        if has_location or not is_path:
+            options.statement = first
+            options.directory = None
+    if options.directory is not None:
+        if options.data_directory is not None:
+            raise argparse.ArgumentTypeError("name the directory only once, and put the SQL in quotes")
+        options.data_directory = options.directory
+    if options.statement is not None and options.file is not None:
+        raise argparse.ArgumentTypeError("pass either SQL or --file")
+    if options.statement is None and options.file is None and sys.stdin and sys.stdin.isatty():
+        raise argparse.ArgumentTypeError("pass SQL, --file, or - to type the SQL")
+    if options.csv and options.json:
+        raise argparse.ArgumentTypeError("pass either --csv or --json")
 
 
 def _add_member(groups: Verbs) -> None:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable
 
 from trio_raft._cli.cluster.backup import check_target, write_backup
-from trio_raft._cli.cluster.connection import Plain, Stopped, ask
+from trio_raft._cli.cluster.connection import SILENCE, Plain, Stopped, ask
 from trio_raft._cli.cluster.output import event_line, member_lines, status_lines, verification_lines
 from trio_raft._cli.console import INTERRUPTED, Bar, ignore_sigpipe, say, say_json, write_json
 from trio_raft._cli.location import data_directory
@@ -16,9 +16,6 @@ from trio_raft._cli.runner import NO_ANSWER, Failure, exit_status
 from trio_raft._errors import ConfigurationError
 from trio_raft._recovery.directories import absolute
 from trio_raft._types.figure import size_text
-
-SILENCE = 10.0
-"""Seconds without a sign of life after which a node counts as hung."""
 
 INCOMPLETE, DEGRADED, UNAVAILABLE = 1, 3, 4
 """Exit statuses for what ``status`` and ``verify`` find.  ``runner`` has those of errors."""

@@ -25,6 +25,9 @@ Plain = dict[str, Any]
 
 LONGEST_LINE = 16 << 20
 
+SILENCE = 10.0
+"""Seconds without a sign of life after which a node counts as hung."""
+
 
 class Stopped(Failure):
     """The node has ended before it answered."""
@@ -37,9 +40,16 @@ class Stopped(Failure):
 
 
 def ask(
-    directory: Path, verb: str, arguments: Plain, *, silence: float, limit: float, hear: Callable[[Plain], None]
+    directory: Path,
+    verb: str,
+    arguments: Plain,
+    *,
+    silence: float,
+    limit: float,
+    hear: Callable[[Plain], None],
+    long_arguments: Plain | None = None,
 ) -> Plain:
-    """Return the result of a request.  ``hear`` gets the lines before it.
+    """Return the result of a request.  ``hear`` gets the lines before it.  The node asks for ``long_arguments``.
 
     The node may be silent for ``silence`` seconds, and work for ``limit`` seconds.  Raises Failure.
     """
@@ -60,6 +70,9 @@ def ask(
                 raise Failure(error["type"], error["message"], error["kinds"])
             if "stopped" in line:
                 raise Stopped(directory, line["stopped"] if line["removed"] else "")
+            if "go_on" in line:
+                with suppress(OSError):
+                    connection.sendall(json.dumps(long_arguments).encode() + b"\n")
             hear(line)
             waiting = line.get("progress", waiting)
             if time.monotonic() >= ends:

@@ -14,6 +14,7 @@ import attrs
 import trio
 
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
+from trio_raft._runtime.topics import EVERY_TOPIC
 
 WOKEN_AT_ONCE = 256
 """Waiters that are woken in one turn of the event loop (X5)."""
@@ -110,7 +111,8 @@ class Waiters:
         """A batch of commands was applied: wake those whose topics it has notified."""
         if self._notified:
             while self._notified:
-                self._queue(self._by_topic.pop(self._notified.popleft(), ()), None)
+                topic = self._notified.popleft()
+                self._queue(self._all if topic is EVERY_TOPIC else self._by_topic.pop(topic, ()), None)
             self._wake_some()
 
     def wake_all(self, problem: Exception | None = None) -> None:

@@ -10,9 +10,9 @@ House rule: clients load this module with their machine's class, so of the serve
 """
 
 from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeVar, cast
 
 from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.machine_types import latest_state_version
@@ -42,6 +42,25 @@ Steps = Generator[Callable[[], None] | None, None, T]
 """Short steps.  One may yield a slow function that never raises, to be called off the event loop before the next."""
 
 Propose = Callable[[Any], Awaitable[object]]
+
+
+class SqlRequest(NamedTuple):
+    """Of ``trio-raft sql``."""
+
+    mode: Literal["read", "dry run", "write"]
+    statements: list[str]
+    lines: list[int]
+    """Where each begins in the operator's script."""
+    seconds: float
+    """That a read may take."""
+
+
+class SqlNode(Protocol):
+    """The calls of ``Node`` that such a request uses."""
+
+    async def barrier(self) -> None: ...
+    async def read(self, function: Callable[[Any], T]) -> T: ...
+    def session(self) -> AbstractAsyncContextManager[Any]: ...
 
 
 def host_of(machine: StateMachine[Any, Any]) -> "MachineHost":
@@ -263,6 +282,11 @@ class MachineHost:
     def read(self, thread: "MachineThread", function: Callable[[Any], T]) -> Awaitable[T]:
         """Call the function with a machine that runs in a thread, and has at least the state of ``last_applied``."""
         return thread.call(function, self.machine)
+
+    async def run_sql(self, node: SqlNode, request: SqlRequest) -> str:
+        """The answer as JSON.  Raises ValueError for a refusal, and RaftError.  Cancelled: a write may still happen."""
+        name = type(self.machine).__name__
+        raise ValueError(f"this node runs {name}, which is no database. SQL needs a trio_raft.ReplicatedSQLite")
 
     def question_after(self, question: Any, answer: Any) -> object:
         """For a query that stays open: what its client would ask next, or None.  Runs where the machine is called."""

@@ -1,0 +1,103 @@
+"""The answer of ``trio-raft sql`` as a table or as CSV.  ``_sqlite/operator_statements.py`` describes its JSON.
+
+House rule: rows come from the application's users, so none may control a terminal or run in a spreadsheet.
+"""
+
+import io
+import re
+import sys
+import unicodedata
+from collections.abc import Iterator, Sequence
+
+from trio_raft._cli.cluster.connection import Plain
+from trio_raft._cli.console import write_lines
+from trio_raft._errors import one_line
+
+Value = int | float | str | dict[str, str] | None
+
+LONGEST_CELL = 1000
+"""Characters in a table."""
+WIDEST_COLUMN = 60
+"""A longer cell shifts only its own row."""
+
+_FORMULA = re.compile(r"""\A(?=[\t\r\n])|(?:\A|(?<=;))(?=[\s"\ufeff\x00-\x1f]*+[-=+@\uff0b\uff0d\uff1d\uff20])""")
+"""Where one may begin.  In many countries, a spreadsheet splits at semicolons."""
+
+
+def table_lines(results: Sequence[Plain]) -> Iterator[str]:
+    for number, result in enumerate(results):
+        if number:
+            yield ""
+        rows = [[_table_cell(value) for value in row] for row in (result["columns"], *result["rows"])]
+        widths = [min(max(map(_width, column)), WIDEST_COLUMN) for column in zip(*rows, strict=True)]
+        rows.insert(1, ["-" * width for width in widths])
+        for row in rows:
+            cells = [cell + " " * (width - _width(cell)) for cell, width in zip(row, widths, strict=True)]
+            yield "  ".join(cells).rstrip()
+        yield f"({_rows(len(result['rows']))})"
+
+
+def summary_line(answer: Plain) -> str:
+    """Of a write or a dry run."""
+    changed = _rows(answer["changed_rows"])
+    if others := answer["other_changed_rows"]:
+        changed += f", and {others} more by triggers and foreign keys"
+    if answer["index"] is None:
+        return f"Would change {changed}. This dry run has changed nothing."
+    return f"Changed {changed}, as entry {answer['index']} of the log."
+
+
+def write_csv(results: Sequence[Plain]) -> None:
+    """In UTF-8, except on a terminal."""
+    is_terminal = sys.stdout.isatty()
+    if not is_terminal and isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(encoding="utf-8")  # pyright: ignore[reportUnknownMemberType]
+    lines = _csv_lines(results)
+    write_lines((one_line(line, longest=len(line)) for line in lines) if is_terminal else lines)
+
+
+def _csv_lines(results: Sequence[Plain]) -> Iterator[str]:
+    for number, result in enumerate(results):
+        if number:
+            yield ""
+        for row in (result["columns"], *result["rows"]):
+            yield ",".join(map(_csv_cell, row)) or '""'  # Readers pass over an empty line.
+
+
+def _csv_cell(value: Value) -> str:
+    if value is None:
+        return ""
+    if isinstance(value, int | float):
+        return str(value)
+    return '"' + _FORMULA.sub("'", _text(value)).replace('"', '""') + '"'
+
+
+def _table_cell(value: Value) -> str:
+    return one_line(_text(value), longest=LONGEST_CELL)
+
+
+def _text(value: Value) -> str:
+    match value:
+        case None:
+            return "NULL"
+        case {"blob": digits}:
+            return f"x'{digits}'"
+        case {"invalid_text": digits}:
+            return bytes.fromhex(digits).decode(errors="backslashreplace")
+        case {"real": name}:
+            return name
+        case _:
+            return str(value)
+
+
+def _width(cell: str) -> int:
+    """In a terminal."""
+    if cell.isascii():
+        return len(cell)
+    return sum(
+        2 if unicodedata.east_asian_width(each) in "WF" else 1 for each in cell if not unicodedata.combining(each)
+    )
+
+
+def _rows(count: int) -> str:
+    return "1 row" if count == 1 else f"{count} rows"
