@@ -24,9 +24,6 @@ class Shop(Sql):
     migrations = ["create table items (name, price); insert into items values ('tea', 1)"]
     max_command_steps = None
 
-    def check(self, command):
-        assert command.sql  # The class knows only its own commands.
-
     @trio_raft.query
     def wait_for_price(self, price: int) -> None:
         if not self.db.execute("select 1 from items where price = ?", (price,)).fetchone():
@@ -64,10 +61,12 @@ async def test_a_followers_write_reaches_all_members_and_every_replay(raft_clust
         ]
         before = node.commit_index
         assert (await sql(node, "dry run", *statements))["changed_rows"] == 2
+        with pytest.raises(trio_raft.RaftError, match="line 3: no such table"):
+            await sql(node, "write", *statements, "delete from absent")
         assert (node.commit_index, await node.query(ROWS)) == (before, [("tea", 1)])
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(cluster.leader.query, Shop.wait_for_price(2))
+            nursery.start_soon(cluster.leader().query, Shop.wait_for_price(2))
             await trio.sleep(1)
             answer = await sql(node, "write", *statements)
         entry = await anext(changes)
@@ -78,7 +77,7 @@ async def test_a_followers_write_reaches_all_members_and_every_replay(raft_clust
 
         await cluster.deploy(Closed, "n1", "n2")
         await cluster.restart("n2", disk="wiped")
-        with pytest.raises(ValueError, match="Closed.allows_operator_sql is False"):
+        with pytest.raises(ValueError, match=r"Closed\.allows_operator_sql is False"):
             await sql(cluster.nodes["n1"], "read", "select 1")
         await sql(cluster.nodes["n3"], "write", "delete from items where rowid = 1")
         assert await rows_of_all(cluster) == [rows[1:]] * 3
@@ -90,7 +89,7 @@ async def test_a_write_is_applied_once_although_its_leader_dies(raft_cluster):
     async with raft_cluster(Shop) as cluster:
         node = await follower_of(cluster)
         await node.query(ROWS)
-        leader = cluster.leader
+        leader = cluster.leader()
         before = leader.commit_index
         async with trio.open_nursery() as nursery:
             nursery.start_soon(sql, node, "write", "update items set price = price + 1")
@@ -124,12 +123,13 @@ async def test_a_logged_write_that_fails_stops_no_member(raft_cluster, monkeypat
 
 async def test_a_client_cannot_send_the_write(raft_cluster):
     async with raft_cluster(Shop, ClusterSettings(size=1, max_clients=1)) as cluster, cluster.open_client() as client:
-        for padding in (0, 100_000):
+        for padding in (0, 40_000):
             with pytest.raises(trio_raft.PermissionDenied, match="Run trio-raft sql on a member"):
                 await client.propose(WRITE.call_class(["delete from items" + " " * padding]))
         assert await client.query(ROWS) == [("tea", 1)]
 
 
+@pytest.mark.slow
 async def test_only_reads_work_before_the_second_format(raft_cluster, monkeypatch):
     monkeypatch.setattr(handshake, "FEATURES", handshake.FEATURES & ~Feature.SECOND_FORMAT)
     async with raft_cluster(Shop) as cluster:

@@ -32,7 +32,7 @@ class Command(Generic[ResultT_co]):
 
 
 class OperatorCommand(Command[Any]):
-    """One that the package adds to a class.  Members refuse it from a client, and do not show it to ``check``."""
+    """One that the package adds to a class.  Members refuse it from a client."""
 
 
 class Query(Generic[ResultT_co]):

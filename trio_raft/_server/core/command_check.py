@@ -19,7 +19,6 @@ from typing import Any
 from trio_raft._calls.session_table import Sessions
 from trio_raft._rules.state import State
 from trio_raft._types.entry import CommandId, EntryKind, LogIndex, Term, split_session_command
-from trio_raft._values.method_calls import OperatorCommand
 from trio_raft.abc import StateMachine
 
 
@@ -36,7 +35,7 @@ class CommandCheck:
     def run(self, data: bytes, kind: EntryKind, state: State, sessions: Sessions) -> None:
         """This command is about to be appended.  Raises whatever the machine's ``check`` raises."""
         if kind is EntryKind.COMMAND:
-            self._ask(data)
+            self._check(self._decode(data))
             return
         command_id, command = split_session_command(data)
         if not command_id.sequence:
@@ -45,13 +44,8 @@ class CommandCheck:
             self._in_log.popitem(last=False)
         key = state.current_term, command_id.session_index, command_id.session_term, command_id.sequence, command
         if key not in self._in_log and _may_be_new(command_id, state, sessions):
-            self._ask(command)
+            self._check(self._decode(command))
             self._in_log[key] = LogIndex(state.log.last_index + 1)
-
-    def _ask(self, data: bytes) -> None:
-        command = self._decode(data)
-        if not isinstance(command, OperatorCommand):
-            self._check(command)
 
 
 def _may_be_new(command_id: CommandId, state: State, sessions: Sessions) -> bool:
