@@ -7,6 +7,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.replicated.conftest import SMALL_LOG
 from tests.sqlite.machines import Sql
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._server.machine.host import SqlRequest
@@ -122,7 +123,8 @@ async def test_a_logged_write_that_fails_stops_no_member(raft_cluster, monkeypat
 
 
 async def test_a_client_cannot_send_the_write(raft_cluster):
-    async with raft_cluster(Shop, ClusterSettings(size=1, max_clients=1)) as cluster, cluster.open_client() as client:
+    settings = ClusterSettings(size=1, max_clients=1, limits=SMALL_LOG)
+    async with raft_cluster(Shop, settings) as cluster, cluster.open_client() as client:
         for padding in (0, 40_000):
             with pytest.raises(trio_raft.PermissionDenied, match="Run trio-raft sql on a member"):
                 await client.propose(WRITE.call_class(["delete from items" + " " * padding]))

@@ -13,6 +13,7 @@ import pytest
 
 import trio_raft
 import trio_raft.sync
+from tests.sqlite.machines import with_migrations
 from tests.sqlite.test_operator_sql import ENDLESS
 from tests.support.manual import opening
 from tests.tools.conftest import shared_parser
@@ -186,6 +187,15 @@ def test_a_failure_changes_nothing(shell, monkeypatch):
     assert "FOREIGN KEY" in shell.error("--dry-run", "insert into likes values (9)")
     assert "FOREIGN KEY" in shell.error("--write", "delete from posts; insert into likes values (9)")
     assert shell.rows("select count(*) from posts") == [[2]]
+
+
+def test_a_full_text_table_is_changed_only_through_its_module(start, path):
+    shell = start(with_migrations("create virtual table words using fts5(text)")(path))
+    answer = shell.json("--write", "insert into words values ('tea')")
+    assert (answer["changed_rows"], answer["other_changed_rows"]) == (1, None)
+    for statement in ("delete from words_data", 'UPDATE OR IGNORE main."Words_Content" set c0 = 1'):
+        assert "belongs to the virtual table words" in shell.error("--write", statement)
+    assert shell.rows("select * from words('tea')") == [["tea"]]
 
 
 def test_a_script_may_come_from_any_editor(shell, tmp_path, monkeypatch):

@@ -206,12 +206,12 @@ class RowChanges:
             name = row.name.lower()
             if not row.is_stored_table or name.startswith((OWN_PREFIX, "sqlite_")):
                 continue
-            if (names is None or name in names) and not any(_is_behind(name, each) for each in virtual):
+            if (names is None or name in names) and not any(is_behind(name, each) for each in virtual):
                 rowid = rowid_name(self._db, row.name) if row.has_rowid else None
                 yield _Table(row, rowid, stored_columns(self._db, row.name))
 
 
-def _is_behind(name: str, virtual: SchemaRow) -> bool:
+def is_behind(name: str, virtual: SchemaRow) -> bool:
     """The rows of such a table depend on the version of SQLite, and on which commands have shared a transaction."""
     owner, _, suffix = name.rpartition("_")
     return owner == virtual.name.lower() and suffix in _SHADOWS.get(virtual.module, [suffix])

@@ -14,7 +14,9 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
+from trio_raft._sqlite.changes import is_behind
 from trio_raft._sqlite.connection import Connection
+from trio_raft._sqlite.schema import SchemaRow, schema_rows
 from trio_raft._sqlite.scripts import without_comments
 from trio_raft._sqlite.steps import Steps
 from trio_raft._sqlite.write_connection import WriteConnection
@@ -30,6 +32,11 @@ FALLBACK_STEPS = 350_000_000
 """The budget of a write if the class has none."""
 
 _FIRST_WORD = re.compile(r"[\s;\ufeff]*([a-zA-Z]*)")
+_WRITTEN_TABLE = re.compile(
+    r"""\b(?:into|update(?:\s+or\s+\w+)?|delete\s+from)\b\s*(?:["'`[]?main["'`\]]?\s*\.\s*)?"""
+    r"""("[^"]*"|'[^']*'|`[^`]*`|\[[^]]*]|[\w$]+)""",
+    re.IGNORECASE,
+)
 _CHANGES_SCHEMA = ("create", "alter", "drop")
 _MAY_CHANGE_ROWS = ("insert", "replace", "update", "delete", "with")
 
@@ -61,9 +68,11 @@ class Statements:
     def write(self, db: WriteConnection, index: int | None) -> str:
         """Inside a method.  ``index``: of its entry, if it has one."""
         answer = _Answer(MOST_WRITE_BYTES)
+        virtual_tables = [each for each in schema_rows(db) if each.is_virtual]
         changed = 0
         with _with_budget(db.steps):
             for statement, verb in self._each():
+                _require_no_shadow_table(statement, virtual_tables)
                 before = db.total_changes
                 answer.add_result(db, statement)
                 # Otherwise SQLite still gives the number of an earlier statement.
@@ -71,7 +80,7 @@ class Statements:
                     [(count,)] = db.run("select changes()")
                     changed += count
         # The upkeep of a full-text index would count, and differs between members.
-        others = None if db.current_schema().has_virtual_tables else db.total_changes - changed
+        others = None if virtual_tables else db.total_changes - changed
         return answer.finish(changed_rows=changed, other_changed_rows=others, index=index)
 
     def _each(self) -> Iterator[tuple[str, str]]:
@@ -84,6 +93,15 @@ class Statements:
                 raise sqlite3.NotSupportedError(_NO_SCHEMA_CHANGES)
             yield statement, verb
         self.running = None
+
+
+def _require_no_shadow_table(statement: str, virtual_tables: Sequence[SchemaRow]) -> None:
+    """By the text, because SQLite asks the authorizer alike about the statements of the table's own module."""
+    for table in virtual_tables:
+        for name in _WRITTEN_TABLE.findall(without_comments(statement)):
+            if is_behind(name.strip("\"'`[]").lower(), table):
+                problem = f"{name} belongs to the virtual table {table.name}, and a change would damage it"
+                raise sqlite3.NotSupportedError(f"{problem}. Change {table.name} itself")
 
 
 @contextmanager
