@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TextIO
+from typing import Self, TextIO
 
 from trio_raft._errors import one_line
 
@@ -126,7 +126,7 @@ def ignore_sigpipe() -> None:
 
 
 class Bar:
-    """A progress bar on standard error, if that is a terminal.  It is a ``ReportProgress``."""
+    """A progress bar on standard error, if that is a terminal.  It is a ``ReportProgress``.  A block erases it."""
 
     def __init__(self) -> None:
         self._terminal = sys.stderr.isatty()
@@ -139,6 +139,12 @@ class Bar:
         text = f"{what} [{'#' * int(share * BAR_WIDTH):<{BAR_WIDTH}}] {share:4.0%}"
         if text != self._shown:
             self._show(text)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.clear()
 
     def clear(self) -> None:
         """Erase the bar."""

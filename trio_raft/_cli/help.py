@@ -14,6 +14,7 @@ TASKS = {
     "Operate a running cluster": ("status", "events", "member", "transfer", "backup", "verify", "unfence", "migrate"),
     "Read and correct a database": ("sql",),
     "Inspect and recover data directories": ("log", "snapshot", "reject", "recover"),
+    "Move an SQLite database in and out": ("import", "export", "vacuum"),
     "Set up the shell": ("completion",),
 }
 
@@ -103,6 +104,11 @@ EXAMPLES = {
         "trio-raft recover old/n1 old/n2  # only compares",
         "trio-raft recover old/n1 old/n2 --to new --node-id n1 \\\n    --cluster-id shop-2 --accept-data-loss",
     ),
+    "import": (
+        "trio-raft import old.db --machine blog:Blog --migrations 1 \\\n    --to n1 --node-id n1 --cluster-id blog",
+    ),
+    "export": ("trio-raft export blog.backup plain.db",),
+    "vacuum": ("trio-raft vacuum blog.db --machine blog:Blog",),
     "completion": ('eval "$(trio-raft completion bash)"', 'eval "$(trio-raft completion zsh)"'),
 }
 

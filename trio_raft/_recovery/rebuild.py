@@ -135,7 +135,7 @@ def recover_to(
     StorageFull, StorageError, ConfigurationError.  After an error nothing is left behind.
     """
     directories = list(directories)
-    _check_target(target, files, directories)
+    check_target(target, files, directories)
     with opened_all(directories, files, verify=salvage, progress=progress) as opened:
         survey = Survey(tuple(each.survivor for each in opened))
         chosen = _choose(opened, survey, survivor, salvage=salvage)
@@ -174,7 +174,7 @@ def restore_to(
     Raises RecoveryRefused, SnapshotCorrupt, IncompatibleVersion, StorageFull, StorageError, ConfigurationError.  After
     an error nothing is left behind.
     """
-    _check_target(target, files, [])
+    check_target(target, files, [])
     snapshot = whole_snapshot(file, files=files, progress=progress)
     _check_cluster_id(target, frozenset({snapshot.meta.cluster_id}))
     with new_directory(files, target.directory) as directory:
@@ -214,6 +214,16 @@ def begin_cluster(directory: Path, *, node_id: str, cluster_id: str, files: Offl
     )
 
 
+def begin_log_after(files: OfflineFiles, directory: Path, identity: StoreIdentity, snapshot: LogPosition) -> None:
+    """Of the only member of a new cluster, whose directory has only that snapshot."""
+    store = FileLogStore(directory, segment_bytes=_segment_bytes(None), files=files)
+    with contextlib.closing(store):
+        members = {identity.node_id: store.open(identity, memory_bytes=0).incarnation}
+        store.mark_upgraded()
+        _save(store, SaveVote(snapshot.term, None), SaveBootstrap(members, done=True))
+        _save(store, SaveSnapshot(snapshot, keep=False))
+
+
 def new_term(highest: Term) -> Term:
     """The first term of the new cluster: above every term that was seen, and at least the Unix time in seconds (O2).
 
@@ -238,7 +248,7 @@ def _unknown_lineage() -> Lineage:
 # ------------------------------------------------------------------------------------ checking
 
 
-def _check_target(target: Target, files: OfflineFiles, directories: list[Path]) -> None:
+def check_target(target: Target, files: OfflineFiles, directories: list[Path]) -> None:
     check_id("node_id", target.node_id)
     check_cluster_id("cluster_id", target.cluster_id)
     if target.address:

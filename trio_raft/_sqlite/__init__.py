@@ -23,6 +23,8 @@
 * ``reads.py`` and ``client_queries.py``: the threads and tasks that use them.
 * ``snapshots.py`` and ``digest.py``: a pinned state as bytes, and as a hash.
 * ``operator_requests.py``, ``operator_command.py`` and ``operator_statements.py``: ``trio-raft sql``.
+* ``compaction.py``: a copy without free pages.
+* ``importing.py``, ``exporting.py`` and ``vacuuming.py``, with ``offline.py``: files that no node has open.
 * ``integrity.py``: tells damage from SQLite's other complaints.
 
 What a method gets as ``self.db``:

@@ -66,6 +66,8 @@ class Database:
         """The migrations as the file has recorded them, once a node has it.  Any thread may read this."""
         self.check_rejection: Callable[[Committed[Any], Exception], object] = lambda _entry, _rejection: None
         """A node's.  It may raise another error."""
+        self.note_copied: Callable[[int], object] = lambda _size: None
+        """A node's.  It gets the bytes that a snapshot copies, with the free pages."""
 
     def close(self) -> None:
         """Call this once."""
@@ -313,7 +315,11 @@ class Database:
         return QueryRun(self.readers, time, view)
 
     def snapshot(self) -> Iterator[bytes]:
-        return snapshots.chunks_of(self._pin())
+        pin = self._pin()
+        with reporting_faults(self._definition.path):
+            [(pages,)] = self.writer.db.run("pragma page_count")
+        self.note_copied(pages * own_tables.PAGE_BYTES)
+        return snapshots.chunks_of(pin, self._definition.connection_opened)
 
     def digest(self) -> DatabaseDigest:
         return DatabaseDigest(self._pin())

@@ -116,6 +116,7 @@ class DatabaseHost(ClassHost):
         if self.guards_state:
             database.writer.note_change = server.outcomes.note_change
         database.check_rejection = self._require_guard
+        database.note_copied = server.snapshots.timing.note_copied
 
     def detach(self) -> None:
         self._reads.close()
@@ -216,14 +217,14 @@ class DatabaseHost(ClassHost):
 
         token = applying.set(lambda _topic: None)
         try:
-            self._rehearse(entry)
+            self.rehearse(entry)
         except Exception as error:  # Also a lasting fault of this host: the next leader may well have it, too.
             return failed_switch.record_of_failure(self._migration_hash(entry.version), problem_of(error))
         finally:
             applying.reset(token)
         return b""
 
-    def _rehearse(self, entry: Committed[None]) -> None:
+    def rehearse(self, entry: Committed[None]) -> None:
         """A passing fault of this host is no reason to fail the deploy."""
         rehearse = partial(self._machine._raft_open().rehearse, entry, self._call_switch_version)
         try:

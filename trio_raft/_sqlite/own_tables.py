@@ -76,8 +76,8 @@ def read_label(db: Connection) -> Label | None:
     if "_trio_raft" not in names:
         raise ConfigurationError(
             "",
-            f"{db.path} is the database of another program, and was left as it is. Pass the path of a new file, and "
-            f"load the data by commands, so that all members get it",
+            f"{db.path} is the database of another program, and was left as it is. Pass the path of a new file. To "
+            f"start a cluster with this data, first run trio-raft import on it (docs/moving-data.md)",
         )
     [(found,)] = db.run("select format from _trio_raft")
     if found > SECOND_FORMAT:

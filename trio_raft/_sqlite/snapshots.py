@@ -2,21 +2,25 @@
 
 Both directions go through a temporary file beside the database, and SQLite's backup.  So they take little memory, and
 queries go on.  The database itself must not be read as a plain file: closing that would release SQLite's locks.
+If much of the copy is free pages, it is compacted (``compaction.py``).
 
 House rule: a damaged database gives no snapshot.  It would replace the log, and reach other members.
 """
 
 import errno
 import json
+import logging
 import shutil
 import sqlite3
-from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
 from trio_raft._log_text import with_log_text
+from trio_raft._sqlite import compaction
+from trio_raft._sqlite.compaction import without_journal
 from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.integrity import passes
 from trio_raft._sqlite.migrations import scripts_in
@@ -27,7 +31,7 @@ NAME = "trio_raft.ReplicatedSQLite"
 
 CHUNK_BYTES = 1 << 20
 
-_PURPOSES = ("snapshot", "restore")
+_PURPOSES = ("snapshot", "compacted", "restore")
 
 
 class Contents(NamedTuple):
@@ -36,26 +40,47 @@ class Contents(NamedTuple):
     file: Iterable[bytes]
 
 
-def chunks_of(pin: Pin) -> Iterator[bytes]:
-    """Releases the pin as early as it can.  Raises OSError."""
+def chunks_of(pin: Pin, connection_opened: Callable[[sqlite3.Connection], object]) -> Iterator[bytes]:
+    """Releases the pin as early as it can.  Raises OSError, and what the hook raises."""
     path = pin.db.path
-    with _temporary(path, "snapshot") as copy:
+    with temporary(path, "snapshot") as copy, temporary(path, "compacted") as compacted:
         try:
             with pin:
                 [(file_format,)] = pin.db.run("select format from _trio_raft")
                 migrations = scripts_in(pin.db)
                 _require_room(pin.db)
                 _require_intact(pin.db)
-                with closing(_without_journal(copy)) as target:
+                has_many_free_pages = compaction.is_worthwhile(pin.db)
+                with closing(without_journal(copy)) as target:
                     _copy(pin.db, target)
                 pin.require_current()
         except sqlite3.Error as error:
             raise with_log_text(host_error(error, path)) from error
-        file = copy.open("rb")
+        is_compacted = has_many_free_pages and _try_compacting(copy, compacted, connection_opened)
+        file = (compacted if is_compacted else copy).open("rb")
     with file:
-        yield json.dumps([[NAME, file_format], migrations]).encode() + b"\n"
+        yield first_line(file_format, migrations)
         while chunk := file.read(CHUNK_BYTES):
             yield chunk
+
+
+def first_line(file_format: int, migrations: list[str]) -> bytes:
+    return json.dumps([[NAME, file_format], migrations]).encode() + b"\n"
+
+
+def _try_compacting(copy: Path, target: Path, connection_opened: Callable[[sqlite3.Connection], object]) -> bool:
+    """SQLite cannot compact the pinned state itself, because that is in a transaction."""
+    try:
+        with ExitStack() as afterwards:
+            db = Connection(copy, copy.as_uri())
+            afterwards.callback(db.shut)
+            db.set_up(connection_opened)
+            db.run("pragma synchronous = off")
+            compaction.compact(db, target)
+    except sqlite3.Error as error:
+        logging.getLogger("trio_raft").warning("%s keeps its free pages: %s", copy, error)
+        return False
+    return True
 
 
 def _require_room(db: Connection) -> None:
@@ -93,10 +118,10 @@ def contents_of(chunks: Iterable[bytes]) -> Contents:
 
 def restore(db: Connection, file: Iterable[bytes], label: Label) -> None:
     """Replace the database in one transaction.  Raises OSError and sqlite3.Error."""
-    with _temporary(db.path, "restore") as copy:
+    with temporary(db.path, "restore") as copy:
         with copy.open("wb") as output:
             output.writelines(file)
-        with closing(_without_journal(copy)) as source:
+        with closing(without_journal(copy)) as source:
             source.execute(STORE_LABEL, label)
             _copy(source, db)
 
@@ -117,17 +142,6 @@ def remove_leftovers(path: Path) -> None:
         _remove(Path(f"{path}-{purpose}"))
 
 
-def _without_journal(copy: Path) -> sqlite3.Connection:
-    connection = sqlite3.Connection(copy, isolation_level=None)
-    try:
-        connection.execute("pragma synchronous = off")
-        connection.execute("pragma journal_mode = off")
-    except sqlite3.Error:
-        connection.close()
-        raise
-    return connection
-
-
 def _copy(source: sqlite3.Connection, target: sqlite3.Connection) -> None:
     def give_up_if_locked(status: int, _remaining: int, _total: int) -> None:
         """Python would try again for ever."""
@@ -138,7 +152,7 @@ def _copy(source: sqlite3.Connection, target: sqlite3.Connection) -> None:
 
 
 @contextmanager
-def _temporary(path: Path, purpose: str) -> Iterator[Path]:
+def temporary(path: Path, purpose: str) -> Iterator[Path]:
     """An empty file that nobody may read who may not read the database."""
     copy = Path(f"{path}-{purpose}")
     _remove(copy)

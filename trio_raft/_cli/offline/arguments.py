@@ -29,6 +29,9 @@ def add_offline_commands(groups: Verbs) -> None:
     _add_snapshot(groups)
     _add_reject(groups)
     _add_recover(groups)
+    _add_import(groups)
+    _add_export(groups)
+    _add_vacuum(groups)
 
 
 def _add_certificates(groups: Verbs) -> None:
@@ -203,6 +206,50 @@ def _add_recover(groups: Verbs) -> None:
     _add_target(recover, required=False)
 
 
+def _add_import(groups: Verbs) -> None:
+    parser = _add(
+        groups,
+        "import",
+        "Make a new cluster of one node from an SQLite file.",
+        "FILE is never changed, and is refused while it is in use. The node builds its own database at its first "
+        "start, and members that join get a snapshot. See docs/moving-data.md.",
+    )
+    parser.set_defaults(command=lazily("offline.databases", "import_file"))
+    parser.add_argument("file", type=_path, metavar="FILE", help="the existing database")
+    _add_machine(parser)
+    text = "how many of the class's migrations FILE already has; the cluster runs the others"
+    parser.add_argument("--migrations", type=_count, required=True, metavar="N", help=text)
+    parser.add_argument("--to", type=_path, required=True, metavar="NEWDIR", help="a new or empty data directory")
+    parser.add_argument("--node-id", required=True, metavar="ID", help="id of the new node")
+    parser.add_argument("--cluster-id", required=True, metavar="ID", help="id of the new cluster")
+    text = "address of the new node, for the settings that this command prints"
+    parser.add_argument("--address", default="", metavar="HOST:PORT", help=text)
+
+
+def _add_export(groups: Verbs) -> None:
+    parser = _add(
+        groups,
+        "export",
+        "Make a plain SQLite file from a backup of a database.",
+        "FILE lacks the tables of trio_raft, and appears only when it is complete. See docs/moving-data.md.",
+    )
+    parser.set_defaults(command=lazily("offline.databases", "export_backup"))
+    parser.add_argument("backup", type=_path, metavar="BACKUP", help="the file of a backup or a snapshot")
+    parser.add_argument("file", type=_path, metavar="FILE", help="the database to create")
+
+
+def _add_vacuum(groups: Verbs) -> None:
+    parser = _add(
+        groups,
+        "vacuum",
+        "Give back the free pages of a stopped member's database.",
+        "Unlike SQLite's own vacuum, it keeps every rowid. See docs/moving-data.md.",
+    )
+    parser.set_defaults(command=lazily("offline.databases", "vacuum_file"))
+    parser.add_argument("file", type=_path, metavar="FILE", help="the member's database")
+    _add_machine(parser)
+
+
 def _add_target(parser: argparse.ArgumentParser, *, required: bool) -> None:
     parser.add_argument("--to", type=_path, metavar="NEWDIR", required=required, help="a new or empty directory")
     parser.add_argument("--node-id", metavar="ID", required=required, help="id of the new node")
@@ -221,6 +268,11 @@ def _add(verbs: Verbs, verb: str, text: str, more: str) -> argparse.ArgumentPars
     parser.set_defaults(group="offline")
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of text")
     return parser
+
+
+def _add_machine(parser: argparse.ArgumentParser) -> None:
+    text = "the subclass of ReplicatedSQLite, such as blog:Blog"
+    parser.add_argument("--machine", required=True, metavar="MODULE:CLASS", help=text)
 
 
 def _add_directory(
@@ -298,6 +350,12 @@ def _host(text: str) -> str:
     except ConfigurationError:
         raise argparse.ArgumentTypeError(f"must be one host name or IP address, not {shown(text)}") from None
     return canonical_host(host)
+
+
+def _count(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) <= 9):
+        raise argparse.ArgumentTypeError(f"must be a number of migrations, from 0, not {shown(text)}")
+    return int(text)
 
 
 def _days(text: str) -> int:

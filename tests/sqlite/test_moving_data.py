@@ -1,0 +1,430 @@
+"""``trio-raft import``, ``export`` and ``vacuum``, and snapshots without free pages."""
+
+import io
+import json
+import shlex
+import shutil
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing, contextmanager
+from pathlib import Path
+from types import ModuleType
+
+import attrs
+import pytest
+import trio
+
+import trio_raft
+import trio_raft.recovery
+from tests.sqlite.machines import Sql, plain_rows, with_migrations
+from tests.support.manual import blocks
+from tests.support.ports import held_ports
+from tests.tools.conftest import shared_parser
+from trio_raft.__main__ import main
+from trio_raft._cli.console import Bar
+
+__all__ = ["shared_parser"]
+
+SCHEMA = """
+pragma foreign_keys = on;
+create virtual table search using fts5(body);
+create table notes (body);
+create view shouted as select upper(body) from notes;
+create table users (id integer primary key autoincrement, name unique);
+create trigger noted after insert on notes begin insert into search (rowid, body) values (new.rowid, new.body); end;
+create table tags (user references users, tag, primary key (user, tag)) without rowid;
+create index by_tag on tags (tag);
+"""
+ROWS = """
+insert into notes (rowid, body) values (5, 'red fox'), (9, 'blue whale');
+insert into users values (1, 'ada'), (70, 'gone');
+delete from users where id = 70;
+insert into tags values (1, 'x');
+pragma user_version = 12;
+"""
+LATER = "alter table users add column email"
+FREE_PAGES = "create table junk (data); insert into junk values (zeroblob(2000000)); drop table junk;"
+NOTES = "select rowid, body from notes"
+
+
+@pytest.fixture(autouse=True)
+def application(monkeypatch, tmp_path, shared_parser):
+    """The module of ``--machine app:App``."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    module = ModuleType("app")
+    module.App = with_migrations(SCHEMA)
+    monkeypatch.setitem(sys.modules, "app", module)
+    return module
+
+
+@pytest.fixture
+def source(tmp_path):
+    (tmp_path / "old").mkdir()
+    return tmp_path / "old" / "my #1?.db"
+
+
+def make(path, script=SCHEMA + ROWS):
+    with closing(sqlite3.connect(path, isolation_level=None)) as db:
+        db.create_collation("backwards", backwards)
+        db.executescript("pragma synchronous = off;" + script)
+
+
+def backwards(one, other):
+    return (one < other) - (one > other)
+
+
+def import_file(source, *more, migrations=1):
+    ids = ["--to", "n1", "--node-id", "n1", "--cluster-id", "test"]
+    return main(["import", str(source), "--machine", "app:App", "--migrations", str(migrations), *ids, *more])
+
+
+def export(path="plain.db"):
+    trio_raft.recovery.save_snapshot("n1", "backup")
+    return main(["export", "backup", path])
+
+
+def files_in(directory):
+    return {each.name: (each.read_bytes(), each.stat().st_mtime_ns) for each in directory.iterdir()}
+
+
+def dump_of(path):
+    """With the order of the schema, and all rowids."""
+    schema = plain_rows(path, "select type, name, sql, rootpage > 0 from sqlite_master")
+    tables = [(name, "rowid" not in sql.lower()) for kind, name, sql, stored in schema if kind == "table" and stored]
+    rows = [plain_rows(path, f"select {'rowid, ' if has_rowid else ''}* from {name}") for name, has_rowid in tables]
+    return schema, rows, plain_rows(path, "pragma user_version")
+
+
+@contextmanager
+def other_process(path, script):
+    """It keeps its connection, and is killed at the end."""
+    program = "import sqlite3, sys; db = sqlite3.connect(sys.argv[1]); db.executescript(sys.argv[2]); print(); input()"
+    arguments = [sys.executable, "-ISu", "-c", program, path, script]
+    with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout.readline() == b"\n"
+            yield
+        finally:
+            process.kill()
+
+
+# ------------------------------------------------------------------------------------ import
+
+
+@pytest.mark.slow
+async def test_an_imported_cluster_migrates_grows_and_restarts(application, source, config, tmp_path):
+    make(source)
+    kind = application.App = with_migrations(SCHEMA, LATER)
+    assert import_file(source) == 0
+    address = config.members["n1"]
+    first = attrs.evolve(config, members={}, address=address, join=[address])
+    with held_ports(1) as [port]:
+        second = attrs.evolve(first, node_id="n2", address=f"127.0.0.1:{port}", data_directory=tmp_path / "n2")
+        async with trio_raft.open_node(first, kind("n1.db")) as n1:
+            await n1.wait_leader()
+            assert await n1.propose(Sql.run("insert into users (name, email) values ('bob', 'b') returning id")) == [
+                (71,)
+            ]
+            with pytest.raises(trio_raft.Rejected, match="FOREIGN KEY"):
+                await n1.propose(Sql.run("insert into tags values (404, 'x')"))
+            async with trio_raft.open_node(second, kind("n2.db")) as n2:
+                await n1.add_member("n2", second.address, voter=False)
+                await n2.propose(Sql.run("insert into notes values ('red ant')"))
+                assert await n2.query(Sql.rows("select rowid from search('red') order by 1")) == [(5,), (10,)]
+                assert await n1.query(Sql.rows(NOTES)) == await n2.query(Sql.rows(NOTES))
+                verified = await n1.verify()
+                assert (set(verified.digests), verified.diverged, verified.problems) == ({"n1", "n2"}, (), ())
+    with pytest.raises(trio_raft.ConfigurationError, match="edited"):
+        async with trio_raft.open_node(first, with_migrations(SCHEMA + "select 1", LATER)("n1.db")):
+            pass
+    Path("n1.db").unlink()
+    async with trio_raft.open_node(first, kind("n1.db")) as n1:
+        await n1.wait_leader()
+        assert await n1.query(Sql.rows(NOTES)) == [(5, "red fox"), (9, "blue whale"), (10, "red ant")]
+
+
+async def test_a_class_needs_no_migration_for_the_imported_tables(application, source, one_node, path):
+    make(source)
+    application.App = Sql
+    assert import_file(source, migrations=0) == 0
+    async with one_node(Sql(path)) as node:
+        await node.propose(Sql.run("delete from notes where rowid = 5"))
+    async with one_node(with_migrations(LATER)(path)) as node:
+        await node.propose(Sql.run("update users set email = 'a'"))
+        assert await node.query(Sql.rows(NOTES)) == [(9, "blue whale")]
+
+
+@pytest.mark.parametrize(
+    "layout",
+    ["", "pragma page_size = 512;", "pragma page_size = 65536; pragma journal_mode = wal;", "pragma auto_vacuum = 1;"],
+)
+async def test_what_is_imported_is_exported(application, source, one_node, path, layout):
+    make(source, layout + SCHEMA + ROWS)
+    before = files_in(source.parent)
+    assert import_file(source) == 0
+    assert files_in(source.parent) == before
+    async with one_node(application.App(path)) as node:
+        async with node.session() as session:
+            await session.propose(Sql.run("select 1"))
+            await node.snapshot()
+    assert export() == 0
+    assert dump_of("plain.db") == dump_of(source)
+    assert plain_rows(path, "select * from pragma_page_size, pragma_auto_vacuum") == [(4096, 0)]
+    assert plain_rows("plain.db", "pragma journal_mode") == [("delete",)]
+    assert [each.name for each in Path().glob("plain*")] == ["plain.db"]
+
+
+@pytest.mark.parametrize(
+    ("script", "companion"),
+    [
+        (f"pragma journal_mode = wal; {SCHEMA} {ROWS}", "-wal"),
+        (f"{SCHEMA} {ROWS} pragma cache_size = 1; begin; update notes set body = zeroblob(99999);", "-journal"),
+    ],
+    ids=["wal", "journal"],
+)
+def test_the_file_of_a_killed_program_has_what_was_committed(source, script, companion):
+    with other_process(source, script):
+        pass
+    Path(f"{source}-shm").unlink(missing_ok=True)
+    before = files_in(source.parent)
+    assert source.name + companion in before
+    Path("link.db").symlink_to(source)
+    assert (import_file("link.db"), export()) == (0, 0)
+    assert files_in(source.parent) == before
+    assert plain_rows("plain.db", NOTES) == [(5, "red fox"), (9, "blue whale")]
+
+
+def overwrite_page(source):
+    make(source)
+    [(page,)] = plain_rows(source, "select rootpage from sqlite_master where name = 'notes'")
+    with source.open("r+b") as file:
+        file.seek((page - 1) * 4096)
+        file.write(b"\xff" * 4096)
+
+
+def change_index_entry(source):
+    make(source)
+    before, _, after = source.read_bytes().rpartition(b"ada")
+    source.write_bytes(before + b"eve" + after)
+
+
+def cut_off(source):
+    make(source, f"{SCHEMA} create table t (data); insert into t values (randomblob(20000))")
+    source.write_bytes(source.read_bytes()[:-100])
+
+
+def assert_refused(capsys, source, text, status=1, **options):
+    before = files_in(source.parent)
+    assert import_file(source, "--json", **options) == status
+    assert text in json.loads(capsys.readouterr().out)["error"]["message"]
+    assert files_in(source.parent) == before
+    assert list(Path().glob("n1*")) == []
+
+
+@pytest.mark.parametrize(
+    ("prepare", "text"),
+    [
+        (overwrite_page, "is damaged"),
+        (change_index_entry, "is damaged"),
+        (cut_off, "is damaged"),
+        (lambda path: path.write_text(SCHEMA), "no SQLite database"),
+        (lambda path: path.touch(), "is empty"),
+        (lambda path: make(path, "pragma encoding = 'utf-16le';" + SCHEMA), "is in UTF-16le"),
+        (lambda path: make(path, "create table _trio_raft (a)"), "already"),
+        (lambda path: make(path, SCHEMA + "drop index by_tag"), "lacks the index by_tag"),
+        (lambda path: make(path, SCHEMA + "alter table users rename name to n"), 'lacks the column "name" of users'),
+        (lambda path: make(path, SCHEMA + "create index i on notes (body collate backwards)"), "connection_opened"),
+    ],
+)
+def test_a_bad_file_is_refused(capsys, source, prepare, text):
+    prepare(source)
+    assert_refused(capsys, source, text)
+
+
+@pytest.mark.parametrize(
+    ("machine", "migrations", "status", "text"),
+    [
+        (with_migrations(SCHEMA), 0, 1, "raise --migrations"),
+        (with_migrations(SCHEMA, LATER), 2, 1, "Lower --migrations"),
+        (with_migrations(SCHEMA), 2, 2, "has only 1"),
+        (with_migrations(SCHEMA, "create unique index i on notes (1)"), 1, 1, "UNIQUE constraint failed"),
+        (with_migrations(LATER), 1, 2, "must create the schema"),
+        (type("Plain", (trio_raft.Replicated,), {}), 0, 2, "has no database"),
+        (type("Picky", (Sql,), {"__init__": lambda _self, _path, _more: None}), 0, 2, "no argument but the path"),
+    ],
+)
+def test_a_class_that_does_not_fit_is_refused(capsys, application, source, machine, migrations, status, text):
+    make(source)
+    application.App = machine
+    assert_refused(capsys, source, text, status, migrations=migrations)
+
+
+@pytest.mark.parametrize("script", ["pragma journal_mode = wal; select * from notes", "begin; delete from notes"])
+def test_a_file_in_use_is_refused(capsys, source, script):
+    make(source)
+    with other_process(source, script):
+        assert_refused(capsys, source, "is in use")
+
+
+def test_a_missing_file_and_a_small_disk_are_refused(capsys, source, monkeypatch):
+    assert_refused(capsys, source, "does not exist", 2)
+    make(source)
+    usage = shutil.disk_usage(source)._replace(free=source.stat().st_size)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    assert_refused(capsys, source, "free bytes")
+
+
+@pytest.mark.parametrize("step", ["copying", "checking", "compacting", "trying", "writing"])
+def test_ctrl_c_leaves_nothing(capsys, application, source, monkeypatch, step):
+    def interrupt(_bar, what, _done, _total):
+        if what.startswith(step):
+            raise KeyboardInterrupt
+
+    many = "create table t as with n (i) as (select 1 union all select i + 1 from n limit 20000) select i from n;"
+    make(source, "pragma page_size = 1024;" + SCHEMA + many)
+    application.App = with_migrations(SCHEMA, LATER)
+    monkeypatch.setattr(Bar, "__call__", interrupt)
+    assert_refused(capsys, source, "interrupted", 130)
+
+
+def test_a_terminal_gets_a_progress_bar(source, monkeypatch):
+    make(source)
+    terminal = type("Terminal", (io.StringIO,), {"isatty": lambda _: True})()
+    monkeypatch.setattr(sys, "stderr", terminal)
+    assert import_file(source) == 0
+    assert "copying the database [####" in terminal.getvalue()
+
+
+async def test_the_manual_s_import_runs(monkeypatch, one_node):
+    [program], [script] = blocks("moving-data", "Import"), blocks("moving-data", "Import", "sql")
+    blog = ModuleType("blog")
+    monkeypatch.setitem(sys.modules, "blog", blog)
+    exec(program, vars(blog))
+    make("old.db", script)
+    with pytest.raises(trio_raft.ConfigurationError, match="trio-raft import"):
+        async with one_node(blog.Blog("old.db")):
+            pass
+    shutil.rmtree("n1", ignore_errors=True)
+    line = blocks("moving-data", "Import", "sh")[0].replace("\\\n", "").replace("cluster-id blog", "cluster-id test")
+    assert main(shlex.split(line)[1:]) == 0
+    async with one_node(blog.Blog("n1.db")) as node:
+        await node.wait_for(lambda node: node.machine.state_version == 3 and node.last_applied > 2)
+        assert await node.query(blog.Blog.posts()) == [("Hello", 0)]
+
+
+# ------------------------------------------------------------------------------------ export
+
+
+async def test_only_a_whole_backup_of_a_database_is_exported_to_a_new_file(capsys, source, one_node):
+    make(source)
+    assert (import_file(source), export()) == (0, 0)
+    Path("stale.db-wal").touch()
+    Path("short").write_bytes(Path("backup").read_bytes()[:-1])
+    shutil.rmtree("n1")
+    async with one_node(type("Plain", (trio_raft.Replicated,), {})()) as node:
+        await node.snapshot()
+    trio_raft.recovery.save_snapshot("n1", "other")
+    before = sorted(Path().iterdir())
+    for backup, target, text in [
+        ("backup", "plain.db", "exists already"),
+        ("backup", "stale.db", "stale.db-wal exists already"),
+        ("short", "new.db", "ends in the middle"),
+        ("plain.db", "new.db", "does not begin with the bytes of a snapshot"),
+        ("other", "new.db", "no backup of a ReplicatedSQLite"),
+    ]:
+        assert main(["export", backup, target]) == 1
+        assert text in capsys.readouterr().err
+    assert sorted(Path().iterdir()) == before
+
+
+# ------------------------------------------------------------------------------------ free pages
+
+
+class Sorted(Sql):
+    migrations = [SCHEMA + "create index sorted on notes (body collate backwards); create table bare (n)"]
+
+    def connection_opened(self, db):
+        db.create_collation("backwards", backwards)
+
+
+def digest_of(machine):
+    steps = machine.state_digest().steps()
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value
+
+
+@pytest.mark.parametrize(
+    ("kind", "script"),
+    [
+        (Sorted, ROWS + "insert into bare (rowid) values (3), (8); analyze;"),
+        (Sql, "create table t (id integer primary key autoincrement); drop table t;"),
+    ],
+    ids=["rowids", "unused sequences"],
+)
+async def test_a_snapshot_has_the_same_state_without_the_free_pages(one_node, path, kind, script):
+    state = Sql.rows("select rowid, type, name, sql from sqlite_master")
+    async with one_node(machine := kind(path)) as node:
+        await node.propose(Sql.script(script + FREE_PAGES))
+        before = await node.query(state), digest_of(machine)
+        assert (await node.snapshot()).size < 200_000
+    path.unlink()
+    async with one_node(machine := kind(path)) as node:
+        assert (await node.query(state), digest_of(machine)) == before
+    assert path.stat().st_size < 200_000
+    assert export() == 0
+    assert plain_rows("plain.db", "select name from sqlite_master where name like '%trio_raft%'") == []
+
+
+async def test_small_snapshots_of_a_large_file_do_not_come_more_often(config, path):
+    """Each still copies the whole file."""
+    snapshots = trio_raft.Snapshots(threshold_entries=0, threshold_bytes=100_000)
+    async with trio_raft.open_node(attrs.evolve(config, snapshots=snapshots), Sql(path)) as node:
+        await node.wait_leader()
+        await node.propose(Sql.script(FREE_PAGES))
+        taken = await node.snapshot()
+        for _ in range(10):
+            await node.propose(Sql.run("select length(?)", ("x" * 50_000,)))
+        await trio.testing.wait_all_tasks_blocked()
+    assert trio_raft.recovery.inspect_snapshots("n1").snapshots[0].index == taken.position.index
+
+
+async def test_free_pages_stay_under_a_limit_of_pages(capsys, application, one_node, path):
+    limit = {"connection_opened": lambda _, db: db.execute("pragma max_page_count = 1000")}
+    application.App = type("Limited", (Sql,), limit)
+    async with one_node(application.App(path)) as node:
+        await node.propose(Sql.script(FREE_PAGES))
+        assert (await node.snapshot()).size > 2_000_000
+    assert main(["vacuum", str(path), "--machine", "app:App"]) == 1
+    assert "max_page_count" in capsys.readouterr().err
+
+
+async def test_vacuum_shrinks_the_file_of_a_stopped_member(capsys, caplog, application, one_node, path):
+    application.App = Sorted
+    vacuum = ["vacuum", str(path), "--machine", "app:App"]
+    async with one_node(machine := Sorted(path)) as node:
+        await node.propose(Sql.script(ROWS + "insert into bare (rowid) values (3), (8);" + FREE_PAGES))
+        before = digest_of(machine)
+    with other_process(path, "select * from bare"):
+        assert main(vacuum) == 1
+    assert "is in use" in capsys.readouterr().err
+    assert main(vacuum) == 0
+    assert path.stat().st_size < 200_000
+    assert list(path.parent.glob("n1.db-c*")) == []
+    async with one_node(machine := Sorted(path)) as node:
+        assert digest_of(machine) == before
+        assert await node.propose(Sql.run("insert into bare values (1) returning rowid")) == [(9,)]
+    assert "builds it again" not in caplog.text
+
+
+def test_vacuum_leaves_the_wal_of_a_killed_member_alone(capsys, source):
+    with other_process(source, "pragma journal_mode = wal; create table t (n)"):
+        pass
+    before = files_in(source.parent)
+    assert main(["vacuum", str(source), "--machine", "app:App"]) == 1
+    assert "was not closed" in capsys.readouterr().err
+    assert files_in(source.parent) == before

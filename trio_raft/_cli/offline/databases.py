@@ -1,0 +1,64 @@
+"""``import``, ``export`` and ``vacuum``.  Each prints its result, and returns the exit status."""
+
+import argparse
+
+from trio_raft._cli.console import Bar, program, say, say_json
+from trio_raft._cli.machine_option import load_machine_class
+from trio_raft._cli.offline.commands import FILES
+from trio_raft._cli.offline.output import settings_lines
+from trio_raft._errors import ConfigurationError
+from trio_raft._recovery.databases import export_to, import_to
+from trio_raft._recovery.rebuild import Target
+from trio_raft._sqlite.machine import ReplicatedSQLite
+from trio_raft._sqlite.vacuuming import vacuum
+from trio_raft._storage.files import ExportFiles
+
+
+def import_file(options: argparse.Namespace) -> int:
+    """``import``."""
+    kind = _database_class(options.machine)
+    target = Target(
+        directory=options.to, node_id=options.node_id, cluster_id=options.cluster_id, address=options.address
+    )
+    with Bar() as bar:
+        created = import_to(options.file, target, kind=kind, migrations=options.migrations, files=FILES, progress=bar)
+    if options.json:
+        say_json({"ok": True, "created": created})
+        return 0
+    say(f"imported {options.file} into {created.directory}: {created.node_id} in the new cluster {created.cluster_id}")
+    say(*settings_lines(created))
+    say(f"The node builds its database at its first start, in a new file. Do not give it {options.file.name}.")
+    say(f"Start the others with empty directories and the setting join, then run {program()} member add.")
+    return 0
+
+
+def export_backup(options: argparse.Namespace) -> int:
+    """``export``."""
+    with Bar() as bar:
+        exported = export_to(options.backup, options.file, files=ExportFiles(), progress=bar)
+    if options.json:
+        say_json({"ok": True, "exported": exported})
+    else:
+        snapshot = exported.snapshot
+        say(f"exported {exported.path}: the cluster {snapshot.cluster_id} at entry {snapshot.index}")
+        say(f"To import it again, pass --migrations {exported.migrations}.")
+    return 0
+
+
+def vacuum_file(options: argparse.Namespace) -> int:
+    """``vacuum``."""
+    kind = _database_class(options.machine)
+    with Bar() as bar:
+        sizes = vacuum(options.file, kind, bar)
+    if options.json:
+        say_json({"ok": True, "path": options.file, "size_before": sizes.before, "size": sizes.after})
+    else:
+        say(f"{options.file} had {sizes.before:,} bytes, and now has {sizes.after:,}.")
+    return 0
+
+
+def _database_class(reference: str) -> type[ReplicatedSQLite]:
+    kind = load_machine_class(reference)
+    if not issubclass(kind, ReplicatedSQLite):
+        raise ConfigurationError("machine", f"{reference} has no database. Name a subclass of ReplicatedSQLite")
+    return kind

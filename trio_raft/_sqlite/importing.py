@@ -1,0 +1,262 @@
+"""Makes the state of a snapshot from the SQLite file of another program.
+
+The file is copied as bytes, with its write-ahead log or its journal.  The copy is checked, and gets our tables from a
+*model*: an empty database in memory, in which the class has run the migrations that the file is said to have.
+
+House rule: SQLite never opens the source.  Even a read-only connection may leave a ``-shm`` beside it.
+"""
+
+import shutil
+import sqlite3
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, BinaryIO, NamedTuple
+
+from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._errors import ConfigurationError, RecoveryRefused, error_text
+from trio_raft._sqlite import compaction, migrations, offline, snapshots
+from trio_raft._sqlite.connection import Connection, code_of, is_callers_mistake
+from trio_raft._sqlite.database import IN_MEMORY
+from trio_raft._sqlite.host import DatabaseHost
+from trio_raft._sqlite.integrity import passes
+from trio_raft._sqlite.machine import ReplicatedSQLite
+from trio_raft._sqlite.own_tables import PAGE_BYTES, SECOND_FORMAT
+from trio_raft._sqlite.refused_sql import OWN_PREFIX
+from trio_raft._sqlite.schema import schema_rows, stored_columns
+from trio_raft._storage.files import ReportProgress
+from trio_raft._types.entry import LogIndex, Term
+from trio_raft.abc import Committed
+
+_MAGIC = b"SQLite format 3\0"
+_COMPANIONS = ("-wal", "-journal")
+
+_STOP_IT = "Stop it, because the cluster would lack its later writes. For a trial, import a copy from vacuum into"
+
+
+class _OwnTable(NamedTuple):
+    name: str
+    sql: str
+    rows: list[Any]
+
+
+class _Model(NamedTuple):
+    tables: list[_OwnTable]
+    scripts: list[str]
+    parts: list[str]
+    """See ``_parts_of``."""
+
+
+def state_of(
+    source: Path, kind: type[ReplicatedSQLite], done: int, scratch: Path, progress: ReportProgress
+) -> Generator[bytes, None, None]:
+    """``done``: how many migrations the source has.  ``scratch``: a directory for temporary files.
+
+    Raises RecoveryRefused and ConfigurationError.
+    """
+    model = _model_of(kind, done)
+    with (
+        offline.refusing(f"import {source}"),
+        snapshots.temporary(scratch / "import", "copy") as copy,
+        snapshots.temporary(scratch / "import", "compacted") as compacted,
+    ):
+        machine = offline.instance_of(kind, copy)
+        _copy_source(source, copy, progress)
+        with _reporting_damage(source), offline.connected(copy, machine.connection_opened) as db:
+            db.run("pragma synchronous = off")
+            db.run("pragma journal_mode = off")
+            _require_importable(db, source)
+            _require_parts(db, source, model)
+            progress("checking the database", 0, 1)
+            _require_intact(db, source)
+            _add_tables(db, model)
+            is_compacted = _compact_if_due(db, compacted, progress)
+        if is_compacted:
+            compacted.replace(copy)
+        if machine.state_version > FIRST_VERSION + done:
+            progress("trying the later migrations", 0, 1)
+            _try_later_migrations(machine, source)
+        yield snapshots.first_line(SECOND_FORMAT, model.scripts)
+        with copy.open("rb") as file:
+            yield from _chunks_of(file, copy, "writing the snapshot", progress)
+
+
+# ------------------------------------------------------------------------------------ the class
+
+
+def _model_of(kind: type[ReplicatedSQLite], done: int) -> _Model:
+    machine = offline.instance_of(kind, IN_MEMORY)
+    if done > len(machine.migrations):
+        raise ConfigurationError("migrations", f"{kind.__name__} has only {len(machine.migrations)}, not {done}")
+    try:
+        with _hosted(machine) as host:
+            host.take_second_format(_switch_to(FIRST_VERSION))
+            host.switch_version(_switch_to(FIRST_VERSION + done))
+            db = machine._raft_open().writer.db
+            own = [each for each in schema_rows(db) if each.name.startswith(OWN_PREFIX)]
+            tables = [_OwnTable(each.name, each.sql, db.run(f"select * from {each.name}")) for each in own]
+            return _Model(tables, migrations.scripts_in(db), list(_parts_of(db)))
+    except Exception as error:
+        offline.raise_if_interrupted(error)
+        problem = f"{kind.__name__} cannot make its tables in an empty database: {_text_of(error)}"
+        raise ConfigurationError("machine", f"{problem}. Its first migration must create the schema") from error
+
+
+def _try_later_migrations(machine: ReplicatedSQLite, source: Path) -> None:
+    """The new cluster runs them at once, and has no earlier class that could go on."""
+    try:
+        with _hosted(machine) as host:
+            host.rehearse(_switch_to(type(machine).state_version))
+    except Exception as error:
+        offline.raise_if_interrupted(error)
+        advice = "If the file has that migration already, raise --migrations. Otherwise correct it, or the data"
+        raise RecoveryRefused(f"in a trial on a copy of {source}, {_text_of(error)}. {advice}") from error
+
+
+@contextmanager
+def _hosted(machine: ReplicatedSQLite) -> Iterator[DatabaseHost]:
+    host = machine._raft_host()
+    try:
+        yield host
+    finally:
+        host.release()
+
+
+def _switch_to(version: int) -> Committed[None]:
+    return Committed(LogIndex(0), Term(0), None, version=version)
+
+
+def _text_of(error: Exception) -> str:
+    return str(error) if isinstance(error, migrations.MigrationFailed) else error_text(error)
+
+
+# ------------------------------------------------------------------------------------ the source
+
+
+def _copy_source(source: Path, copy: Path, progress: ReportProgress) -> None:
+    with offline.locked(source, _STOP_IT) as file:
+        if file.read(len(_MAGIC)) != _MAGIC:
+            advice = "If it is a dump, first load it into a new file with the sqlite3 shell"
+            raise RecoveryRefused(f"{source} is no SQLite database, or is empty or encrypted. {advice}")
+        file.seek(0)
+        before = _stamps_of(source)
+        _require_room(copy, sum(size for size, _ in before.values()))
+        _copy_file(file, source, copy, progress)
+        for suffix in _COMPANIONS:
+            companion = Path(f"{source.resolve()}{suffix}")
+            if suffix in before:
+                with companion.open("rb") as opened:
+                    _copy_file(opened, companion, Path(f"{copy}{suffix}"), progress)
+        if _stamps_of(source) != before:  # A shared lock does not keep a writer out of the write-ahead log.
+            raise RecoveryRefused(f"{source} is in use: another process has written to it. {_STOP_IT}")
+
+
+def _stamps_of(source: Path) -> dict[str, tuple[int, int]]:
+    """The size and the time of each of its files, by suffix."""
+    stamps: dict[str, tuple[int, int]] = {}
+    for suffix in ("", *_COMPANIONS):
+        with suppress(FileNotFoundError):
+            found = Path(f"{source.resolve()}{suffix}").stat()
+            stamps[suffix] = found.st_size, found.st_mtime_ns
+    return stamps
+
+
+def _require_room(copy: Path, size: int) -> None:
+    if shutil.disk_usage(copy).free < 2 * size:
+        raise RecoveryRefused(f"the new directory needs {2 * size} free bytes, twice the size of the database")
+
+
+def _copy_file(file: BinaryIO, path: Path, target: Path, progress: ReportProgress) -> None:
+    with target.open("wb") as output:
+        output.writelines(_chunks_of(file, path, "copying the database", progress))
+
+
+def _chunks_of(file: BinaryIO, path: Path, what: str, progress: ReportProgress) -> Iterator[bytes]:
+    total = path.stat().st_size
+    while chunk := file.read(snapshots.CHUNK_BYTES):
+        yield chunk
+        progress(what, min(file.tell(), total), total)
+
+
+# ------------------------------------------------------------------------------------ the copy
+
+
+def _require_importable(db: Connection, source: Path) -> None:
+    if db.run("select 1 from sqlite_master where name like ? escape '!'", [OWN_PREFIX.replace("_", "!_") + "%"]):
+        raise RecoveryRefused(
+            f"{source} is already replicated: it has tables whose names begin with {OWN_PREFIX}. Take a backup of its "
+            f"cluster with trio-raft backup, and restore or export that"
+        )
+    [(encoding,)] = db.run("pragma encoding")
+    if encoding != "UTF-8":
+        raise RecoveryRefused(
+            f"{source} is in {encoding}, and a replicated database is in UTF-8. Convert it first: "
+            f'sqlite3 OLD ".dump --preserve-rowids" | sqlite3 NEW'
+        )
+
+
+def _require_parts(db: Connection, source: Path, model: _Model) -> None:
+    """The file may have more than the migrations make."""
+    found = set(_parts_of(db))
+    for part in model.parts:
+        if part not in found:
+            problem = f"{source} lacks {part}, which the class has after migration {len(model.scripts)}"
+            raise RecoveryRefused(f"{problem}. Lower --migrations, or make the migrations match the file")
+
+
+def _parts_of(db: Connection) -> Iterator[str]:
+    """Its tables, columns, indexes, views and triggers, in words."""
+    for item in schema_rows(db):
+        name = item.name.lower()
+        if not name.startswith((OWN_PREFIX, "sqlite_")):
+            yield f"the {item.kind} {name}"
+            if item.is_stored_table:
+                yield from (f"the column {each.lower()} of {name}" for each in stored_columns(db, item.name))
+
+
+def _require_intact(db: Connection, source: Path) -> None:
+    """Not only ``quick_check``: an index that differs from its table would stop all members at one command."""
+    [(size,)] = db.run("select page_count * page_size from pragma_page_count, pragma_page_size")
+    if db.path.stat().st_size < size:
+        raise _damaged(source, "its end is missing")
+    try:
+        [(report,), *_] = db.run("pragma integrity_check(1)")
+    except sqlite3.OperationalError as error:
+        if not is_callers_mistake(error):
+            raise
+        advice = "Define its functions, collations and modules in connection_opened"
+        raise RecoveryRefused(f"{source} cannot be checked: {error}. {advice}") from error
+    # Only a check of the whole file finds a page that two tables share.  ``passes`` knows what is no damage.
+    if report != "ok" and (report.startswith("***") or not passes(db, "integrity_check")):
+        raise _damaged(source, report.splitlines()[-1])
+
+
+@contextmanager
+def _reporting_damage(source: Path) -> Iterator[None]:
+    try:
+        yield
+    except sqlite3.DatabaseError as error:
+        if code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+            raise _damaged(source, str(error)) from error
+        raise
+
+
+def _damaged(source: Path, problem: str) -> RecoveryRefused:
+    advice = "Use a backup, or repair a copy with reindex or .recover in the sqlite3 shell"
+    return RecoveryRefused(f"{source} is damaged: {problem}. {advice}")
+
+
+def _add_tables(db: Connection, model: _Model) -> None:
+    for table in model.tables:
+        db.run(table.sql)
+        for row in table.rows:
+            db.run(f"insert into {table.name} values ({', '.join('?' * len(row))})", row)
+
+
+def _compact_if_due(db: Connection, target: Path, progress: ReportProgress) -> bool:
+    """That also gives it the layout of every member's file."""
+    has_our_layout = db.run("select * from pragma_page_size, pragma_auto_vacuum") == [(PAGE_BYTES, 0)]
+    if has_our_layout:
+        return compaction.is_worthwhile(db) and offline.try_compacting(db, target, progress)
+    offline.compact(db, target, progress)
+    return True
