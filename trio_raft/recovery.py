@@ -1,10 +1,11 @@
-"""Inspect data directories, and recover a cluster that lost its majority: ``python -m trio_raft`` as functions.
+"""Inspect data directories, recover a cluster, or go back in time: ``python -m trio_raft`` as functions.
 
 No node may have the directories open, except for ``save_snapshot`` and the inspection of snapshots.  All functions are
 synchronous and may take long; in a process that also runs a node, call them in a thread.  ``progress`` is called now
 and then with what is done, how much is done, and the total.
 
-Recover only if so few members survived that they cannot form a majority, or if the only member's disk is damaged::
+Recover only if so few members survived that they cannot form a majority, if the only member's disk is damaged, or with
+``as_of`` to undo a wrong command::
 
     import trio_raft.recovery
 
@@ -22,6 +23,7 @@ All members of the old cluster must stay down for ever.  The others join the new
 """
 
 from collections.abc import Iterable
+from datetime import datetime
 from pathlib import Path
 
 from trio_raft._deprecated import add_old_recovery_names
@@ -29,6 +31,7 @@ from trio_raft._recovery.directories import absolute
 from trio_raft._recovery.log import LogReport, SegmentReport, SnapshotMarker, TornTail, open_log
 from trio_raft._recovery.rebuild import NewCluster, Recovery, Restoration, Target, recover_to, restore_to
 from trio_raft._recovery.rejecting import set_mark
+from trio_raft._recovery.rewind import EntryRange, KeptHistory
 from trio_raft._recovery.snapshots import SavedSnapshot, SnapshotReport, SnapshotsReport, save_newest
 from trio_raft._recovery.snapshots import inspect_snapshot as _inspect_snapshot
 from trio_raft._recovery.snapshots import inspect_snapshots as _inspect_snapshots
@@ -39,12 +42,14 @@ __all__ = [
     "survey",
     "propose",
     "recover",
+    "reach",
     "restore_snapshot",
     "save_snapshot",
     "reject_entry",
     "inspect_log",
     "inspect_snapshot",
     "inspect_snapshots",
+    "EntryRange",
     "LogReport",
     "NewCluster",
     "Recovery",
@@ -82,6 +87,8 @@ def recover(
     accept_data_loss: bool,
     survivor: Path | str | None = None,
     salvage: bool = False,
+    as_of: int | datetime | None = None,
+    backup: Path | str | None = None,
     address: str = "",
     progress: ReportProgress = no_progress,
 ) -> Recovery:
@@ -95,13 +102,18 @@ def recover(
     undamaged snapshot, and the entries up to the first one that cannot be read.  In the result, ``survivor.intact`` is
     the last entry that was saved.  Those up to ``survivor.highest_index`` are lost, and any that the damage hides.
 
+    ``as_of`` goes back in time.  It is the index of the last entry to keep, or a time with a zone, which keeps the
+    entries whose log time is not later.  ``reach`` says which points there are.  ``backup`` is an older snapshot of the
+    cluster to start from, if the log continues it.  A machine with its own storage must start empty on the result.
+
     ``accept_data_loss`` must be True: entries after the survivor's last one may be lost, even if clients were told that
     they succeeded, and entries that were never committed become committed.
 
     Raises RecoveryRefused (data loss was not accepted, ``to`` has files, the cluster id is the old one, the directories
-    belong to different clusters, or all are damaged or empty); DirectoryInUse; LogCorrupt and SnapshotCorrupt (found
-    while copying); IncompatibleVersion; StorageFull, StorageError; ConfigurationError (a wrong argument, or a directory
-    that does not exist).  After an error nothing is left behind.
+    belong to different clusters, all are damaged or empty, ``as_of`` is out of reach, or ``backup`` does not fit);
+    DirectoryInUse; LogCorrupt and SnapshotCorrupt (found while copying); IncompatibleVersion; StorageFull,
+    StorageError; ConfigurationError (a wrong argument, or a path that does not exist).  After an error nothing is left
+    behind.
     """
     return recover_to(
         map(absolute, directories),
@@ -109,9 +121,27 @@ def recover(
         accept_data_loss=accept_data_loss,
         survivor=None if survivor is None else absolute(survivor),
         salvage=salvage,
+        as_of=as_of,
+        backup=None if backup is None else absolute(backup),
         files=OsFiles(),
         progress=progress,
     )
+
+
+def reach(
+    directory: Path | str, *, backup: Path | str | None = None, progress: ReportProgress = no_progress
+) -> tuple[EntryRange, ...]:
+    """The points to which ``recover`` can go back from this directory and ``backup``, oldest first.  Changes nothing.
+
+    The last range ends with the log.  Each earlier one is a snapshot that the log no longer reaches.  Damaged snapshots
+    do not count.  Raises RecoveryRefused (the directory is damaged, or ``backup`` does not fit); LogCorrupt;
+    SnapshotCorrupt and IncompatibleVersion (of ``backup``); and the errors of ``survey``.
+    """
+    files = OsFiles()
+    with opened_all([absolute(directory)], files, progress=progress) as [opened]:
+        return KeptHistory(
+            files, opened, backup=None if backup is None else absolute(backup), progress=progress
+        ).spans()
 
 
 def restore_snapshot(

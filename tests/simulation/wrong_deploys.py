@@ -19,8 +19,9 @@ from tests.simulation.hotels import WRONG
 from tests.store.simulated import main
 from trio_raft._errors import ReplayDiffers
 from trio_raft._server.core.fence import Fence
+from trio_raft._server.core.replay_record import ReplayRecord
 from trio_raft._server.core.server import Server
-from trio_raft._server.machine.record import RECORD_SECONDS, ReplayRecord
+from trio_raft._server.machine.record import RECORD_SECONDS
 from trio_raft._server.replication.exchange import Exchange
 from trio_raft._server.snapshots.closing import ClosingSnapshots
 from trio_raft.testing import run

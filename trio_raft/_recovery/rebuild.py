@@ -15,6 +15,7 @@ House rule: the survivor is read and never changed.  The new directory gets its 
 import contextlib
 import os
 from collections.abc import Iterable, Iterator
+from datetime import datetime
 from pathlib import Path
 
 import attrs
@@ -24,10 +25,11 @@ from trio_raft._recovery.atomic import new_directory, refuse_unless_empty
 from trio_raft._recovery.audit import write_audit
 from trio_raft._recovery.guarded import carry_over
 from trio_raft._recovery.log import OpenLog
-from trio_raft._recovery.loss import LOSS
+from trio_raft._recovery.loss import LATER_ENTRIES, LOSS
+from trio_raft._recovery.rewind import KeptHistory, RewoundLog, check_point
 from trio_raft._recovery.salvage import IntactPart
 from trio_raft._recovery.snapshot_copies import rewrite_snapshot
-from trio_raft._recovery.snapshots import SnapshotReport, report_of, whole_snapshot
+from trio_raft._recovery.snapshots import SnapshotReport, lineage_in, report_of, whole_snapshot
 from trio_raft._recovery.survey import (
     OpenSurvivor,
     Survey,
@@ -60,6 +62,8 @@ from trio_raft.abc import (
     StoredSnapshot,
     StoreIdentity,
 )
+
+_Log = OpenLog | IntactPart | RewoundLog
 
 COPY_BYTES = 4 << 20
 """Bytes of entries in one write.  A longer entry is written alone."""
@@ -124,28 +128,37 @@ def recover_to(
     accept_data_loss: bool,
     survivor: Path | None = None,
     salvage: bool = False,
+    as_of: int | datetime | None = None,
+    backup: Path | None = None,
     files: OfflineFiles,
     progress: ReportProgress = no_progress,
 ) -> Recovery:
     """Make a new cluster of one node from the best of these directories, or from ``survivor``, which is one of them.
 
-    With ``salvage``, the intact part of a damaged directory counts too.
+    With ``salvage``, the intact part of a damaged directory counts too.  With ``as_of``, later entries are left out
+    (``rewind.py``).
 
     Raises RecoveryRefused, DirectoryInUse, LogCorrupt (the checksum of a record), SnapshotCorrupt, IncompatibleVersion,
     StorageFull, StorageError, ConfigurationError.  After an error nothing is left behind.
     """
     directories = list(directories)
+    check_point(as_of, backup)
     check_target(target, files, directories)
     with opened_all(directories, files, verify=salvage, progress=progress) as opened:
         survey = Survey(tuple(each.survivor for each in opened))
         chosen = _choose(opened, survey, survivor, salvage=salvage)
         _check_cluster_id(target, survey.cluster_ids)
+        rewound = None if as_of is None else KeptHistory(files, chosen, backup=backup, progress=progress).rewind(as_of)
+        loss = LATER_ENTRIES if rewound else LOSS
         if not accept_data_loss:
-            raise RecoveryRefused(f"recovery can lose data, and the loss was not accepted: {LOSS}")
+            raise RecoveryRefused(f"recovery can lose data, and the loss was not accepted: {loss}")
         term, founders = new_term(survey.highest_term), dict(chosen.survivor.founders)
         parent = Lineage.of(founders) if founders else _unknown_lineage()
         if chosen.intact and chosen.snapshot and not founders:
             parent = _lineage_in(chosen.snapshot.meta)
+        reached = [each.highest_index for each in survey.survivors]
+        if rewound:
+            reached += [each.last.index for each in survey.survivors]
         with new_directory(files, target.directory) as directory:
             created = _write(
                 files,
@@ -153,14 +166,15 @@ def recover_to(
                 target,
                 term=term,
                 lineage=parent.child(chosen.survivor.cluster_id, term),
-                snapshot=chosen.snapshot,
-                log=chosen.log or chosen.intact,
-                highest_lost=max(each.highest_index for each in survey.survivors),
+                snapshot=rewound.snapshot if rewound else chosen.snapshot,
+                log=rewound or chosen.log or chosen.intact,
+                highest_lost=max(reached),
                 survivor=chosen.survivor,
                 progress=progress,
             )
-            facts = {"survivor": chosen.survivor, "directories": directories, "created": created, "accepted": LOSS}
-            write_audit(files, directory, "recover", facts)
+            facts = {"survivor": chosen.survivor, "directories": directories, "created": created, "accepted": loss}
+            point = {"as_of": as_of, "backup": backup} if rewound else {}
+            write_audit(files, directory, "recover", {**facts, **point})
             for each in opened:
                 each.check()
     return Recovery(survey=survey, survivor=chosen.survivor, created=created)
@@ -234,10 +248,7 @@ def new_term(highest: Term) -> Term:
 
 
 def _lineage_in(meta: SnapshotMeta) -> Lineage:
-    """Of the cluster that took this snapshot.  Earlier releases tell it only until the members have changed."""
-    if not meta.configuration.index:
-        return Lineage.of(meta.configuration.incarnations)
-    return Lineage.parse(meta.lineage) or _unknown_lineage()
+    return lineage_in(meta) or _unknown_lineage()
 
 
 def _unknown_lineage() -> Lineage:
@@ -289,12 +300,12 @@ def _write(
     term: Term,
     lineage: Lineage,
     snapshot: StoredSnapshot | None,
-    log: OpenLog | IntactPart | None,
+    log: _Log | None,
     highest_lost: int = 0,
     survivor: Survivor | None = None,
     progress: ReportProgress,
 ) -> NewCluster:
-    """Fill the directory, and read it to check the result.  A damaged log has reached ``highest_lost``."""
+    """Fill the directory, and read it to check the result.  A damaged or rewound log has reached ``highest_lost``."""
     node_id = ServerId(target.node_id)
     incarnation = lineage.founder_incarnation(random_id(seeded_by_the_system()))
     members = {node_id: incarnation}
@@ -324,7 +335,9 @@ def _write(
             end = LogPosition(LogIndex(lost_after(last.index, highest_lost)[-1]), term)
             for batch in _batches(placeholders(last.index, term, time, highest_lost), _room(log)):
                 _append(store, batch)
-        if survivor is not None:
+        if isinstance(log, RewoundLog):
+            log.carry_over(store, incarnation)
+        elif survivor is not None:
             carry_over(files, survivor.directory, survivor.incarnation, store, incarnation)
     made = read_survivor(files, directory, progress)
     if made.survivor.damage or (made.survivor.term, made.survivor.last) != (term, end):
@@ -343,13 +356,13 @@ def _write(
     )
 
 
-def _segment_bytes(log: OpenLog | IntactPart | None) -> int:
+def _segment_bytes(log: _Log | None) -> int:
     """A segment size in which every batch of the survivor fits."""
     largest = log.segment_bytes if log else 0
     return (largest or Limits().segment_bytes) + MAX_SEGMENT_HEADER_BYTES
 
 
-def _copy_entries(log: OpenLog | IntactPart, store: FileLogStore, *, first: int, progress: ReportProgress) -> LogTime:
+def _copy_entries(log: _Log, store: FileLogStore, *, first: int, progress: ReportProgress) -> LogTime:
     """Returns the log time of the last one."""
     last, time = log.last.index, NO_TIME
     for batch in _batches(map(_without_configuration, log.entries(first, last)), _room(log)):
@@ -359,7 +372,7 @@ def _copy_entries(log: OpenLog | IntactPart, store: FileLogStore, *, first: int,
     return time
 
 
-def _room(log: OpenLog | IntactPart) -> int:
+def _room(log: _Log) -> int:
     """Bytes of entries in one write, which must fit into a segment."""
     return min(COPY_BYTES, _segment_bytes(log) - MAX_SEGMENT_HEADER_BYTES)
 

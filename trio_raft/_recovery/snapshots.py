@@ -38,6 +38,7 @@ from trio_raft._storage.snapshot_files import (
 )
 from trio_raft._storage.snapshot_format import HEADER, SnapshotParser
 from trio_raft._types.entry import LogIndex, Term
+from trio_raft._types.lineage import Lineage
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import LogPosition, SnapshotMeta, StoredSnapshot
 
@@ -206,6 +207,13 @@ def report_of(snapshot: StoredSnapshot) -> SnapshotReport:
         incarnations=meta.configuration.incarnations,
         digest=snapshot.digest or None,
     )
+
+
+def lineage_in(meta: SnapshotMeta) -> Lineage | None:
+    """Of the cluster that took this snapshot.  Earlier releases tell it only until the members have changed."""
+    if not meta.configuration.index:
+        return Lineage.of(meta.configuration.incarnations)
+    return Lineage.parse(meta.lineage)
 
 
 def _read_header(file: SnapshotFile) -> SnapshotMeta:

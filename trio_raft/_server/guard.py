@@ -13,6 +13,7 @@ import attrs
 
 from trio_raft._runtime.environment import Worker, no_work
 from trio_raft._server.core.notes import FENCE_NOTES, FENCED_STATE_NOTES, RECORD_NOTES, Notes
+from trio_raft._server.core.replay_record import ReplayRecord
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine import record
 from trio_raft._server.machine.history import MachineHistory
@@ -119,7 +120,7 @@ async def recover_guard(
         snapshots.restore_index = snapshot.meta.position.index
         await run_blocking(Worker.JOURNAL, history.load)
     record_notes = notes(RECORD_NOTES)
-    earlier = await run_blocking(Worker.JOURNAL, record.ReplayRecord.read, record_notes)
+    earlier = await run_blocking(Worker.JOURNAL, ReplayRecord.read, record_notes)
     begins_after = max(snapshots.restore_index, LogIndex(0) if stored is None else stored.stored_through)
     replay = ReplayCheck(server, earlier, begins_after=begins_after)
     server.outcomes.begin_after(begins_after)

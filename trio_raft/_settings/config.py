@@ -354,7 +354,8 @@ class Snapshots:
 
     keep: int = 2
     """Snapshots that are kept on disk, at least 1; older ones are deleted.
-    Larger: more disk space.  With 1 there is no older snapshot to start from if the newest is damaged."""
+    Larger: more disk space.  With 1 there is no older snapshot to start from if the newest is damaged.
+    With more, a database also keeps its log files back to the snapshot before the newest, to go back in time."""
 
     chunk_bytes: int = attrs.field(default=1 * MEBIBYTE, converter=as_bytes)
     """Bytes of a snapshot in one message, at least 1 and at most what the peer accepts; four messages may be in flight.

@@ -110,6 +110,7 @@ class DatabaseHost(ClassHost):
         self._reads = DatabaseReads(server, self._machine._raft_read)
         self.client_queries = partial(DatabaseQueries, server, self._reads)
         server.snapshots.timing.spaces_small_snapshots = True
+        server.snapshots.keeps_way_back = True
         server.versions.failed = self._failure_memory.failure
         self._server = server
         database = self._machine._raft_open()

@@ -15,7 +15,7 @@ from trio_raft._errors import RaftError
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.machine.stored_data import StoredData
 
-_NOTES = "commands"
+NOTES_NAME = "commands"
 
 
 async def first_versions(stored: StoredData, commands: Iterable[str], version: int) -> dict[str, int]:
@@ -28,7 +28,7 @@ async def first_versions(stored: StoredData, commands: Iterable[str], version: i
 async def note_first_versions(stored: StoredData, versions: dict[str, int]) -> None:
     if versions != await stored.run_blocking(Worker.JOURNAL, _read_own, stored):
         with suppress(RaftError):
-            await stored.run_blocking(Worker.JOURNAL, stored.notes(_NOTES).replace, versions.items())
+            await stored.run_blocking(Worker.JOURNAL, stored.notes(NOTES_NAME).replace, versions.items())
 
 
 def _read(stored: StoredData) -> dict[str, int]:
@@ -43,5 +43,5 @@ def _read(stored: StoredData) -> dict[str, int]:
 
 def _read_own(stored: StoredData) -> dict[str, int]:
     with suppress(RaftError):
-        return dict(stored.notes(_NOTES).read())
+        return dict(stored.notes(NOTES_NAME).read())
     return {}

@@ -3,6 +3,7 @@
 import argparse
 import ipaddress
 import os
+from datetime import datetime
 from pathlib import Path
 
 from trio_raft._cli.arguments import Verbs, add_location, keep_cluster_id_abbreviation, lazily, namespace_name
@@ -126,6 +127,8 @@ def _add_log(groups: Verbs) -> None:
         parser.set_defaults(check=_check_directory)
         _add_directory(parser, "the node's data directory")
         parser.add_argument("--entries", type=_entries, metavar="A:B", help="also list the entries A to B")
+        find = "list the entries that contain TEXT, such as a method, a key or SQL, in upper or lower case"
+        parser.add_argument("--find", type=os.fsencode, metavar="TEXT", help=find)
 
 
 def _add_snapshot(groups: Verbs) -> None:
@@ -189,7 +192,8 @@ def _add_recover(groups: Verbs) -> None:
         "The best has the most recent log, and the new cluster has one node. Without --to nothing is written. "
         f"With --accept-data-loss you accept: {LOSS}. The other members join the new "
         "cluster with empty directories. The surviving directories are never changed. The command is refused while a "
-        "node has one of them open.",
+        "node has one of them open. After a wrong command, --as-of goes back in time; the dry run says how far it "
+        "can. See docs/runbook.md.",
     )
     recover.set_defaults(command=lazily("offline.commands", "recover"))
     recover.set_defaults(check=_check_recover)
@@ -202,6 +206,10 @@ def _add_recover(groups: Verbs) -> None:
     )
     text = "also use the intact part of a damaged directory; its entries from the first unreadable one on are lost"
     recover.add_argument("--salvage", action="store_true", help=text)
+    text = "leave out all entries after this index, or after this time with a zone, such as 2026-03-02T09:30:00Z"
+    recover.add_argument("--as-of", type=_point, metavar="POINT", help=text)
+    text = "with --as-of: an older backup of the cluster to start from, if the log continues it"
+    recover.add_argument("--backup", type=_path, metavar="FILE", help=text)
     recover.add_argument("--accept-data-loss", action="store_true", help="required with --to; see below")
     _add_target(recover, required=False)
 
@@ -368,6 +376,20 @@ def _positive(text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= 20) or int(text) < 1:
         raise argparse.ArgumentTypeError(f"must be a positive integer, not {shown(text)}")
     return int(text)
+
+
+def _point(text: str) -> int | datetime:
+    if text.isascii() and text.isdigit() and len(text) <= 20:
+        return int(text)
+    try:
+        time = datetime.fromisoformat(text)
+    except ValueError:
+        example = "the index of an entry, or a time such as 2026-03-02T09:30:00Z"
+        raise argparse.ArgumentTypeError(f"must be {example}, not {shown(text)}") from None
+    if time.tzinfo is None:
+        example = f"{time.isoformat()}Z for UTC, or an offset, as in {time.isoformat()}+01:00"
+        raise argparse.ArgumentTypeError(f"{shown(text)} has no time zone; write {example}")
+    return time
 
 
 def _entries(text: str) -> tuple[int, int]:

@@ -3,30 +3,33 @@
 import argparse
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from trio_raft._cli.console import Bar, program, say, say_json
 from trio_raft._cli.location import data_directory, setting
 from trio_raft._cli.offline.output import (
+    AFTER_GOING_BACK,
     WHAT_FOLLOWS,
     certificate_lines,
     created_lines,
     entry_line,
     log_lines,
     proposal_lines,
+    rewound_lines,
     settings_lines,
     snapshot_lines,
     snapshots_lines,
     survey_lines,
 )
-from trio_raft._errors import ConfigurationError, RecoveryRefused, needs_extra
+from trio_raft._errors import ConfigurationError, RaftError, RecoveryRefused, needs_extra
 from trio_raft._recovery.directories import is_directory, is_there
-from trio_raft._recovery.log import entries_after, open_log
-from trio_raft._recovery.loss import LOSS
+from trio_raft._recovery.log import OpenLog, entries_after, open_log
+from trio_raft._recovery.loss import LATER_ENTRIES, LOSS
 from trio_raft._recovery.rebuild import NOT_IN_SNAPSHOT, Target, begin_cluster, recover_to, restore_to
 from trio_raft._recovery.rejecting import set_mark
+from trio_raft._recovery.rewind import EntryRange, KeptHistory, check_point, date_of, reach_text
 from trio_raft._recovery.snapshots import inspect_snapshot, inspect_snapshots, save_newest
-from trio_raft._recovery.survey import Survey, majority_of, opened_all, propose, salvage_text
+from trio_raft._recovery.survey import OpenSurvivor, Survey, majority_of, opened_all, propose, salvage_text
 from trio_raft._settings.names import canonical_address
 from trio_raft._storage.files import ExportFiles, OsFiles
 from trio_raft._transport.identity import host_of
@@ -109,9 +112,10 @@ def log(options: argparse.Namespace) -> int:
         # The log itself is sound, but the directory needs an operator.
         is_ok = not (report.damaged_snapshots or report.quarantined_for)
         bar.clear()
-        entries = opened.entries(*options.entries) if options.entries else ()
+        entries = _listed(opened, options)
         if options.json:
-            listed = {"entries": [_entry_plain(entry) for entry in entries]} if options.entries else {}
+            is_listing = options.entries or options.find is not None
+            listed = {"entries": [_entry_plain(entry) for entry in entries]} if is_listing else {}
             say_json({"ok": is_ok, "log": report, **listed})
         else:
             say(*log_lines(report))
@@ -120,8 +124,16 @@ def log(options: argparse.Namespace) -> int:
     return 0 if is_ok else 1
 
 
+def _listed(opened: OpenLog, options: argparse.Namespace) -> Iterator[Entry]:
+    if options.entries or options.find is not None:
+        text = (options.find or b"").lower()
+        first, last = options.entries or (1, opened.last.index)
+        yield from (entry for entry in opened.entries(first, last) if text in entry.data.lower())
+
+
 def _entry_plain(entry: Entry) -> dict[str, object]:
-    return {"index": entry.index, "term": entry.term, "kind": entry.kind.name, "size": len(entry.data)}
+    fields = {"index": entry.index, "term": entry.term, "kind": entry.kind.name, "size": len(entry.data)}
+    return {**fields, "time": date_of(entry.time)}
 
 
 # ------------------------------------------------------------------------------------ snapshot
@@ -210,7 +222,8 @@ def recover(options: argparse.Namespace) -> int:
         for name in ("node_id", "cluster_id", "address", "accept_data_loss", "survivor"):
             if getattr(options, name):
                 raise ConfigurationError("", f"--{_spelled(name)} needs --to, the path of the new directory")
-        return _propose(options)
+        check_point(options.as_of, options.backup)
+        return _propose(options) if options.as_of is None else _propose_point(options)
     with _bar() as bar:
         recovered = recover_to(
             options.directories,
@@ -218,26 +231,34 @@ def recover(options: argparse.Namespace) -> int:
             accept_data_loss=options.accept_data_loss,
             survivor=options.survivor,
             salvage=options.salvage,
+            as_of=options.as_of,
+            backup=options.backup,
             files=FILES,
             progress=bar,
         )
+    loss, steps = (LOSS, WHAT_FOLLOWS) if options.as_of is None else (LATER_ENTRIES, AFTER_GOING_BACK)
     if options.json:
-        say_json({"ok": True, "recovered": recovered, "accepted": LOSS, "next": WHAT_FOLLOWS})
+        say_json({"ok": True, "recovered": recovered, "accepted": loss, "next": steps})
     else:
         say(*survey_lines(recovered.survey))
-        say(f"recovered from {recovered.survivor.directory}. You have accepted: {LOSS}.")
+        say(f"recovered from {recovered.survivor.directory}. You have accepted: {loss}.")
         if recovered.survivor.damage:
             say(f"It is damaged: {salvage_text(recovered.survivor)}.")
-        say(*created_lines(recovered.created))
+        say(*created_lines(recovered.created, steps))
     return 0
 
 
 def _propose(options: argparse.Namespace) -> int:
     with _bar() as bar, opened_all(options.directories, FILES, verify=options.salvage, progress=bar) as opened:
         survey = Survey(tuple(each.survivor for each in opened))
+        spans: tuple[EntryRange, ...] = ()
+        with suppress(RaftError):  # A recovery of the whole log may work all the same.
+            spans = _history(opened, options, bar).spans()
     if not options.json:
         say(*survey_lines(survey))
         best = propose(survey, salvage=options.salvage)
+        if spans:
+            say(f"With --as-of, {best.directory} reaches {reach_text(spans)}.")
         say(*proposal_lines(best, majority_of(opened, best)))
         return 0
     try:
@@ -246,6 +267,7 @@ def _propose(options: argparse.Namespace) -> int:
             "ok": True,
             "proposal": best.directory,
             "needed": not majority_of(opened, best),
+            "reach": spans,
             "accepting": LOSS,
             "next": WHAT_FOLLOWS,
         }
@@ -253,6 +275,29 @@ def _propose(options: argparse.Namespace) -> int:
         proposal = {"ok": False, "error": error}
     say_json({**proposal, "survivors": survey.survivors})
     return 0 if proposal["ok"] else 1
+
+
+def _propose_point(options: argparse.Namespace) -> int:
+    with _bar() as bar, opened_all(options.directories, FILES, verify=options.salvage, progress=bar) as opened:
+        history = _history(opened, options, bar)
+        rewound = history.rewind(options.as_of)
+        bar.clear()
+        directory = history.log.directory
+        if options.json:
+            is_committed = rewound.last.index <= history.known_committed()
+            point = {"last": rewound.last, "time": rewound.time, "is_known_committed": is_committed}
+            advice = {"accepting": LATER_ENTRIES, "next": AFTER_GOING_BACK}
+            say_json({"ok": True, "proposal": directory, "reach": history.spans(), **point, **advice})
+        else:
+            say(f"{directory} reaches {reach_text(history.spans())}.", *rewound_lines(rewound))
+    return 0
+
+
+def _history(opened: list[OpenSurvivor], options: argparse.Namespace, bar: Bar) -> KeptHistory:
+    """Of the best survivor."""
+    best = propose(Survey(tuple(each.survivor for each in opened)), salvage=options.salvage)
+    chosen = next(each for each in opened if each.survivor is best)
+    return KeptHistory(FILES, chosen, backup=options.backup, progress=bar)
 
 
 def _target(options: argparse.Namespace) -> Target:

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING
 from trio_raft._cli.console import program
 from trio_raft._recovery.as_json import error_line
 from trio_raft._recovery.log import LogReport, SegmentReport
-from trio_raft._recovery.loss import LOSS
+from trio_raft._recovery.loss import LATER_ENTRIES, LOSS
 from trio_raft._recovery.rebuild import NewCluster
+from trio_raft._recovery.rewind import RewoundLog, date_of, date_text, point_text
 from trio_raft._recovery.snapshots import SnapshotReport, SnapshotsReport
 from trio_raft._recovery.survey import Survey, Survivor, salvage_text
-from trio_raft._types.entry import Entry
+from trio_raft._types.entry import Entry, command_in
 from trio_raft._types.messages import CLIENT, Incarnation, ServerId
 from trio_raft.abc import LogPosition
 
@@ -33,6 +34,13 @@ TERMS_SHOWN = 10
 WHAT_FOLLOWS = (
     "All members of the old cluster must stay down permanently: keep their directories, but never start them again.",
     "Start the new node. Start the others with empty directories and the setting join, then run trio-raft member add.",
+)
+
+AFTER_GOING_BACK = (
+    "Start the new node without the old database or other storage of its state machine: it builds that again.",
+    "To copy lost data back to the old cluster, give the new node another address and storage of its own.",
+    "To replace the old cluster instead, keep its directories, but never start its members again.",
+    "Then start the others with empty directories and the setting join, and run trio-raft member add.",
 )
 
 
@@ -113,8 +121,11 @@ def _segment_text(segment: SegmentReport) -> str:
 
 def entry_line(entry: Entry) -> str:
     """One entry, with the first bytes of its data, in which a command can usually be recognised."""
-    data = f": {entry.data[:BYTES_SHOWN]!r}{'...' if len(entry.data) > BYTES_SHOWN else ''}" if entry.data else ""
-    return f"  {entry.index:>12}  term {entry.term:<6} {entry.kind.name.lower():<15} {len(entry.data)} bytes{data}"
+    shown = command_in(entry.record)  # Without the numbers of its session.
+    data = f": {shown[:BYTES_SHOWN]!r}{'...' if len(shown) > BYTES_SHOWN else ''}" if shown else ""
+    date = date_of(entry.time)
+    size = f"{date_text(date)}  {len(entry.data)}" if date else len(entry.data)
+    return f"  {entry.index:>12}  term {entry.term:<6} {entry.kind.name.lower():<15} {size} bytes{data}"
 
 
 # ------------------------------------------------------------------------------------ snapshots
@@ -192,7 +203,25 @@ def proposal_lines(best: Survivor, majority: Sequence[ServerId]) -> Iterator[str
     yield "Nothing was changed."
 
 
-def created_lines(created: NewCluster) -> Iterator[str]:
+def rewound_lines(rewound: RewoundLog) -> Iterator[str]:
+    """What a recovery with ``--as-of`` would keep, and how to run it."""
+    history = rewound.history
+    last = rewound.last.index
+    yield f"The new cluster would have the state after {point_text(last, rewound.time)}."
+    for label, index in (("The last entry that it keeps:", last), ("The first that it leaves out:", last + 1)):
+        if entry := history.entry(index):
+            yield label
+            yield entry_line(entry)
+    yield f"Entries left out: {history.log.last.index - last}."
+    if (committed := history.known_committed()) < last:
+        yield f"warning: this member does not know that entries {committed + 1} to {last} were committed."
+    yield "To make the new cluster, add:"
+    yield "  --to NEWDIR --node-id ID --cluster-id NEW --accept-data-loss"
+    yield f"With these options you accept: {LATER_ENTRIES}."
+    yield "Nothing was changed."
+
+
+def created_lines(created: NewCluster, steps: Sequence[str] = WHAT_FOLLOWS) -> Iterator[str]:
     """The new directory, and the settings to start a node on it."""
     yield f"created {created.directory}: {created.node_id} in the new cluster {created.cluster_id}"
     yield f"  incarnation  {created.incarnation}"
@@ -201,7 +230,7 @@ def created_lines(created: NewCluster) -> Iterator[str]:
     if created.snapshot:
         yield f"  snapshot     up to {created.snapshot.index} of term {created.snapshot.term}"
     yield from settings_lines(created)
-    yield from WHAT_FOLLOWS
+    yield from steps
 
 
 def settings_lines(created: NewCluster) -> Iterator[str]:

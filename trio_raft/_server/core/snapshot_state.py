@@ -15,6 +15,9 @@ Three things keep entries that the newest snapshot covers:
 
 ``pinned_entries`` bounds what pins and readers keep.  Both settings count entries, and each has a bound in bytes too.
 
+For some machines the log *on disk* also reaches the snapshot before the newest.  Otherwise a snapshot that follows a
+wrong command would end the way back to the entry before that command (``_recovery/rewind.py``).
+
 House rules:
 
 * Every change is synchronous.  ``newest`` and ``restore_index`` never go back.
@@ -135,6 +138,10 @@ class ServerSnapshots:
         """By follower."""
         self.receiving: SnapshotTransfer | None = None
         self.timing = SnapshotTiming(self.settings)
+        self.keeps_way_back = False
+        """Does the log on disk reach the snapshot before the newest?  The machine's host may set this."""
+        self._way_back = LogIndex(0)
+        """The last entry of that snapshot; 0 until the first snapshot after a start."""
         self._sizes = LogSizes()
         self._wanted = LogIndex(0)
         """A follower, or a switch of the version, needs a snapshot that covers this entry."""
@@ -218,6 +225,7 @@ class ServerSnapshots:
             return False
         self.marker_position = self._journal.save_snapshot(point, keep=installed.kept)
         self.installed += 1
+        self._way_back = LogIndex(0)
         self.newest = snapshot
         self.timing.count_anew()
         self.restore_index = point.index
@@ -228,6 +236,8 @@ class ServerSnapshots:
         """Record it as the newest, unless there is a newer one.  One of the same index has replaced the older file."""
         newest = self.newest
         if newest is None or newest.position.index <= snapshot.position.index:
+            if newest is not None and newest.position.index < snapshot.position.index:
+                self._way_back = newest.position.index
             self.newest = snapshot
             self.compact()
 
@@ -243,8 +253,15 @@ class ServerSnapshots:
             self.snapshot_lot.unpark_all()
         elif was_pending or target is not None:
             self._sizes.forget(log.base_index)
-            self._journal.compact(log.base_index)
+            self._compact_disk(log.base_index)
             self._events.publish(LogShortened(log.first_index))
+
+    def _compact_disk(self, up_to: LogIndex) -> None:
+        if self.keeps_way_back and self.settings.keep > 1:
+            # The snapshot's own last entry stays, because its term shows that the log continues the snapshot.
+            up_to = LogIndex(min(up_to, self._way_back - 1))
+        if up_to > 0:
+            self._journal.compact(up_to)
 
     def _compaction_target(self) -> LogIndex | None:
         if self.newest is None:

@@ -9,105 +9,25 @@ Both are also written at an orderly close.
 House rule: nothing is recorded before the replay has passed its check.
 """
 
-import logging
-import zlib
-from array import array
-from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, NamedTuple
 
-import attrs
-
-from trio_raft._errors import LogCorrupt, StorageError, StorageFull
+from trio_raft._errors import StorageError, StorageFull
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.digests import Digest
 from trio_raft._server.core.notes import Notes
-from trio_raft._server.core.outcomes import UNKNOWN, no_checksums
+from trio_raft._server.core.replay_record import RecordedState, ReplayRecord, note_of_changes
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.copying import check_saveable, let_commands_pass, machines_turn
 from trio_raft._server.machine.hashing import capture_now, hash_state
-from trio_raft._types.entry import LOG_START, LogIndex, LogPosition
-from trio_raft._values.digest_parts import packed, unpacked
+from trio_raft._types.entry import LogIndex, LogPosition
 
 RECORD_SECONDS = 1.0
 
 DIGEST_SHARE = 0.005
 """Of the CPU time.  The digests at marks count too, so in a cluster those take over as the state grows."""
 
-MOST_ENTRIES = 1 << 21
-
 SPARE_BYTES = 256 << 10
 """The notes are compacted when they have doubled, and grown by this much more."""
-
-_CHANGES, _STATE = range(2)
-
-
-class RecordedState(NamedTuple):
-    position: LogPosition
-    digest: Digest
-    code: int
-    """``MachineHost.code_key``."""
-
-    def note(self) -> object:
-        digest = self.digest
-        at = self.position
-        return _STATE, at.index, at.term, digest.scheme, digest.hash, packed(digest.parts), self.code
-
-
-@attrs.define
-class ReplayRecord:
-    """What the notes say."""
-
-    last: LogPosition = LOG_START
-    changes: "array[int]" = attrs.field(factory=no_checksums)
-    """Of the entries up to that one."""
-    state: RecordedState | None = None
-
-    @classmethod
-    def read(cls, notes: Notes) -> "ReplayRecord":
-        """Blocks.  Raises StorageError."""
-        record = cls()
-        try:
-            for kind, index, term, *rest in notes.read(appended=True):
-                record.add(kind, LogPosition(index, term), rest)
-        except LogCorrupt as error:
-            logging.getLogger("trio_raft").warning("the replay cannot be checked, because %s is damaged", error.path)
-        return record
-
-    def add(self, kind: int, position: LogPosition, rest: list[Any]) -> None:
-        if kind == _STATE:
-            scheme, total, parts, code = rest
-            self.state = RecordedState(position, Digest(scheme, total, unpacked(parts)), code)
-            return
-        changes = array("I", zlib.decompress(rest[0]))
-        gap = position.index - len(changes) - self.last.index
-        if gap < 0:
-            del self.changes[gap:]
-        elif self.changes:
-            self.changes += no_checksums(min(gap, MOST_ENTRIES), UNKNOWN)
-        self.changes += changes
-        self.last = position
-        self.forget_through(position.index - MOST_ENTRIES)
-
-    def change_at(self, index: int) -> int:
-        back = self.last.index - index
-        return self.changes[-1 - back] if 0 <= back < len(self.changes) else UNKNOWN
-
-    def forget_through(self, index: int) -> None:
-        kept = max(self.last.index - index, 0)
-        del self.changes[: max(len(self.changes) - kept, 0)]
-        if self.state is not None and self.state.position.index <= index:
-            self.state = None
-
-    def notes(self) -> Iterator[object]:
-        if self.changes:
-            yield _note_of_changes(self.last, self.changes)
-        if self.state is not None:
-            yield self.state.note()
-
-
-def _note_of_changes(last: LogPosition, changes: "array[int]") -> object:
-    return _CHANGES, last.index, last.term, zlib.compress(changes, 1)
 
 
 class Recorder:
@@ -179,7 +99,7 @@ class Recorder:
         outcomes = self._server.outcomes
         first = max(self._changes_through + 1, outcomes.first)
         if first <= last:
-            note = _note_of_changes(self._position(last), outcomes.changes(first, last))
+            note = note_of_changes(self._position(last), outcomes.changes(first, last))
             if await self._write(note):
                 self._changes_through = last
 

@@ -12,9 +12,9 @@ import logging
 from trio_raft._errors import ReplayDiffers
 from trio_raft._server.core.digests import Digest
 from trio_raft._server.core.outcomes import UNKNOWN
+from trio_raft._server.core.replay_record import RecordedState, ReplayRecord
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.hashing import capture_now, hash_state
-from trio_raft._server.machine.record import RecordedState, ReplayRecord
 from trio_raft._types.entry import LogIndex, LogPosition
 from trio_raft._values.digest_parts import changed_attributes
 

@@ -1,0 +1,248 @@
+"""Go back in time: which earlier states a directory still has, and the part of it that gives one of them.
+
+The state after an entry needs a *start*, and all entries from there to that one.  A start is a snapshot, or the
+beginning of a log that was never compacted.  A snapshot that the log no longer reaches gives only its own state.
+
+The new node replays those entries, so nothing here needs the machine's code.
+
+House rule: the old directory is only read.  A point that it lacks is refused, and never replaced by a near one.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from math import ceil
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from trio_raft._errors import ConfigurationError, LogCorrupt, RaftError, RecoveryRefused
+from trio_raft._recovery.directories import names_in
+from trio_raft._recovery.guarded import read_marks, read_notes
+from trio_raft._recovery.snapshots import lineage_in, whole_snapshot, whole_snapshot_at
+from trio_raft._recovery.survey import OpenSurvivor
+from trio_raft._server.core.notes import APPLIED_NOTES, CLOSING_NOTES, FENCE_NOTES, RECORD_NOTES, Notes
+from trio_raft._server.core.rejected_entries import REJECTED_NOTES, note_of
+from trio_raft._server.core.replay_record import ReplayRecord
+from trio_raft._sqlite import new_commands, old_failures
+from trio_raft._storage.files import Files, ReportProgress
+from trio_raft._storage.snapshot_files import newest_first
+from trio_raft._types.entry import LOG_START, NO_TIME, Entry, LogIndex, LogPosition, LogTime, seconds_of
+from trio_raft._types.lineage import Lineage
+from trio_raft._types.messages import Incarnation
+from trio_raft.abc import LogStore, StoredSnapshot
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+@attrs.frozen(kw_only=True)
+class EntryRange:
+    """A recovery can go back to each entry from ``first`` to ``last``, or to a time between theirs."""
+
+    first: LogIndex
+    last: LogIndex
+    first_time: datetime | None
+    """Log time in UTC, rounded up to a millisecond.  None if the entry has no time."""
+    last_time: datetime | None
+
+
+class KeptHistory:
+    """The earlier states of an undamaged directory that is locked for reading.
+
+    Its methods raise LogCorrupt and StorageError.
+    """
+
+    def __init__(self, files: Files, opened: OpenSurvivor, *, backup: Path | None, progress: ReportProgress) -> None:
+        """Reads all snapshots.  Raises RecoveryRefused, and for ``backup`` the errors of ``whole_snapshot``."""
+        self._survivor = opened.survivor
+        if opened.log is None:
+            advice = "Use another member's, or recover with --salvage first, and go back from the new directory"
+            raise RecoveryRefused(f"cannot go back in {self._survivor.directory}, which is damaged. {advice}")
+        self.files = files
+        self.log = opened.log
+        self._snapshots = {each.position.index: each for each in self._whole_snapshots(opened.snapshot, progress)}
+        if backup is not None:
+            snapshot = whole_snapshot(backup, files=files, progress=progress)
+            self._check_backup(snapshot)
+            self._snapshots[snapshot.position.index] = snapshot
+
+    def _whole_snapshots(self, newest: StoredSnapshot | None, progress: ReportProgress) -> Iterator[StoredSnapshot]:
+        if newest is None:
+            return
+        yield newest
+        directory = self.log.directory
+        for position in newest_first(names_in(self.files, directory)):
+            if position.index < newest.position.index:
+                with suppress(RaftError):  # It is no start then.  ``log verify`` names its problem.
+                    cluster_id = newest.meta.cluster_id
+                    yield whole_snapshot_at(self.files, directory, position, cluster_id=cluster_id, progress=progress)
+
+    def _check_backup(self, backup: StoredSnapshot) -> None:
+        survivor = self._survivor
+        lineage = lineage_in(backup.meta)
+        is_foreign = lineage is not None and survivor.founders and lineage != Lineage.of(dict(survivor.founders))
+        if is_foreign or backup.meta.cluster_id != survivor.cluster_id:
+            raise RecoveryRefused(f"{backup.name} is a backup of another cluster than that of {survivor.directory}")
+        if not self.has(backup.position):
+            raise RecoveryRefused(
+                f"the log in {survivor.directory} does not continue {backup.name}, which ends at entry "
+                f"{backup.position.index}: it has the entries after {self.log.base.index}, up to "
+                f"{self.log.last.index}. Choose another backup, or use this one alone with trio-raft snapshot restore"
+            )
+
+    def has(self, position: LogPosition) -> bool:
+        """Is it an entry of the log, or its base?"""
+        return self.log.scanned.state.entries.term_at(position.index) == position.term
+
+    def spans(self) -> tuple[EntryRange, ...]:
+        """Oldest first.  Only the last one can have several entries.  Empty if the directory has no entry."""
+        if self.log.last == LOG_START:
+            return ()
+        starts = [index for index, each in self._snapshots.items() if self.has(each.position)]
+        first = LogIndex(1) if self.log.base == LOG_START else min(starts)
+        alone = [self._span(index, index) for index in sorted(self._snapshots) if index < first]
+        return (*alone, self._span(first, self.log.last.index))
+
+    def _span(self, first: LogIndex, last: LogIndex) -> EntryRange:
+        return EntryRange(first=first, last=last, first_time=self._date_at(first), last_time=self._date_at(last))
+
+    def _date_at(self, index: int) -> datetime | None:
+        entry = self.entry(index)
+        return date_of(entry.time if entry else self._snapshots[LogIndex(index)].meta.time)
+
+    def entry(self, index: int) -> Entry | None:
+        """None if the log lacks it."""
+        return next(self.log.entries(index, index), None)
+
+    def known_committed(self) -> int:
+        """The last entry of which the directory shows that.  Later ones may be committed too."""
+        known: list[int] = [*self._snapshots, self.log.scanned.state.vote.commit_index]
+        known += [index for index, term in self.notes(APPLIED_NOTES) if self.has(LogPosition(index, term))]
+        return max(known)
+
+    def notes(self, name: str) -> list[Any]:
+        """Empty if they are damaged."""
+        with suppress(LogCorrupt):
+            return read_notes(self.files, self.log.directory, name, self._survivor.incarnation)
+        return []
+
+    def rewind(self, as_of: int | datetime) -> "RewoundLog":
+        """Up to this entry, or to the last one that is not later than this time.  Raises RecoveryRefused."""
+        spans = self.spans()
+        found = (self._index_in(span, as_of) for span in reversed(spans))
+        index = next((each for each in found if each is not None), None)
+        if index is None:
+            point = as_of.isoformat() if isinstance(as_of, datetime) else f"entry {as_of}"
+            raise RecoveryRefused(
+                f"cannot go back to {point}: {self.log.directory} reaches {reach_text(spans)}. Choose one of these. "
+                f"Another member's directory may reach further, or this one with an older backup (--backup)"
+            )
+        start = self._snapshots.get(max((each for each in self._snapshots if each <= index), default=LOG_START.index))
+        entry = self.entry(index)
+        last = LogPosition(entry.index, entry.term) if entry else self._snapshots[LogIndex(index)].position
+        return RewoundLog(self, start, last, self._date_at(index))
+
+    def _index_in(self, span: EntryRange, as_of: int | datetime) -> int | None:
+        indexes = range(span.first, span.last + 1)
+        if not isinstance(as_of, datetime):
+            return as_of if as_of in indexes else None
+        if span.last_time is None or as_of > span.last_time:
+            return None
+        count = bisect_right(indexes, as_of, key=lambda index: self._date_at(index) or _EPOCH)
+        # An entry without a time may be later than the point.
+        return indexes[count - 1] if count and self._date_at(indexes[count - 1]) else None
+
+
+@attrs.frozen
+class RewoundLog:
+    """What the new directory gets of the old one."""
+
+    history: KeptHistory
+    snapshot: StoredSnapshot | None
+    """The start."""
+    last: LogPosition
+    time: datetime | None
+    """Of the last entry."""
+
+    @property
+    def segment_bytes(self) -> int:
+        return self.history.log.segment_bytes
+
+    def entries(self, first: int, last: int) -> Iterator[Entry]:
+        return self.history.log.entries(first, min(last, self.last.index))
+
+    def carry_over(self, store: LogStore[Any, Any, Any], new: Incarnation) -> None:
+        """Write what the notes say up to the last entry.  Raises LogCorrupt, StorageFull and StorageError."""
+        for name, notes in self._notes():
+            if notes:
+                Notes(store, name, new).replace(notes)
+
+    def _notes(self) -> Iterator[tuple[str, list[Any]]]:
+        history = self.history
+        log = history.log
+        for name in CLOSING_NOTES:
+            notes = history.notes(name)
+            if notes and notes[0][0] <= self.last.index:
+                yield name, notes
+        yield RECORD_NOTES, list(self._record().notes())
+        # A state differs before a comparison finds that, so a later fence stays too.  The other two let a database
+        # reject again what it had rejected before a migration.
+        for name in (FENCE_NOTES, new_commands.NOTES_NAME, old_failures.NOTES_NAME):
+            yield name, history.notes(name)
+        yield APPLIED_NOTES, [(self.last.index, self.last.term)] if history.known_committed() >= self.last.index else []
+        marks = read_marks(history.files, log.directory, log.identity.new_incarnation)
+        if kept := {position: is_used for position, is_used in marks.items() if position.index <= self.last.index}:
+            yield REJECTED_NOTES, [note_of(kept)]
+
+    def _record(self) -> ReplayRecord:
+        """A node discards a record that ends at a lost entry, and its replay would be unchecked."""
+        record = ReplayRecord()
+        state = None
+        for kind, index, term, *rest in self.history.notes(RECORD_NOTES):
+            position = LogPosition(index, term)
+            if self.history.has(position):
+                record.add(kind, position, rest)
+            if record.state is not None and record.state.position.index <= self.last.index:
+                state = record.state
+        record.state = state
+        if record.last.index > self.last.index:
+            del record.changes[self.last.index - record.last.index :]
+            record.last = self.last
+        return record
+
+
+def check_point(as_of: object, backup: Path | None) -> None:
+    """Raises ConfigurationError."""
+    if as_of is None:
+        if backup is not None:
+            raise ConfigurationError("backup", "needs the entry or the time to go back to (--as-of, as_of)")
+    elif isinstance(as_of, datetime):
+        if as_of.utcoffset() is None:
+            raise ConfigurationError("as_of", f"{as_of.isoformat()} has no time zone; give it one, such as UTC")
+    elif type(as_of) is not int:
+        raise ConfigurationError("as_of", f"must be the index of an entry or a datetime, not {as_of!r:.100}")
+
+
+def date_of(time: LogTime) -> datetime | None:
+    """Rounded up, so that a recovery as of an entry's printed time has that entry."""
+    return None if time == NO_TIME else _EPOCH + timedelta(milliseconds=ceil(seconds_of(time) * 1000))
+
+
+def date_text(date: datetime) -> str:
+    return date.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def point_text(index: int, date: datetime | None) -> str:
+    return f"entry {index} ({date_text(date) if date else 'no time'})"
+
+
+def reach_text(spans: tuple[EntryRange, ...]) -> str:
+    """The spans in words."""
+    return ", and ".join(map(_span_text, spans)) or "no entry"
+
+
+def _span_text(span: EntryRange) -> str:
+    first = point_text(span.first, span.first_time)
+    return f"exactly {first}" if span.first == span.last else f"from {first} to {point_text(span.last, span.last_time)}"
