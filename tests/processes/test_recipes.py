@@ -1,5 +1,6 @@
 """Each recipe runs as printed, with the real programs and ``trio-raft serve``.  Django has its own file."""
 
+import fcntl
 import json
 import re
 import shlex
@@ -11,6 +12,7 @@ import pytest
 from tests.processes.programs import TIMEOUT_SECONDS
 from tests.processes.terminals import open_terminals, until
 from tests.support.manual import blocks, section
+from trio_raft import recovery
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
@@ -157,6 +159,30 @@ def test_cron_line(terminals):
     machines = [terminals.start(line.split(maxsplit=5)[5]) for _ in range(3)]
     assert [machine.end() for machine in machines] == [0, 0, 0]
     assert sorted(machine.output for machine in machines) == ["", "", "saved\n"]
+
+
+def test_backups_rotate_only_after_a_good_one(terminals):
+    """The older files have later names, as after a clock that was set back."""
+    _, command = save(terminals, "Scheduled backups")
+    (folder := terminals.directory / "backups").mkdir()
+    earlier = [folder / f"auto-2999010{day}T030000Z.snapshot" for day in range(1, 9)]
+    for file in (*earlier, folder / "mine.snapshot", folder / ".trio-raft-backup-killed"):
+        file.touch()
+    terminals.store.put("key", 1)
+    assert terminals.start(command).end() == 0
+    after = sorted(folder.iterdir())
+    lock, new, *others = after
+    assert others == [*earlier[2:], folder / "mine.snapshot"]
+    assert recovery.inspect_snapshot(new, verify=True).index > 1
+
+    with lock.open() as held:
+        fcntl.flock(held, fcntl.LOCK_EX)
+        overlapping = terminals.start(command)
+        assert (overlapping.end(), "still running" in overlapping.output) == (1, True)
+    terminals.members["n1"].end(signal.SIGKILL)
+    new = new.rename(folder / "auto-20000101T030000Z.snapshot")  # The next run may be in the same second.
+    assert terminals.start(command).end() == 5
+    assert sorted(folder.iterdir()) == [lock, new, *others]
 
 
 # ------------------------------------------------------------------------------------------- in an outage

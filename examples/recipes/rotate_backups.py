@@ -1,0 +1,32 @@
+"""Take a backup, and only then remove the oldest ones."""
+
+import fcntl
+import subprocess
+import sys
+from datetime import UTC, datetime
+from pathlib import Path
+
+KEEP = 7
+
+
+def back_up(data_directory: str, folder: Path) -> int:
+    with (folder / ".lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            sys.exit(f"another backup to {folder} is still running")
+        for leftover in folder.glob(".trio-raft-backup-*"):  # Of a run that was killed.
+            leftover.unlink()
+        new = folder / f"auto-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.snapshot"
+        command = [sys.executable, "-m", "trio_raft", "backup", str(new), "-d", data_directory, "--timeout", "1h"]
+        if status := subprocess.call(command, pass_fds=[lock.fileno()]):
+            return status
+        # The new file always stays, also if the clock was set back.
+        others = sorted(set(folder.glob("auto-*Z.snapshot")) - {new}, reverse=True)
+        for old in others[KEEP - 1 :]:
+            old.unlink()
+        return 0
+
+
+if __name__ == "__main__":
+    sys.exit(back_up(sys.argv[1], Path(sys.argv[2])))
