@@ -3,7 +3,7 @@
 import argparse
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 from trio_raft._cli.console import Bar, program, say, say_json
 from trio_raft._cli.location import data_directory, setting
@@ -38,16 +38,6 @@ from trio_raft._types.rights import Rights
 from trio_raft.abc import LogPosition
 
 FILES = OsFiles()
-
-
-@contextmanager
-def _bar() -> Iterator[Bar]:
-    """A progress bar that is erased at the end of the block."""
-    bar = Bar()
-    try:
-        yield bar
-    finally:
-        bar.clear()
 
 
 # ------------------------------------------------------------------------------------ init
@@ -103,7 +93,7 @@ def certificates(options: argparse.Namespace) -> int:
 
 def log(options: argparse.Namespace) -> int:
     """``log inspect`` and ``log verify``."""
-    with _bar() as bar, open_log(FILES, options.directory or data_directory(options), progress=bar) as opened:
+    with Bar() as bar, open_log(FILES, options.directory or data_directory(options), progress=bar) as opened:
         checked = None
         if options.verify:
             checked = opened.check_records(progress=bar)
@@ -143,14 +133,14 @@ def snapshot(options: argparse.Namespace) -> int:
     """``snapshot inspect`` and ``snapshot verify``, of a directory or of one file."""
     path = options.directory or data_directory(options)
     if is_directory(FILES, path):
-        with _bar() as bar:
+        with Bar() as bar:
             report = inspect_snapshots(path, verify=options.verify, files=FILES, progress=bar)
         if options.json:
             say_json({"ok": not report.damaged, "snapshots": report})
         else:
             say(*snapshots_lines(report))
         return 1 if report.damaged else 0
-    with _bar() as bar:
+    with Bar() as bar:
         single = inspect_snapshot(path, verify=options.verify, files=FILES, progress=bar)
     if options.json:
         say_json({"ok": True, "snapshot": single})
@@ -162,7 +152,7 @@ def snapshot(options: argparse.Namespace) -> int:
 def snapshot_save(options: argparse.Namespace) -> int:
     """``snapshot save``."""
     directory = options.directory or data_directory(options)
-    with _bar() as bar:
+    with Bar() as bar:
         saved = save_newest(directory, options.file, replace=options.force, files=ExportFiles(), progress=bar)
         lacks = entries_after(FILES, directory, LogPosition(saved.saved.index, saved.saved.term), progress=bar)
     if options.json:
@@ -179,7 +169,7 @@ def snapshot_save(options: argparse.Namespace) -> int:
 
 def snapshot_restore(options: argparse.Namespace) -> int:
     """``snapshot restore``."""
-    with _bar() as bar:
+    with Bar() as bar:
         restored = restore_to(options.file, _target(options), files=FILES, progress=bar)
     if options.json:
         say_json({"ok": True, "restored": restored, "accepted": NOT_IN_SNAPSHOT, "next": WHAT_FOLLOWS})
@@ -198,7 +188,7 @@ def reject(options: argparse.Namespace) -> int:
     directory = options.directory or data_directory(options)
     index = options.index
     term = options.term
-    with _bar() as bar:
+    with Bar() as bar:
         changed = set_mark(directory, index=index, term=term, undo=options.undo, files=FILES, progress=bar)
     if options.json:
         say_json({"ok": True, "directory": directory, "index": index, "term": term, "changed": changed})
@@ -224,7 +214,7 @@ def recover(options: argparse.Namespace) -> int:
                 raise ConfigurationError("", f"--{_spelled(name)} needs --to, the path of the new directory")
         check_point(options.as_of, options.backup)
         return _propose(options) if options.as_of is None else _propose_point(options)
-    with _bar() as bar:
+    with Bar() as bar:
         recovered = recover_to(
             options.directories,
             _target(options),
@@ -249,7 +239,7 @@ def recover(options: argparse.Namespace) -> int:
 
 
 def _propose(options: argparse.Namespace) -> int:
-    with _bar() as bar, opened_all(options.directories, FILES, verify=options.salvage, progress=bar) as opened:
+    with Bar() as bar, opened_all(options.directories, FILES, verify=options.salvage, progress=bar) as opened:
         survey = Survey(tuple(each.survivor for each in opened))
         spans: tuple[EntryRange, ...] = ()
         with suppress(RaftError):  # A recovery of the whole log may work all the same.
@@ -278,7 +268,7 @@ def _propose(options: argparse.Namespace) -> int:
 
 
 def _propose_point(options: argparse.Namespace) -> int:
-    with _bar() as bar, opened_all(options.directories, FILES, verify=options.salvage, progress=bar) as opened:
+    with Bar() as bar, opened_all(options.directories, FILES, verify=options.salvage, progress=bar) as opened:
         history = _history(opened, options, bar)
         rewound = history.rewind(options.as_of)
         bar.clear()
