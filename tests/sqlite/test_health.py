@@ -1,5 +1,7 @@
 """A healthy database always gives a snapshot and an equal digest.  A damaged one gives no snapshot."""
 
+from contextlib import suppress
+
 import pytest
 
 import trio_raft
@@ -108,6 +110,27 @@ async def test_a_false_alarm_hides_no_damage(one_node, path, script, overwrite):
     async with one_node(Custom(path)) as node:
         with pytest.raises(trio_raft.SnapshotUnavailable, match=r"damaged|malformed"):
             await node.snapshot()
+
+
+@pytest.mark.parametrize("finder", ["snapshot", "verify"])
+async def test_the_remedy_of_the_status_repairs_a_damaged_database(one_node, path, finder):
+    async with one_node(Custom(path)) as node:
+        await node.propose(Custom.script(LINKS))
+    data = bytearray(path.read_bytes())
+    overwrite_record_header(data)
+    path.write_bytes(data)
+    async with one_node(Custom(path)) as node:
+        with suppress(trio_raft.RaftError):
+            await getattr(node, finder)()
+        problems = [each for each in (await node.status()).problems if each.code.endswith("_failed")]
+        assert "its database is damaged" in problems[0].text
+        assert all(f"move {path} away together with its -wal and -shm" in each.remedy for each in problems)
+    for file in path.parent.glob(f"{path.name}*"):
+        file.rename(file.with_name(f"damaged-{file.name}"))
+    async with one_node(Custom(path)) as node:
+        assert await node.query(Sql.rows("select count(*), max(tag) from t")) == [(400, "tag 99")]
+        await node.snapshot()
+        assert not [each for each in (await node.status()).problems if each.code.endswith("_failed")]
 
 
 async def digest_after(raft_cluster, *scripts):

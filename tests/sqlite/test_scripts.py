@@ -136,7 +136,7 @@ def test_only_the_change_itself_runs(script):
     ("script", "text"),
     [
         ("-- +goose Up\r\nselect 'a\r\nb';\r\n\r\n/* Why.\r\n*/ drop table u", r"no such table: u \(2_b.sql, line 6\)"),
-        ("\nBEGIN TRANSACTION;\ncreate table u (n);", r"begin has no commit.*line 2"),
+        ("\nBEGIN TRANSACTION;\ncreate table u (n);", r"the begin of line 2 has no commit.*line 3"),
         ("begin;\nselect 1;\nROLLBACK; -- due to errors\ncommit;", r"rollback are refused.*line 3"),
         ("-- +goose Up\n-- +goose ENVSUB ON\nselect '${NAME}';", r"ENVSUB is refused.*line 2"),
         ("PRAGMA writable_schema=ON;\nINSERT INTO sqlite_schema(type)VALUES('table');", r"trio-raft import.*line 2"),

@@ -32,6 +32,7 @@ What a method gets as ``self.db``:
 * ``connection.py``: tells a caller's mistake from a fault of this host.
 * ``write_connection.py``: keeps a command's SQL deterministic.
 * ``refused_sql.py``: the statements that are refused.
+* ``pragmas.py``: what to do instead of a refused pragma.
 * ``functions.py``: the clock and the random numbers of SQL.
 * ``steps.py``: ends endless SQL.
 * ``callbacks.py``: the program's functions and aggregates.

@@ -104,6 +104,8 @@ class _Abandoned(BaseException):
 class Connection(sqlite3.Connection):
     """Its subclasses say what is refused."""
 
+    no_transactions = NO_TRANSACTIONS
+
     def __init__(self, path: Path, address: str, budget: int | None = None) -> None:
         """``address``: the file as a URI.  ``budget``: the steps of a command.  Raises sqlite3.Error."""
         self._builtins = functions.Builtins()
@@ -130,6 +132,7 @@ class Connection(sqlite3.Connection):
         """Why the running statement was refused.  SQLite passes on no text."""
         self._is_trusted = True
         """Is the running code ours, or ``connection_opened``?"""
+        self._is_set_up = False
         self._factories = self.row_factory, self.text_factory
         """A method may change them for itself."""
         self._own_cursor = sqlite3.Cursor(self)
@@ -144,11 +147,17 @@ class Connection(sqlite3.Connection):
 
     def set_up(self, connection_opened: Callable[[sqlite3.Connection], object]) -> None:
         """Call the program's hook, and refuse from then on.  Raises what the hook raises."""
+        self._watch_statements()
         connection_opened(self)
         self._factories = self.row_factory, self.text_factory
         self.run("pragma trusted_schema = on")  # Otherwise the schema may not call the replaced functions.
         self._watch_statements()
         self._is_trusted = False
+        self._is_set_up = True
+
+    def _authorize_pragma_of_hook(self, pragma: str, argument: str) -> int:  # noqa: ARG002
+        # It would write statistics on this member alone, and fail on the connections of queries.
+        return sqlite3.SQLITE_IGNORE if pragma == "optimize" else sqlite3.SQLITE_OK
 
     def begin_method(self, time: float) -> None:
         self.time = time
@@ -343,6 +352,8 @@ class Connection(sqlite3.Connection):
     def _authorize(
         self, action: int, first: str | None, second: str | None, schema: str | None, trigger: str | None
     ) -> int:
+        if action == sqlite3.SQLITE_PRAGMA and not self._is_set_up:
+            return self._authorize_pragma_of_hook((first or "").lower(), (second or "").lower())
         if self._is_trusted or (trigger or "").startswith(OWN_PREFIX):
             return sqlite3.SQLITE_OK
         if schema == "temp" and first == "sqlite_master":  # As for ``create table temp.x``.
@@ -430,13 +441,13 @@ class Connection(sqlite3.Connection):
     # ------------------------------------------------------------------------------------ what a method must not call
 
     def commit(self) -> NoReturn:
-        raise sqlite3.NotSupportedError(NO_TRANSACTIONS)
+        raise sqlite3.NotSupportedError(self.no_transactions)
 
     def rollback(self) -> NoReturn:
-        raise sqlite3.NotSupportedError(NO_TRANSACTIONS)
+        raise sqlite3.NotSupportedError(self.no_transactions)
 
     def __enter__(self) -> NoReturn:
-        raise sqlite3.NotSupportedError(NO_TRANSACTIONS)
+        raise sqlite3.NotSupportedError(self.no_transactions)
 
 
 def _only_if_trusted(name: str) -> Callable[..., Any]:

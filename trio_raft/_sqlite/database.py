@@ -338,6 +338,7 @@ class Database:
             writer.db.changes.unwatch()  # The snapshot may have other tables.
             snapshots.restore(writer.db, contents.file, label)
             writer.continue_from(label)
+            self.readers.is_damaged = False
             if writer.file is not None:
                 writer.file.note_restored(state.index)
         self._note_scripts()

@@ -54,7 +54,7 @@ class DatabaseDigest(StateOnDisk):
     def steps(self) -> Steps:
         hasher = blake2b(digest_size=16)
         work = 0
-        with self._pin, closing(_packed_rows(self._pin.db)) as rows:
+        with self._pin.for_whole_file(), closing(_packed_rows(self._pin.db)) as rows:
             for data in rows:
                 hasher.update(data)
                 work += len(data) + ROW_BYTES

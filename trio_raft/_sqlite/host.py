@@ -180,6 +180,15 @@ class DatabaseHost(ClassHost):
     def capture_for_digest(self) -> object:
         return self._machine.state_digest()
 
+    def remedy_for_damage(self) -> str:
+        database = self._machine._raft_database
+        if database is None or not database.readers.is_damaged:
+            return ""
+        return (
+            f"Check the disk. Stop this member, move {self._machine._raft_path} away together with its -wal and -shm, "
+            f"and start it again. Keep its data directory, from which it builds the database"
+        )
+
     def is_fault_of_storage(self, error: Exception) -> bool:
         return isinstance(error, StorageError)
 

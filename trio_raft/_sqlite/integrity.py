@@ -13,7 +13,7 @@ House rule: what is so on all members is no damage.  A rebuilt file would have i
 import re
 import sqlite3
 
-from trio_raft._sqlite.connection import Connection, is_callers_mistake
+from trio_raft._sqlite.connection import Connection, extended_code_of, is_callers_mistake
 from trio_raft._sqlite.schema import SchemaRow, schema_rows
 from trio_raft._sqlite.scripts import quoted
 
@@ -28,6 +28,16 @@ _WRONG_ORDER = "row not in PRIMARY KEY order for "
 _HAS_OWN_COLLATION = (
     "select 1 from pragma_index_xinfo(?) where key and lower(coll) not in ('binary', 'nocase', 'rtrim')"
 )
+
+
+class DamagedDatabase(OSError):
+    """It has not passed a check."""
+
+
+def shows_damaged_file(error: Exception) -> bool:
+    """For an error of a check, or of reading a table without an index."""
+    is_malformed = extended_code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+    return is_malformed or isinstance(error, DamagedDatabase)
 
 
 def passes(db: Connection, check: str) -> bool:

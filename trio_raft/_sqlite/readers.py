@@ -8,13 +8,15 @@ House rule: a connection is idle here, or belongs to one ``Pin``.  Only its owne
 
 import sqlite3
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, NoReturn, Self, TypeVar
 
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._sqlite.connection import Connection, code_of, host_error
+from trio_raft._sqlite.integrity import shows_damaged_file
 from trio_raft._sqlite.owned_file import replaced
-from trio_raft._sqlite.refused_sql import NO_WRITES, refusal_in_query
+from trio_raft._sqlite.refused_sql import NO_TRANSACTIONS_IN_QUERIES, NO_WRITES, refusal_in_query
 
 T = TypeVar("T")
 
@@ -24,6 +26,8 @@ _PIN = "select count(*), (select applied from _trio_raft) from _trio_raft_migrat
 
 
 class ReadConnection(Connection):
+    no_transactions = NO_TRANSACTIONS_IN_QUERIES
+
     def begin_statement(self, sql: str) -> str:
         if not self.is_in_method and not self._is_trusted:
             raise RuntimeError(TOO_LATE)  # It would keep an old state for the next query on this connection.
@@ -54,6 +58,8 @@ class Readers:
         self._connect = connect
         self.require_in_place = require_in_place
         self.least_index = least_index
+        self.is_damaged = False
+        """Has a snapshot or a digest found the file so?"""
         self._lock = threading.RLock()  # The garbage collector may release a pin while this thread has the lock.
         self._idle: list[ReadConnection] = []
         self._busy: set[ReadConnection] = set()
@@ -116,6 +122,16 @@ class Pin:
     def require_current(self) -> None:
         """After reading.  Raises OSError if what was read may come from another file."""
         self._readers.require_in_place()
+
+    @contextmanager
+    def for_whole_file(self) -> Iterator[None]:
+        """Like ``with pin``, for a block that reads all tables.  A query may be told "malformed" by a healthy file."""
+        with self:
+            try:
+                yield
+            except Exception as error:
+                self._readers.is_damaged |= shows_damaged_file(error)
+                raise
 
     def release(self) -> None:
         """Idempotent."""

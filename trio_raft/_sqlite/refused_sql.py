@@ -8,12 +8,18 @@ House rule: the answer depends only on the question.  A statement from Python's 
 
 import sqlite3
 
+from trio_raft._sqlite.pragmas import FOREIGN_KEYS_ADVICE, advice_for
+
 OWN_PREFIX = "_trio_raft"
 """Of the names of our tables and our savepoint."""
 
 NO_TRANSACTIONS = (
     "begin, commit and rollback are refused, and so is `with self.db`: each method is one transaction already. "
     "Raise an exception to roll it back, or use a savepoint"
+)
+NO_TRANSACTIONS_IN_QUERIES = (
+    "begin, commit and rollback are refused, and so is `with self.db`: each query is one transaction already. "
+    "Leave them out"
 )
 NO_WRITES = "a query must not change the database. Use @trio_raft.command"
 NO_SETTINGS = "would change the connection of this member alone. Do that in connection_opened"
@@ -58,13 +64,18 @@ _NAME_COMES_SECOND = frozenset(
 )
 
 
-def refusal_in_command(action: int, first: str, second: str) -> str:
-    """``first`` and ``second`` are in lower case."""
+def refusal_in_command(action: int, first: str, second: str, *, has_second_format: bool) -> str:
+    """``first`` and ``second`` are in lower case.  The first format keeps its texts, which a method may have stored."""
     if action == sqlite3.SQLITE_PRAGMA:
         is_allowed = first in _PRAGMAS_OF_COMMANDS or (first in _READ_PRAGMAS_OF_COMMANDS and not second)
         if is_allowed:
             return ""
-        return f"pragma {first} may differ between members. Set it in connection_opened, or read it in a query"
+        advice = (
+            advice_for(first, second) if has_second_format else "Set it in connection_opened, or read it in a query"
+        )
+        return f"pragma {first} may differ between members. {advice}"
+    if action == sqlite3.SQLITE_FUNCTION and second == "load_extension" and has_second_format:
+        return f"load_extension() {NO_SETTINGS}, with db.load_extension"
     if action == sqlite3.SQLITE_FUNCTION and second in _FUNCTIONS_OF_THIS_HOST:
         return f"{second}() may differ between members, so only a query may call it"
     if action == sqlite3.SQLITE_READ and first in _TABLES_OF_THIS_HOST:
@@ -92,7 +103,11 @@ def refusal_in_probe(action: int, first: str, second: str) -> str:
 def refusal_in_query(action: int, first: str, second: str) -> str:
     """SQLite refuses the writes itself, because the connection is read-only."""
     if action == sqlite3.SQLITE_PRAGMA and second and first not in _PRAGMAS_WITH_ARGUMENTS:
-        return f"pragma {first} {NO_SETTINGS}"
+        if first == "foreign_keys":
+            return FOREIGN_KEYS_ADVICE
+        return f"pragma {first} would change this member alone. {advice_for(first, second)}"
+    if action == sqlite3.SQLITE_TRANSACTION:
+        return NO_TRANSACTIONS_IN_QUERIES
     if action == sqlite3.SQLITE_SAVEPOINT:
         return NO_WRITES
     return _refusal_anywhere(action, first)

@@ -82,7 +82,8 @@ def as_meant(script: str) -> Reading:
         elif not _NEEDLESS.fullmatch(words):
             statements.append(statement)
     if begun is not None:
-        raise Unreadable("begin has no commit, so the script may be cut off. Complete it", begun.line)
+        problem = f"the begin of line {begun.line} has no commit. The script is cut off, or this statement does not end"
+        raise Unreadable(problem, max(each.line for each in [begun, *statements]))
     return Reading(text, statements, has_transaction)
 
 

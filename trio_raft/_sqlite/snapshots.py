@@ -22,7 +22,7 @@ from trio_raft._log_text import with_log_text
 from trio_raft._sqlite import compaction
 from trio_raft._sqlite.compaction import without_journal
 from trio_raft._sqlite.connection import Connection, host_error
-from trio_raft._sqlite.integrity import passes
+from trio_raft._sqlite.integrity import DamagedDatabase, passes
 from trio_raft._sqlite.migrations import scripts_in
 from trio_raft._sqlite.own_tables import FIRST_FORMAT, PAGE_BYTES, SECOND_FORMAT, STORE_LABEL, TABLES, Label
 from trio_raft._sqlite.readers import Pin
@@ -45,7 +45,7 @@ def chunks_of(pin: Pin, connection_opened: Callable[[sqlite3.Connection], object
     path = pin.db.path
     with temporary(path, "snapshot") as copy, temporary(path, "compacted") as compacted:
         try:
-            with pin:
+            with pin.for_whole_file():
                 [(file_format,)] = pin.db.run("select format from _trio_raft")
                 migrations = scripts_in(pin.db)
                 _require_room(pin.db)
@@ -95,7 +95,7 @@ def _require_room(db: Connection) -> None:
 def _require_intact(db: Connection) -> None:
     if not passes(db, "quick_check"):
         problem = "the database is damaged. Stop this node, and move the file away together with its -wal and -shm"
-        raise with_log_text(OSError(errno.EIO, problem, str(db.path)))
+        raise with_log_text(DamagedDatabase(errno.EIO, problem, str(db.path)))
 
 
 def contents_of(chunks: Iterable[bytes]) -> Contents:

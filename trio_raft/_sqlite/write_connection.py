@@ -13,6 +13,7 @@ Beside the refusals in ``refused_sql.py``, it prevents these:
     go on after an interrupt                      keep the statement, undo it, or undo the whole transaction
 """
 
+import logging
 import sqlite3
 import threading
 from collections.abc import Callable, Collection, Iterator
@@ -26,6 +27,7 @@ from trio_raft._sqlite.changes import MOST_HASHES, MOST_HASHES_OF_MANY, RowChang
 from trio_raft._sqlite.connection import Connection, code_of, host_error, is_from_module
 from trio_raft._sqlite.full_disks import has_room
 from trio_raft._sqlite.own_tables import time_of_state
+from trio_raft._sqlite.pragmas import FOREIGN_KEYS_ADVICE, advice_for, is_in_vain
 from trio_raft._sqlite.refused_sql import WRITES, refusal_in_command, refusal_in_probe
 from trio_raft._sqlite.schema import HIGHEST_ROWID, Schema, schema_rows
 from trio_raft._sqlite.steps import CALL_STEPS, RANDOM_BYTES_PER_STEP
@@ -43,7 +45,6 @@ _FULL = (
     f"the database is full, but not the disk. A table may have reached the rowid {HIGHEST_ROWID}, or the file its "
     f"max_page_count. Use a lower id, delete rows, or raise that limit"
 )
-_FOREIGN_KEYS_ADVICE = "all members must change pragma foreign_keys at one entry. Put it into a migration"
 
 _PROBE_MARK = "/* trio_raft probe */ "
 """With it, a probe finds no statement of a command in Python's cache, which would pass unjudged."""
@@ -96,7 +97,14 @@ class WriteConnection(Connection):
         self.run("pragma foreign_keys = off")
         super().set_up(connection_opened)
         if self.run("pragma foreign_keys") != [(0,)]:
-            raise sqlite3.NotSupportedError(f"{_FOREIGN_KEYS_ADVICE}, not into connection_opened")
+            raise sqlite3.NotSupportedError(f"{FOREIGN_KEYS_ADVICE}, not into connection_opened")
+
+    def _authorize_pragma_of_hook(self, pragma: str, argument: str) -> int:
+        if is_in_vain(pragma, argument):
+            logging.getLogger("trio_raft").warning(
+                "pragma %s has no effect in connection_opened. %s", pragma, advice_for(pragma, argument)
+            )
+        return super()._authorize_pragma_of_hook(pragma, argument)
 
     def begin_entry(self, time: float, draws: functions.Draws) -> None:
         """``begin_method`` for a command or a hook."""
@@ -312,7 +320,7 @@ class WriteConnection(Connection):
             self.defers_all_keys = True
         elif action == sqlite3.SQLITE_PRAGMA and first == "foreign_keys" and second:
             return self._set_foreign_keys(second in ("on", "yes", "true", "1"))
-        return refusal_in_command(action, first, second)
+        return refusal_in_command(action, first, second, has_second_format=self.has_second_format)
 
     def _judge_in_probe(self, action: int, first: str, second: str) -> str:
         if action in WRITES and first in self._schema.rtree_parts:  # An R-tree prepares its writes at its first use.
@@ -323,7 +331,7 @@ class WriteConnection(Connection):
         """In a transaction, SQLite itself ignores this pragma."""
         if self.is_migrating:
             self.has_foreign_keys = are_wanted
-        return "" if are_wanted == self.has_foreign_keys else _FOREIGN_KEYS_ADVICE
+        return "" if are_wanted == self.has_foreign_keys else FOREIGN_KEYS_ADVICE
 
     # ------------------------------------------------------------------------------------ functions
 

@@ -266,6 +266,10 @@ class MachineHost:
         """Then: which one the last copy has found, without the program's data.  Empty if there was none."""
         return ""
 
+    def remedy_for_damage(self) -> str:
+        """Empty unless a snapshot or a digest has found the machine's own storage damaged."""
+        return ""
+
     def digest_version(self) -> int:
         """Members compare their digests only if this is equal."""
         return latest_state_version(self.machine)

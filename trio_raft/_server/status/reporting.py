@@ -285,9 +285,12 @@ class Reporter:
         hub = self.server.events
         refused = self.server.versions.refused
         failed = hub.last(events.SnapshotFailed, within=90.0, unless=(events.SnapshotTaken, events.SnapshotInstalled))
+        repair = self.server.host.remedy_for_damage()
         if refused is not None and refused[0] > self.server.state.commit_index:
             text = f"it stays behind, because it cannot read the leader's snapshot: {refused[1]}"
             yield self._own("upgrade_needed", text, "Start it with the code that the leader runs. It still votes")
+        elif repair:
+            yield self._own("snapshot_failed", "its database is damaged, so it gives no snapshots or backups", repair)
         elif reason := self.server.host.why_unsaveable():
             yield self._own(
                 "snapshot_failed",
@@ -308,7 +311,8 @@ class Reporter:
             yield self._own(
                 "digest_failed",
                 str(events.DigestFailed(failure)),
-                "Correct state_digest of your state machine. With trio-raft serve, report this error as a bug",
+                repair
+                or "Correct state_digest of your state machine. With trio-raft serve, report this error as a bug",
                 degrades=False,
             )
         if self.figures and self.figures.failure:
