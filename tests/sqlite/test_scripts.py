@@ -122,6 +122,8 @@ def test_the_script_of_a_command_may_have_a_byte_order_mark():
         "-- +migrate Up\ncreate table u (n);\n  -- +migrate Down notransaction\ndrop table u;",
         "-- Up\ncreate table u (n);\n-- Down\ndrop table u;",
         "-- +goose StatementBegin\ncreate table v (n)\n-- +goose StatementEnd\nalter table v rename to u",
+        "pragma foreign_keys = on;\n-- Why.\n  -- Up\ncreate table u (n)\n  -- Down\ndrop table u;",
+        "-- migrate: up\ncreate table u (n);\n-- migrate: down\ndrop table u;",
         "-- down\ncreate table u (n)",
         "select '\n-- +goose Down\n'; /*\n-- migrate:down\n*/ create table u (n)",
         "BEGIN IMMEDIATE; -- Why.\ncreate table u (n);\nEND /* Of all. */ TRANSACTION",
@@ -129,6 +131,21 @@ def test_the_script_of_a_command_may_have_a_byte_order_mark():
     ],
 )
 def test_only_the_change_itself_runs(script):
+    assert migrated(script).rows(TABLES) == [("u",)]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "create table u (\n  likes, -- up\n  dislikes -- down\n);",
+        "create table u (\n  -- up\n  likes,\n  -- down\n  dislikes\n);",
+        "create table v (n);\n-- up\ninsert into v values (1);\n-- down\nalter table v rename to u;",
+        "-- up\ncreate table v (n); -- down\nalter table v rename to u;",
+        "-- Migrate: down to one table.\ncreate table u (n);",
+        "create table u (\n  -- migrate: up to 20 characters\n  n\n);",
+    ],
+)
+def test_an_ordinary_comment_is_no_marker(script):
     assert migrated(script).rows(TABLES) == [("u",)]
 
 

@@ -22,9 +22,13 @@ from trio_raft._sqlite.scripts import statements_in, without_comments
 USE_IMPORT = "A dump cannot load a virtual table. Start the cluster from the database's file, with trio-raft import"
 
 _MARKER = re.compile(
-    r"--+\s*(?:\+goose\s+|\+migrate\s+|migrate:\s*)(up|down|statementend|envsub\s+on)\b.*|--\s*(up|down)\s*",
+    r"--+\s*(?:\+goose\s+|\+migrate\s+|migrate:|migrate:\s+(?=\w+(?:\s+\w+:\w+)*\s*$))"
+    r"(up|down|statementend|envsub\s+on)\b.*"
+    r"|--\s*(up|down)\s*",
     re.IGNORECASE,
 )
+"""With a space after ``migrate:``, only options may follow: it may be a sentence."""
+_PREAMBLE = re.compile(r"(pragma|begin)\b.*|")
 _SPACE_AND_COMMENTS = re.compile(r"(?:\s+|--[^\n]*|/\*.*?(?:\*/|\Z))*+", re.DOTALL)
 
 _BEGIN = re.compile(r"begin( deferred| immediate| exclusive)?( transaction( \w+)?)?")
@@ -122,8 +126,10 @@ def _sections_of(text: str) -> Iterator[_Section]:
             continue
         bare = (found[2] or "").lower()
         # Alone, either of these two words may be an ordinary comment.
+        if bare and not _is_alone_in_line(text, token.start()):
+            continue
         if bare == "up":
-            has_bare_up = True
+            has_bare_up = has_bare_up or _is_preamble(text[: token.start()])
             continue
         if bare and not has_bare_up:
             continue
@@ -134,6 +140,15 @@ def _sections_of(text: str) -> Iterator[_Section]:
         if marker in ("up", "down"):
             is_down = marker == "down"
     yield _Section(marker, text[start:], line, is_down)
+
+
+def _is_alone_in_line(text: str, comment: int) -> bool:
+    return not text[text.rfind("\n", 0, comment) + 1 : comment].strip()
+
+
+def _is_preamble(text: str) -> bool:
+    """Does it change no table?"""
+    return all(_PREAMBLE.fullmatch(_words_of(sql)) for sql in statements_in(text))
 
 
 def _statements_of(text: str, line: int) -> Iterator[Statement]:
