@@ -21,7 +21,7 @@ from trio_raft._server import startup
 from trio_raft._storage.files import OsFiles
 from trio_raft._storage.log_segments import segment_numbers, segment_path
 from trio_raft._types.entry import EntryKind, log_time, make_entry
-from trio_raft.abc import Append, SaveVote
+from trio_raft.abc import Append, Compact, SaveVote
 from trio_raft.store import StoreMachine, use_store
 
 __all__ = ["config", "short_first_start"]
@@ -120,6 +120,28 @@ async def test_the_replay_is_still_checked(config):
         await add(node, Numbers, 2)
     with pytest.raises(StateMachineError, match="would change what was acknowledged"):
         await numbers_in(go_back(config, good), Changed)
+
+
+@pytest.mark.slow
+async def test_a_log_store_is_never_told_to_compact_what_it_has_lost(config, tmp_path):
+    """A store of the program's may compute an offset from its first entry."""
+    asked = []
+
+    class Watched(trio_raft.MemoryLogStore):
+        def plan(self, batch):
+            asked.extend(each.up_to for each in batch if isinstance(each, Compact))
+            return super().plan(batch)
+
+    stores = {"log_store": Watched(), "snapshot_store": trio_raft.MemorySnapshotStore()}
+    for keep in (1, 2, 2):
+        settings = attrs.evolve(config, snapshots=trio_raft.Snapshots(keep=keep, trailing_entries=0))
+        async with trio_raft.open_node(settings, Table(tmp_path / "own.db"), **stores) as node:
+            await node.wait_leader()
+            await add(node, Table, 1)
+            await node.snapshot()
+            await add(node, Table, 2)
+    assert len(set(asked)) > 1
+    assert asked == sorted(asked)
 
 
 class Pages(Table):

@@ -142,6 +142,8 @@ class ServerSnapshots:
         """Does the log on disk reach the snapshot before the newest?  The machine's host may set this."""
         self._way_back = LogIndex(0)
         """The last entry of that snapshot; 0 until the first snapshot after a start."""
+        self._disk_base = self._state.log.base_index
+        """The log store may lack the entries up to this one, so it is not asked to remove them."""
         self._sizes = LogSizes()
         self._wanted = LogIndex(0)
         """A follower, or a switch of the version, needs a snapshot that covers this entry."""
@@ -225,7 +227,7 @@ class ServerSnapshots:
             return False
         self.marker_position = self._journal.save_snapshot(point, keep=installed.kept)
         self.installed += 1
-        self._way_back = LogIndex(0)
+        self._disk_base = point.index
         self.newest = snapshot
         self.timing.count_anew()
         self.restore_index = point.index
@@ -260,7 +262,8 @@ class ServerSnapshots:
         if self.keeps_way_back and self.settings.keep > 1:
             # The snapshot's own last entry stays, because its term shows that the log continues the snapshot.
             up_to = LogIndex(min(up_to, self._way_back - 1))
-        if up_to > 0:
+        if up_to > self._disk_base:
+            self._disk_base = up_to
             self._journal.compact(up_to)
 
     def _compaction_target(self) -> LogIndex | None:
