@@ -428,3 +428,11 @@ def test_vacuum_leaves_the_wal_of_a_killed_member_alone(capsys, source):
     assert main(["vacuum", str(source), "--machine", "app:App"]) == 1
     assert "was not closed" in capsys.readouterr().err
     assert files_in(source.parent) == before
+
+
+async def test_a_start_leaves_the_users_own_compacted_copy(one_node, path):
+    own = path.with_name(f"{path.name}-compacted")
+    own.write_bytes(b"the user's")
+    async with one_node(Sql(path)) as node:
+        await node.snapshot()
+    assert own.read_bytes() == b"the user's"

@@ -31,7 +31,10 @@ NAME = "trio_raft.ReplicatedSQLite"
 
 CHUNK_BYTES = 1 << 20
 
-_PURPOSES = ("snapshot", "compacted", "restore")
+COMPACTED = "snapshot-compacted"
+"""A start removes the file of this purpose, so it has a name that no user gives to a copy."""
+
+_PURPOSES = ("snapshot", COMPACTED, "restore")
 
 
 class Contents(NamedTuple):
@@ -43,7 +46,7 @@ class Contents(NamedTuple):
 def chunks_of(pin: Pin, connection_opened: Callable[[sqlite3.Connection], object]) -> Iterator[bytes]:
     """Releases the pin as early as it can.  Raises OSError, and what the hook raises."""
     path = pin.db.path
-    with temporary(path, "snapshot") as copy, temporary(path, "compacted") as compacted:
+    with temporary(path, "snapshot") as copy, temporary(path, COMPACTED) as compacted:
         try:
             with pin.for_whole_file():
                 [(file_format,)] = pin.db.run("select format from _trio_raft")

@@ -34,7 +34,7 @@ def vacuum(path: Path, kind: type[ReplicatedSQLite], progress: ReportProgress) -
         before = path.stat().st_size
         with offline.connected(path, machine.connection_opened) as db:
             _require_suitable(db)
-            with snapshots.temporary(path, "compacted") as compacted:
+            with snapshots.temporary(path, snapshots.COMPACTED) as compacted:
                 offline.compact(db, compacted, progress)
                 _replace_pages(db, compacted, progress)
         return Sizes(before, path.stat().st_size)
