@@ -93,7 +93,7 @@ def fingerprint(text: str) -> str:
     return blake2b(text.encode(errors="surrogatepass"), digest_size=6).hexdigest()
 
 
-def explore(value: object, *, most_objects: int) -> Object:
+def explore(value: object, *, most_objects: int, with_caches: bool = False) -> Object:
     """For a value that is not plain.  Further objects count as empty.
 
     A restore may copy a shared object.  So equal objects become one, unless they are small or lead to a cycle.
@@ -105,7 +105,7 @@ def explore(value: object, *, most_objects: int) -> Object:
 
     def fill(one: Object) -> Iterator[Object]:
         """Yields each new object inside, which must be complete before this goes on."""
-        one.summary, inner = look_into(one.value)
+        one.summary, inner = look_into(one.value, with_caches=with_caches)
         size: float = 1
         for name, item in inner if len(objects) <= most_objects else ():
             found: list[Any] = []
@@ -146,7 +146,7 @@ def _content_of_part(part: Object | str) -> str:
     return f"@{id(part)}" if part.size > SMALL else part.text()
 
 
-def look_into(value: Any) -> tuple[str, list[tuple[str | Key, Any]]]:
+def look_into(value: Any, *, with_caches: bool = False) -> tuple[str, list[tuple[str | Key, Any]]]:
     """A summary of a value that is not plain, and what it contains, by name."""
     cls = type_of(value)
     if issubclass(cls, Mapping):
@@ -164,7 +164,8 @@ def look_into(value: Any) -> tuple[str, list[tuple[str | Key, Any]]]:
         text = repr(value)
         # The address of a lock, for example, says nothing.
         return cls.__name__ if " at 0x" in text else text, []
-    return cls.__name__, [(f".{name}", each) for name, each in state_fields(value).items()]
+    found = fields(value) if with_caches else state_fields(value)
+    return cls.__name__, [(f".{name}", each) for name, each in found.items()]
 
 
 @lru_cache(maxsize=256)

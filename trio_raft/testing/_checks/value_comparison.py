@@ -51,14 +51,14 @@ class _Home(NamedTuple):
     """How the places of its parts begin."""
 
 
-def parts(value: object, place: str = "") -> Parts:
+def parts(value: object, place: str = "", *, with_caches: bool = False) -> Parts:
     """Describe every part of the value.  ``place`` is a name for the value itself."""
     if isinstance(value, PLAIN):
         return {place: plain_text(value)}
     found: dict[str, str] = {}
     # The members of a set may have one name.  They have no order, so their texts are sorted.
     further: dict[str, list[str]] = {}
-    for name, text in _described(explore(value, most_objects=MOST_PARTS), place):
+    for name, text in _described(explore(value, most_objects=MOST_PARTS, with_caches=with_caches), place):
         if len(found) >= MOST_PARTS:
             break
         if name in found:

@@ -47,4 +47,5 @@ def _change(sent: object, arrived: object, name: str) -> str:
     with suppress(Exception):  # arrays, for example, have no truth value
         if sent == arrived:
             return ""
-    return compare(parts(sent, name), parts(arrived, name), names=("when sent", "on arrival"))
+    before, after = (parts(each, name, with_caches=True) for each in (sent, arrived))
+    return compare(before, after, names=("when sent", "on arrival"))
