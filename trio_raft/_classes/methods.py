@@ -76,7 +76,9 @@ class Method:
             )
             for each in self.parameters
         }
-        return attrs.frozen(type(self.name, (base,), body), these=fields, slots=False, auto_attribs=False)
+        call_class: type[Any] = attrs.frozen(type("Call", (base,), body), these=fields, slots=False, auto_attribs=False)
+        call_class.__name__ = self.name  # Only now, because old versions of attrs need an identifier.
+        return call_class
 
     def _new_call(self, call_class: type[object], /, *arguments: object, **_: object) -> object:
         """In these two cases the program means to run the method, and would drop the call."""
