@@ -9,6 +9,7 @@ import enum
 import gc
 import importlib
 import inspect
+import keyword
 import sys
 import textwrap
 from pathlib import Path
@@ -106,7 +107,8 @@ def command_line(parser):
 
 
 def word(text):
-    return "".join(each if each.isalnum() else "_" for each in text)
+    name = "".join(each if each.isalnum() else "_" for each in text)
+    return f"{name}_" if keyword.iskeyword(name) else name
 
 
 class Source:
