@@ -324,6 +324,7 @@ async def test_only_a_whole_backup_of_a_database_is_exported_to_a_new_file(capsy
     Path("short").write_bytes(Path("backup").read_bytes()[:-1])
     shutil.rmtree("n1")
     async with one_node(type("Plain", (trio_raft.Replicated,), {})()) as node:
+        await node.barrier()
         await node.snapshot()
     trio_raft.recovery.save_snapshot("n1", "other")
     before = sorted(Path().iterdir())
@@ -434,5 +435,6 @@ async def test_a_start_leaves_the_users_own_compacted_copy(one_node, path):
     own = path.with_name(f"{path.name}-compacted")
     own.write_bytes(b"the user's")
     async with one_node(Sql(path)) as node:
+        await node.barrier()
         await node.snapshot()
     assert own.read_bytes() == b"the user's"
