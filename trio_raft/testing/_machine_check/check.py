@@ -384,7 +384,8 @@ class _Check:
         compared = self._repeated[-1].compared
         # The SQL of a ``ReplicatedSQLite`` is deterministic.
         has_rows = bool(compared.rows()) and not isinstance(compared.machine, ReplicatedSQLite)
-        if usual != self._run(end):
+        # Several times, because two runs may agree by chance, as with ``id(self) % n``.
+        if any(usual != self._run(end) for _ in range(3)):
             return f"{IDENTITY} {SQLITE_RANDOM}" if has_rows else IDENTITY
         if usual != self._run(end, clock=1):
             return f"{CLOCK} {SQLITE_CLOCK}" if has_rows else CLOCK
