@@ -269,6 +269,24 @@ def test_a_command_that_does_not_return(how):
 
 
 @pytest.mark.usefixtures("nothing_left")
+def test_a_second_signal_does_not_interrupt_the_report(monkeypatch):
+    stop_for_hang = watchdog.stop_for_hang
+    steps = []
+
+    def signalled(*arguments):
+        if threading.current_thread() is threading.main_thread() and not steps:
+            steps.append("begun")
+            signal.raise_signal(signal.SIGVTALRM)
+            steps.append("ended")
+        return stop_for_hang(*arguments)
+
+    monkeypatch.setattr(watchdog, "stop_for_hang", signalled)
+    monkeypatch.setattr(watchdog.Watchdog, "_watch", lambda *_: None)  # So that the handler makes the report.
+    assert "did not return" in str(failure_of(Hangs, ["loop"], command_timeout=SHORT))
+    assert steps == ["begun", "ended"]
+
+
+@pytest.mark.usefixtures("nothing_left")
 @pytest.mark.parametrize("how", ["loop", "endless_sql"])
 def test_check_in_another_thread(how):
     with ThreadPoolExecutor(1) as thread:

@@ -64,6 +64,7 @@ class Watchdog:
         self._watched: _Watched | None = None
         self._signalled_thread: int | None = None
         self._has_given_up = False
+        self._is_in_handler = False
 
     @contextmanager
     def running(self, on_giving_up: Callable[[Stop], object]) -> Iterator[None]:
@@ -141,8 +142,14 @@ class Watchdog:
 
     def _on_signal(self, _number: int, frame: FrameType | None) -> None:
         watched = self._watched
-        if watched is None or watched.thread != self._signalled_thread or not self._if_overdue(watched, frame):
+        if watched is None or watched.thread != self._signalled_thread or self._is_in_handler:
             return
+        self._is_in_handler = True  # The report reads source files, and a second signal must not raise in there.
+        try:
+            if not self._if_overdue(watched, frame):
+                return
+        finally:
+            self._is_in_handler = False
         watched.interruptions += 1
         if watched.interruptions > 1:
             _raise_at_next_round(frame)
