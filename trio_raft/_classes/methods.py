@@ -2,9 +2,9 @@
 
 import inspect
 from collections.abc import Callable
-from functools import wraps
+from functools import partial, wraps
 from types import MethodType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 import attrs
 
@@ -15,6 +15,8 @@ from trio_raft._values.method_calls import Command, Query
 
 P = ParamSpec("P")
 ResultT = TypeVar("ResultT")
+
+_NO_METHOD: Any = object()
 
 if TYPE_CHECKING:
     # What the classes of calls look like to a type checker.
@@ -42,6 +44,9 @@ class HasMethods(MachineKind):
 
 class Method:
     """A decorated method.  Raises TypeError for a function that cannot be one."""
+
+    is_quick = False
+    """May a node run it on its event loop?  That is each member's own affair, and no part of a version."""
 
     def __init__(self, function: Any, kind: type[Any], *, base: type[Any] | None = None) -> None:
         """``kind``: ``Command`` or ``Query``.  ``base``: a subclass of it, from which the calls derive."""
@@ -135,6 +140,10 @@ class CommandMethod(Method, Generic[P, ResultT]):
 
 
 class QueryMethod(Method, Generic[P, ResultT]):
+    def __init__(self, function: Any, *, is_quick: bool) -> None:
+        super().__init__(function, Query)
+        self.is_quick = is_quick
+
     @overload
     def __get__(self, instance: None, owner: type | None = None) -> "type[QueryCall[P, ResultT]]": ...
     @overload
@@ -155,15 +164,31 @@ def command(method: Callable[Concatenate[Any, P], ResultT], /) -> CommandMethod[
     return CommandMethod(method, Command)
 
 
-def query(method: Callable[Concatenate[Any, P], ResultT], /) -> QueryMethod[P, ResultT]:
+class QueryDecorator(Protocol):
+    def __call__(self, method: Callable[Concatenate[Any, P], ResultT], /) -> QueryMethod[P, ResultT]: ...
+
+
+@overload
+def query(method: Callable[Concatenate[Any, P], ResultT], /) -> QueryMethod[P, ResultT]: ...
+@overload
+def query(*, quick: bool = False) -> QueryDecorator: ...
+
+
+def query(method: Any = _NO_METHOD, /, *, quick: Any = False) -> Any:
     """Mark a method of a ``Replicated`` class that only reads the state: ``await node.query(Stock.left("tea"))``.
 
     One server runs it, on a state that includes every write that completed before.  It writes nothing to the log.  It
     may raise ``NotYet`` to wait, as ``StateMachine.query`` does.
 
+    ``@query(quick=True)`` declares that a query of ``ReplicatedSQLite`` reads a few rows and waits for nothing.  For
+    other classes it changes nothing.  Adding or removing it needs no new version.
+
     Raises TypeError as ``command`` does.
     """
-    return QueryMethod(method, Query)
+    if not isinstance(quick, bool):
+        raise TypeError(f"quick must be True or False, not {quick!r}")
+    decorate = partial(QueryMethod, is_quick=quick)
+    return decorate if method is _NO_METHOD else decorate(method)
 
 
 def _check_function(function: Any, kind: type[Any]) -> None:

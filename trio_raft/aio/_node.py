@@ -270,14 +270,29 @@ class Node(Generic[MachineT_co]):
         return await self._call(lambda: self._inner.read(function, consistency=consistency))
 
     @overload
-    async def query(self: "Node[Answers[Query[Any], Never]]", question: Query[ValueT]) -> ValueT: ...  # type: ignore[type-var]
+    async def query(
+        self: "Node[Answers[Query[Any], Never]]",  # type: ignore[type-var]
+        question: Query[ValueT],
+        *,
+        consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
+    ) -> ValueT: ...
     @overload
-    async def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT) -> T: ...  # type: ignore[type-var]
+    async def query(
+        self: "Node[Answers[QuestionT, T]]",  # type: ignore[type-var]
+        question: QuestionT,
+        *,
+        consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
+    ) -> T: ...
 
-    async def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT) -> T:  # type: ignore[type-var]
+    async def query(
+        self: "Node[Answers[QuestionT, T]]",  # type: ignore[type-var]
+        question: QuestionT,
+        *,
+        consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
+    ) -> T:
         """Return the answer of the state machine's ``query``.  Waits while that raises NotYet."""
         question = copy_of(question)
-        answer = await self.read(lambda machine: machine.query(question))
+        answer = await self.read(lambda machine: machine.query(question), consistency=consistency)
         if is_large(answer):
             return await self._call(self._inner._decode_large, answer)  # noqa: SLF001
         return for_caller(answer)

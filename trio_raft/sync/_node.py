@@ -224,14 +224,27 @@ class Node(Generic[MachineT_co]):
         self: "Node[Answers[Query[Any], Never]]",  # type: ignore[type-var]
         question: Query[ValueT],
         *,
+        consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
         timeout: Duration | None = None,
     ) -> ValueT: ...
     @overload
-    def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT, *, timeout: Duration | None = None) -> T: ...  # type: ignore[type-var]
+    def query(
+        self: "Node[Answers[QuestionT, T]]",  # type: ignore[type-var]
+        question: QuestionT,
+        *,
+        consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
+        timeout: Duration | None = None,
+    ) -> T: ...
 
-    def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT, *, timeout: Duration | None = None) -> T:  # type: ignore[type-var]
+    def query(
+        self: "Node[Answers[QuestionT, T]]",  # type: ignore[type-var]
+        question: QuestionT,
+        *,
+        consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
+        timeout: Duration | None = None,
+    ) -> T:
         """Return the answer of the state machine's ``query``.  Waits while that raises NotYet."""
-        return self._caller.ask(timeout, partial(self._inner.query, copy_of(question)))
+        return self._caller.ask(timeout, partial(self._inner.query, copy_of(question), consistency=consistency))
 
     def read_index(self, *, timeout: Duration | None = None) -> trio_raft.LogIndex:
         """Return a log index that covers every write that completed before this call."""
