@@ -528,6 +528,11 @@ class Config:
     accept_replay: int = 0
     """Replay the entries up to this index without a check, and accept the new result, although it changes what was
     acknowledged.  The error that refuses a replay names the index.  Later entries are checked as usual."""
+    switch_interval: float = attrs.field(default=0.00025, converter=as_seconds_leniently)
+    """Seconds, from 0.00001 to 0.005.  While the node is open, ``sys.setswitchinterval`` has this value in the whole
+    process, unless the program sets its own.  0 leaves Python's 5 ms.  Beside a thread that computes, each system call
+    of the node waits so long for the GIL.
+    Larger: such threads slow the node more.  Smaller: several of them lose more time to switching."""
 
     def __attrs_post_init__(self) -> None:
         for name in ("forwarding", "insecure", "io_uring"):
@@ -550,6 +555,8 @@ class Config:
         for name in ("max_clients", "accept_replay"):
             if not _is_count(getattr(self, name), lowest=0):
                 raise must_be(name, "a whole number and at least 0", getattr(self, name))
+        if not _is_duration(self.switch_interval) or not _is_switch_interval(self.switch_interval):
+            raise _wrong_number("switch_interval", "0, or from 0.00001 to 0.005 seconds", self.switch_interval)
         for name, kind in (("timeouts", Timeouts), ("limits", Limits), ("snapshots", Snapshots)):
             expected = f"trio_raft.{kind.__name__}(...) (Config.from_mapping takes plain tables)"
             require(name, getattr(self, name), kind, expected)
@@ -637,6 +644,11 @@ def _read_toml(path: Path) -> dict[str, object]:
         problem = f"{path} is not valid TOML: {error}"
     # Not chained: those errors hold the whole file, which may contain a key.
     raise ConfigurationError("", problem)
+
+
+def _is_switch_interval(seconds: float) -> bool:
+    """With a shorter one, threads do little but switch."""
+    return seconds == 0 or 0.00001 <= seconds <= 0.005
 
 
 def _is_duration(value: object) -> bool:

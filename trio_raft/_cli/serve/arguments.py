@@ -36,7 +36,7 @@ _SERVE_FLAGS = {
 }
 
 _OTHER_SETTINGS = {
-    "": "admission automatic_voters forwarding io_uring accept_replay",
+    "": "admission automatic_voters forwarding io_uring accept_replay switch_interval",
     "tls.": "certificate key authority required",
     "timeouts.": "heartbeat_timeout election_timeout leader_lease_timeout commit_timeout disk_stall_timeout "
     "request_timeout replication_stall_timeout outcome_timeout dial_timeout frame_timeout "
