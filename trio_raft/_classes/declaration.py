@@ -15,6 +15,10 @@ from trio_raft._classes.snapshots import Attribute, State
 from trio_raft._values.annotations import annotations_of
 from trio_raft._values.hints import Hint
 from trio_raft._values.method_calls import Command, MethodCalls, Query, Shadowed, Signature
+from trio_raft._values.plain import PRIMITIVES
+
+_INTEGERS = range(-(1 << 63), 1 << 64)
+"""Those of msgpack."""
 
 
 @attrs.frozen(eq=False)
@@ -22,6 +26,21 @@ class TypedMethod:
     method: Method
     signature: Signature
     results: ResultCodec
+    primitives: dict[str, type]
+    """The parameters that are declared as one, with their types."""
+
+    def is_plain(self, call: object) -> bool:
+        """Is it certain that encoding and decoding would give the same arguments, and that they cannot change?"""
+        primitives = self.primitives
+        for name, value in call.__dict__.items():
+            kind = type(value)
+            if kind is not primitives.get(name):
+                return False
+            if kind is int and value not in _INTEGERS:
+                return False
+            if kind is str and not value.isascii():  # It may have a lone surrogate.
+                return False
+        return True
 
 
 class Declaration:
@@ -69,7 +88,8 @@ class Declaration:
         with _named(f"the result of {method.title}"):
             results = self._result_codec(result, f"{method.title} {done}, but its result")
         signature = Signature(method.call_class, frozenset(each.title for _, each in definitions), parameters, defaults)
-        return TypedMethod(method, signature, results)
+        primitives = {name: hint.kind for name, hint in parameters.items() if hint.origin in PRIMITIVES}
+        return TypedMethod(method, signature, results, primitives)
 
     def _by_call_class(self, kind: type[Any]) -> dict[type, TypedMethod]:
         return {each.method.call_class: each for each in self.methods.values() if each.method.kind is kind}

@@ -171,18 +171,15 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     def query(self, question: Query[Any], /) -> Any:
         """Call the query's method.  Only a node should call this: it returns most answers encoded."""
         declaration: Declaration = self.__raft_declaration__
-        # As a client would send it: a node has not checked the types, and the method must not get a shared default.
-        question = declaration.query_codec.decode(declaration.query_codec.encode(question))
-        typed = declaration.queries[question.__class__]
+        typed = declaration.queries.get(question.__class__)
+        if typed is None or not typed.is_plain(question):
+            # As a client would send it: a node has not checked the types, and the method must not get a shared default.
+            question = declaration.query_codec.decode(declaration.query_codec.encode(question))
+            typed = declaration.queries[question.__class__]
+        if not declaration.attributes:
+            return _answer(self, declaration, typed, question)
         with self._raft_guard.watching(typed.method.title, vars(self)):
-            try:
-                result = typed.method.run(self, question)
-                data = None if result.__class__ in typed.results.plain_results else typed.results.prepare(result)
-            except Exception as error:
-                if isinstance(error, NotYet) or is_of_this_host(error, has_second_format=False):
-                    raise
-                raise rejection_for(error, typed.method, declaration.logged_failures)  # noqa: B904
-            return result if data is None else declaration.result_class(typed.method.name, data)
+            return _answer(self, declaration, typed, question)
 
     def switch_version(self, entry: Committed[None]) -> None:
         """Define this to migrate the state: see ``StateMachine.switch_version``."""
@@ -233,6 +230,17 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
 
 _set_entry = vars(Replicated)["_raft_entry"].__set__
 _set_guard = vars(Replicated)["_raft_guard"].__set__
+
+
+def _answer(machine: Replicated, declaration: Declaration, typed: TypedMethod, question: Query[Any]) -> Any:
+    try:
+        result = typed.method.run(machine, question)
+        data = None if result.__class__ in typed.results.plain_results else typed.results.prepare(result)
+    except Exception as error:
+        if isinstance(error, NotYet) or is_of_this_host(error, has_second_format=False):
+            raise
+        raise rejection_for(error, typed.method, declaration.logged_failures)  # noqa: B904  # It has its cause.
+    return result if data is None else declaration.result_class(typed.method.name, data)
 
 
 def _require_known(cls: type, name: str) -> None:

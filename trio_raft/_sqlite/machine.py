@@ -187,9 +187,12 @@ class ReplicatedSQLite(Replicated):
         return self._raft_open().read(time, self._raft_view)
 
     def _raft_view(self, pin: "Pin") -> Self:
-        view = self.__new__(type(self))
-        vars(view).update(vars(self), state_version=pin.version)
-        object.__setattr__(view, "_raft_pin", pin)
+        """Made for each query, so it leaves out what only commands and annotated attributes need."""
+        view = object.__new__(type(self))
+        view.__dict__.update(self.__dict__, state_version=pin.version)
+        for clear in _SLOT_SETTERS:
+            clear(view, None)
+        _set_pin(view, pin)
         return view
 
     def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
@@ -241,6 +244,10 @@ class ReplicatedSQLite(Replicated):
         database = Database(Definition(name, self._raft_path, scripts, self.connection_opened, self.max_command_steps))
         object.__setattr__(self, "_raft_database", database)
         return database
+
+
+_SLOT_SETTERS = tuple(getattr(ReplicatedSQLite, name).__set__ for name in ReplicatedSQLite.__raft_slots__)
+_set_pin = vars(ReplicatedSQLite)["_raft_pin"].__set__
 
 
 def _check_class(cls: type[ReplicatedSQLite]) -> None:

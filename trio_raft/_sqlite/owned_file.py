@@ -59,6 +59,8 @@ class OwnedFile:
         self._db = db
         self._notes = notes
         self._wal = Path(f"{db.path.resolve()}-wal")
+        self._names = os.fsencode(db.path), os.fsencode(self._wal)
+        """Each query looks at both files, and a ``Path`` would take twice as long."""
         self._main = db.path.stat()
         """As it was when we last knew its pages."""
         self._low = Stage(0, 0)
@@ -150,8 +152,7 @@ class OwnedFile:
     def require_in_place(self) -> int:
         """Raises OSError if somebody has replaced the file or its WAL.  Returns the WAL's size.  For any thread."""
         try:
-            main = self._db.path.stat()
-            wal = self._wal.stat()
+            main, wal = map(os.stat, self._names)
         except FileNotFoundError:
             self._is_replaced = True
         else:
