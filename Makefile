@@ -132,6 +132,7 @@ compare: $(WITH)-test
 	@$(RUN) benchmarks/compare.py fleet
 	@$(RUN) benchmarks/compare.py replicated --loads hand-written,pysyncobj
 	@$(RUN) benchmarks/compare.py sqlite --loads inserts,reads,long-query
+	@$(RUN) benchmarks/compare.py embedded
 
 # Both suites. Tracing makes the longest simulations several times as slow.
 coverage: $(WITH)-dev $(WITH)-test-etcd

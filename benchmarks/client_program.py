@@ -6,23 +6,27 @@ A program names its state machine and its calls in a ``Workload``, and passes th
 
 import argparse
 import asyncio
-import json
-import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Any
 
 import attrs
 import trio
-from node_program import Answer, Request, RequestFailed, summary, tune_garbage_collector
+from node_program import (
+    Answer,
+    Job,
+    Request,
+    RequestFailed,
+    RunAll,
+    all_on_trio,
+    serve_requests_in_thread,
+    summary,
+    tune_garbage_collector,
+)
 
 import trio_raft
 import trio_raft.aio
-
-Job = Callable[[int], Coroutine[Any, Any, object]]
-"""The work of one task, which gets its number."""
-
 
 AnyClient = Any
 """A client or a store, for Trio or for asyncio."""
@@ -51,8 +55,7 @@ class Loop:
 
     open_client: Callable[..., AbstractAsyncContextManager[Any]]
     in_thread: Callable[[Callable[[], str]], Awaitable[str]]
-    run_all: Callable[[Job, int], Awaitable[None]]
-    """Runs so many tasks to their end."""
+    run_all: RunAll
     in_background: Callable[[Job, int], AbstractAsyncContextManager[None]]
     """Runs so many tasks for the length of a block, then cancels them."""
 
@@ -71,12 +74,7 @@ class Driver:
     async def serve(self) -> None:
         """Answer one request after the other until standard input ends."""
         async with self._connections, self._waiting:
-            while line := await self._loop.in_thread(sys.stdin.readline):
-                try:
-                    answer = await self._handle(json.loads(line))
-                except RequestFailed as problem:
-                    answer = {"error": str(problem)}
-                print(json.dumps(answer), flush=True)
+            await serve_requests_in_thread(self._handle, self._loop.in_thread)
 
     async def _handle(self, request: Request) -> Answer:
         match request["do"]:
@@ -151,16 +149,10 @@ class Driver:
         await self._waiting.enter_async_context(self._loop.in_background(waiter, count))
 
 
-async def _all_on_trio(job: Job, count: int) -> None:
-    async with trio.open_nursery() as nursery:
-        for number in range(count):
-            nursery.start_soon(job, number)
-
-
 @asynccontextmanager
 async def _background_on_trio(job: Job, count: int) -> AsyncIterator[None]:
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_all_on_trio, job, count)
+        nursery.start_soon(all_on_trio, job, count)
         yield
         nursery.cancel_scope.cancel()
 
@@ -182,7 +174,7 @@ async def _background_on_asyncio(job: Job, count: int) -> AsyncIterator[None]:
 TRIO = Loop(
     open_client=trio_raft.open_client,
     in_thread=trio.to_thread.run_sync,
-    run_all=_all_on_trio,
+    run_all=all_on_trio,
     in_background=_background_on_trio,
 )
 

@@ -9,7 +9,7 @@ Columns:
                              run in a separate client process
   others_percent             the part of the machine that other programs used meanwhile
   figure, lowest, highest    for clients: per_second divided by its_per_second within one round, or KiB; the median
-                             and the extremes. For store, fleet, schedules, workers, replicated, sqlite and
+                             and the extremes. For store, fleet, schedules, workers, replicated, sqlite, embedded and
                              gateway-watchers: the column ours divided by the column its. For gateway: trio_raft's
                              per_second divided by etcd's, or in a baseline's row by the baseline's
   member_cpu_us              processor time per request of the member that the callers are connected to
@@ -54,7 +54,7 @@ from comparison.program import (
 from comparison.queue_peers import ARQ, PGQUEUER
 from comparison.replicated import PYSYNCOBJ
 from comparison.sqlite import DQLITE
-from comparison.systems import ETCD, HASHICORP, SKELETON, SUBJECT, System, baseline, etcd_at, hashicorp_at
+from comparison.systems import BASELINE, ETCD, HASHICORP, SKELETON, SUBJECT, System, baseline, etcd_at, hashicorp_at
 from comparison.tables import Row
 
 SYSTEMS = {system.name: system for system in (SUBJECT, SKELETON, HASHICORP, ETCD, ARQ, PGQUEUER, PYSYNCOBJ, DQLITE)}
@@ -79,8 +79,7 @@ async def run(arguments: argparse.Namespace) -> int:
     systems = installed([measure.adapt(system) for system in chosen])
     if not systems:
         return WRONG_INPUT
-    if arguments.baseline is not None:
-        systems.append(measure.adapt(baseline(arguments.baseline)))
+    systems += [measure.adapt(system) for system in baselines(arguments.baseline)]
     try:
         versions = {system.name: version for system in systems if (version := await system.version())}
     except BenchmarkFailed as failure:
@@ -120,6 +119,13 @@ def with_given_programs(systems: Sequence[System], arguments: argparse.Namespace
     """Replace the installed peers with those that the command line gives by their path."""
     given = {ETCD: [arguments.etcd or ETCD], HASHICORP: arguments.hashicorp or [HASHICORP]}
     return [each for system in systems for each in given.get(system, [system])]
+
+
+def baselines(checkouts: Sequence[Path]) -> list[System]:
+    """If there are several, their names have their paths."""
+    if len(checkouts) == 1:
+        return [baseline(checkouts[0])]
+    return [baseline(checkout, f"{BASELINE} {checkout}") for checkout in checkouts]
 
 
 def installed(systems: Sequence[System]) -> list[System]:
@@ -198,13 +204,13 @@ def read_arguments() -> argparse.Namespace:
         action="append",
         metavar="LABEL=PATH",
         help="a program on hashicorp/raft, instead of the installed one; the label names its version. If it is given "
-        "several times, all take turns, and overview compares with the fastest under each load",
+        "several times, all take turns, and overview and embedded compare with the fastest under each load",
     )
     parser.add_argument(
         "--loads",
         metavar="NAME,...",
         help="; ".join(f"for {name}, among {', '.join(each.loads)}" for name, each in MEASURES.items() if each.loads)
-        + " (default: all but limit)",
+        + " (default: all but limit; for embedded the first three)",
     )
     parser.add_argument(
         "--callers",
@@ -219,14 +225,14 @@ def read_arguments() -> argparse.Namespace:
         type=count,
         metavar="N",
         help="number of rounds (default: 4, overview, fleet, schedules, workers, replicated and sqlite 3, "
-        "clients and crowd 5, failover 10, certificates 21, store-size and store-jobs 1)",
+        "clients and crowd 5, failover 10, embedded 11, certificates 21, store-size and store-jobs 1)",
     )
     parser.add_argument(
         "--seconds",
         type=positive,
         metavar="S",
         help="time of each measurement (default: 2, clients, crowd, fleet, schedules, workers, replicated, sqlite, "
-        "store-size and store-jobs 1, certificates 0.4)",
+        "store-size and store-jobs 1, certificates 0.4, embedded 0.3)",
     )
     parser.add_argument("--minutes", type=positive, default=60.0, metavar="M", help="store-steady only (default: 60)")
     parser.add_argument(
@@ -265,8 +271,10 @@ def read_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--baseline",
         type=Path,
+        action="append",
+        default=[],
         metavar="DIRECTORY",
-        help=f"{with_baseline} only: another checkout of trio_raft, which also takes turns",
+        help=f"{with_baseline} only: another checkout of trio_raft, which also takes turns; embedded takes several",
     )
     add_common_options(parser)
     parser.add_argument(
@@ -276,8 +284,10 @@ def read_arguments() -> argparse.Namespace:
     )
     arguments = parser.parse_args()
     measure = MEASURES[arguments.measure]
-    if (other := arguments.baseline) and not (measure.takes_baseline and (other / "trio_raft").is_dir()):
+    if not all(measure.takes_baseline and (other / "trio_raft").is_dir() for other in arguments.baseline):
         parser.error(f"argument --baseline: only for {with_baseline}; it must contain the package trio_raft")
+    if len(arguments.baseline) > 1 and not measure.takes_several_baselines:
+        parser.error(f"argument --baseline: {arguments.measure} takes only one")
     if arguments.keys < 1:
         parser.error("argument --keys: must be a positive number")
     if arguments.processes < 3:

@@ -4,22 +4,34 @@ Requests and answers are JSON objects, one per line; each request is answered be
 run in the node's process and only propose and note the time, so that the benchmark measures the library.
 """
 
+import argparse
 import gc
 import itertools
 import json
 import os
 import sys
+import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from typing import Any
 
 import trio
 
 KEY_BYTES = 8
 DISTINCT_KEYS = 4096
+PACED_WRITERS = 16
+"""As many threads as the guide to web applications gives a worker."""
 
 Request = dict[str, Any]
 Answer = dict[str, Any]
+
+Job = Callable[[int], Coroutine[Any, Any, object]]
+"""The work of one task, which gets its number."""
+
+RunAll = Callable[[Job, int], Awaitable[None]]
+"""Runs so many tasks to their end."""
 
 
 class RequestFailed(Exception):
@@ -44,6 +56,11 @@ def given_settings(group: str) -> dict[str, Any]:
     return {name: int(text) if text.isdecimal() else text for name, text in texts.items() if text}
 
 
+def add_settings_option(parser: argparse.ArgumentParser) -> None:
+    """Add ``--settings``, whose value is for ``Config(**settings)``."""
+    parser.add_argument("--settings", type=json.loads, default={}, metavar="JSON", help="further fields of Config")
+
+
 async def serve_requests(handle: Callable[[Request], Awaitable[Answer]]) -> None:
     """Answer one request after the other until standard input ends."""
     # Duplicates, because the streams close their descriptors, and the interpreter needs its own until the end.
@@ -53,21 +70,64 @@ async def serve_requests(handle: Callable[[Request], Awaitable[Answer]]) -> None
     async for chunk in requests:
         *lines, unfinished = (unfinished + chunk).split(b"\n")
         for line in lines:
-            try:
-                answer = await handle(json.loads(line))
-            except RequestFailed as problem:
-                answer = {"error": str(problem)}
+            with answering(line) as (request, answer):
+                answer.update(await handle(request))
             await answers.send_all(json.dumps(answer).encode() + b"\n")
+
+
+async def serve_requests_in_thread(
+    handle: Callable[[Request], Awaitable[Answer]], in_thread: Callable[[Callable[[], str]], Awaitable[str]]
+) -> None:
+    """The same on any event loop: a thread waits for the next request."""
+    while line := await in_thread(sys.stdin.readline):
+        with answering(line) as (request, answer):
+            answer.update(await handle(request))
+        print(json.dumps(answer), flush=True)
 
 
 def serve_plain_requests(handle: Callable[[Request], Answer]) -> None:
     """The same for a program without async."""
     for line in sys.stdin:
-        try:
-            answer = handle(json.loads(line))
-        except RequestFailed as problem:
-            answer = {"error": str(problem)}
+        with answering(line) as (request, answer):
+            answer.update(handle(request))
         print(json.dumps(answer), flush=True)
+
+
+@contextmanager
+def answering(line: str | bytes) -> Iterator[tuple[Request, Answer]]:
+    """The request, and an answer to fill in. A failure of the block goes into the answer."""
+    request: Request = json.loads(line)
+    answer: Answer = {}
+    try:
+        with busy_threads(request.get("threads", 0), answer):
+            yield request, answer
+    except RequestFailed as problem:
+        answer["error"] = str(problem)
+
+
+@contextmanager
+def busy_threads(count: int, answer: Answer) -> Iterator[None]:
+    """Let so many threads compute during the block. If there are any, add their ``work_per_second`` to the answer."""
+    done = [0] * count
+    is_over = threading.Event()
+
+    def compute(number: int) -> None:
+        while not is_over.is_set():
+            sum(n * n for n in range(1000))
+            done[number] += 1
+
+    threads = [threading.Thread(target=compute, args=(number,), daemon=True) for number in range(count)]
+    for thread in threads:
+        thread.start()
+    began, done_before = time.perf_counter(), sum(done)
+    try:
+        yield
+        if threads:
+            answer["work_per_second"] = (sum(done) - done_before) / (time.perf_counter() - began)
+    finally:
+        is_over.set()
+        for thread in threads:
+            thread.join()
 
 
 def distinct_commands(command_bytes: int) -> list[bytes]:
@@ -78,8 +138,20 @@ def distinct_commands(command_bytes: int) -> list[bytes]:
     return [b"%08d" % number + padding for number in range(count)]
 
 
+async def all_on_trio(job: Job, count: int) -> None:
+    """Run so many tasks to their end."""
+    async with trio.open_nursery() as nursery:
+        for number in range(count):
+            nursery.start_soon(job, number)
+
+
 async def propose_in_loops(
-    propose: Callable[[bytes], Awaitable[object]], *, callers: int, seconds: float, command_bytes: int
+    propose: Callable[[bytes], Awaitable[object]],
+    *,
+    callers: int,
+    seconds: float,
+    command_bytes: int,
+    run_all: RunAll = all_on_trio,
 ) -> Answer:
     """Run callers for some seconds. Each proposes its next command when the last one was applied."""
     commands = distinct_commands(command_bytes)
@@ -98,9 +170,7 @@ async def propose_in_loops(
             sent_at = done_at
             number += callers
 
-    async with trio.open_nursery() as nursery:
-        for number in range(callers):
-            nursery.start_soon(caller, number)
+    await run_all(caller, callers)
     return summary(latencies, time.perf_counter() - began)
 
 
@@ -115,13 +185,35 @@ def write_in_loop(write: Callable[[bytes], object], *, seconds: float, command_b
     return summary(latencies, time.perf_counter() - began)
 
 
+def write_at_rate(write: Callable[[bytes], object], *, rate: int, seconds: float, command_bytes: int) -> Answer:
+    """Begin so many writes each second, from several threads, so that slow writes do not lower the rate."""
+    commands = itertools.cycle(distinct_commands(command_bytes))
+
+    def latency_of(command: bytes, due_at: float) -> float:
+        write(command)
+        return time.perf_counter() - due_at
+
+    def sleep_until(moment: float) -> None:
+        time.sleep(max(0, moment - time.perf_counter()))
+
+    began = time.perf_counter()
+    with ThreadPoolExecutor(PACED_WRITERS) as writers:
+        writes = []
+        for number in range(round(rate * seconds)):
+            due_at = began + number / rate
+            sleep_until(due_at)
+            writes.append(writers.submit(latency_of, next(commands), due_at))
+        sleep_until(began + seconds)
+        return summary([each.result() for each in writes], time.perf_counter() - began)
+
+
 def summary(latencies: list[float], elapsed: float) -> Answer:
     """The answer to a request that writes."""
-    latencies.sort()
+    ordered = sorted(latencies) or [0.0]
     return {
         "writes": len(latencies),
         "seconds": elapsed,
-        "p50_ms": 1000 * latencies[len(latencies) // 2],
-        "p99_ms": 1000 * latencies[len(latencies) * 99 // 100],
-        "max_ms": 1000 * latencies[-1],
+        "p50_ms": 1000 * ordered[len(ordered) // 2],
+        "p99_ms": 1000 * ordered[len(ordered) * 99 // 100],
+        "max_ms": 1000 * ordered[-1],
     }

@@ -5,13 +5,11 @@ It answers the request ``call`` of ``comparison/outside.py``, for ``put`` and ``
 
 import argparse
 import importlib
-import json
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from node_program import KEY_BYTES, Answer, summary, tune_garbage_collector
+from node_program import KEY_BYTES, Answer, serve_plain_requests, summary, tune_garbage_collector
 
 import trio_raft.sync
 
@@ -70,8 +68,7 @@ def main() -> None:
     with systems[arguments.system](arguments.address, key, value) as calls:
         calls["put"]()
         tune_garbage_collector()
-        for request in map(json.loads, sys.stdin):
-            print(json.dumps(repeat(calls[request["call"]], request["seconds"])), flush=True)
+        serve_plain_requests(lambda request: repeat(calls[request["call"]], request["seconds"]))
 
 
 if __name__ == "__main__":

@@ -1,10 +1,16 @@
-"""A node with a ``ReplicatedSQLite``, for ``compare.py sqlite``. ``comparison/sqlite.py`` describes the requests."""
+"""A node with a ``ReplicatedSQLite``, for ``compare.py sqlite`` and ``embedded``.
+
+``comparison/sqlite.py`` describes the requests.
+"""
 
 import argparse
+import inspect
 import itertools
 import os
 import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import trio
 from node_program import (
@@ -14,15 +20,21 @@ from node_program import (
     RequestFailed,
     given_settings,
     propose_in_loops,
+    serve_plain_requests,
     serve_requests,
     summary,
     tune_garbage_collector,
+    write_in_loop,
 )
 
 import trio_raft
+import trio_raft.sync
 
 ROWS_PER_COMMAND = 100
 LOADERS = 4
+
+HAS_QUICK_QUERIES = "quick" in inspect.signature(trio_raft.query).parameters
+"""Release 0.6.0 may be the baseline. It has none, and its ``query`` takes no consistency."""
 
 LONG_QUERY = """
     with recursive steps (step) as (select 1 union all select step + 1 from steps where step < ?)
@@ -50,6 +62,14 @@ class Items(trio_raft.ReplicatedSQLite):
         """The value of a row."""
         value: bytes = self.db.execute("select value from items where id = ?", (number,)).fetchone()[0]
         return value
+
+    if TYPE_CHECKING or HAS_QUICK_QUERIES:
+
+        @trio_raft.query(quick=True)
+        def get_quickly(self, number: int) -> bytes:
+            """The same, declared quick."""
+            value: bytes = self.db.execute("select value from items where id = ?", (number,)).fetchone()[0]
+            return value
 
     @trio_raft.query
     def last_id(self) -> int:
@@ -93,7 +113,10 @@ async def handle(node: ItemsNode, request: Request) -> Answer:
             load = {name: request[name] for name in ("callers", "seconds", "command_bytes")}
             return await propose_in_loops(lambda value: node.propose(Items.insert(value)), **load)
         case "read":
-            return await read_in_loops(node, request)
+            load = {name: request[name] for name in ("callers", "seconds", "command_bytes")}
+            return await propose_in_loops(point_read(node, request), **load)
+        case "features":
+            return {"quick": HAS_QUICK_QUERIES}
         case "long query":
             return await insert_beside_query(node, steps=request["count"], value_bytes=request["command_bytes"])
         case "catch up":
@@ -104,6 +127,32 @@ async def handle(node: ItemsNode, request: Request) -> Answer:
             return {"diverged": verification.diverged, "missing": verification.missing}
         case unknown:
             raise RequestFailed(f"unknown request {unknown!r}")
+
+
+def serve_plain(config: trio_raft.Config, path: Path) -> None:
+    """Run the node without async. It has one caller, and answers only the requests for rates."""
+    with trio_raft.sync.open_node(config, Items(path)) as node:
+
+        def handle_request(request: Request) -> Answer:
+            match request["do"]:
+                case "leader":
+                    return {"leader": node.wait_leader()}
+                case "usage":
+                    return {"term": node.term}
+                case "fill":
+                    for values in random_values(rows=request["count"], value_bytes=request["command_bytes"]):
+                        node.propose(Items.insert_many(values))
+                    return {}
+                case "insert":
+                    load = {name: request[name] for name in ("seconds", "command_bytes")}
+                    return write_in_loop(lambda value: node.propose(Items.insert(value)), **load)
+                case "read":
+                    load = {name: request[name] for name in ("seconds", "command_bytes")}
+                    return write_in_loop(point_read(node, request), **load)
+                case unknown:
+                    raise RequestFailed(f"unknown request {unknown!r}")
+
+        serve_plain_requests(handle_request)
 
 
 def usage(node: ItemsNode) -> Answer:
@@ -121,12 +170,11 @@ def usage(node: ItemsNode) -> Answer:
 
 async def fill(node: ItemsNode, *, rows: int, value_bytes: int) -> None:
     """Add rows of random bytes. The sessions go on through an election."""
-    starts = iter(range(0, rows, ROWS_PER_COMMAND))
+    batches = random_values(rows=rows, value_bytes=value_bytes)
 
     async def load() -> None:
         async with node.session() as session:
-            for start in starts:
-                values = [os.urandom(value_bytes) for _ in range(min(ROWS_PER_COMMAND, rows - start))]
+            for values in batches:
                 await session.propose(Items.insert_many(values))
 
     async with trio.open_nursery() as nursery:
@@ -134,19 +182,24 @@ async def fill(node: ItemsNode, *, rows: int, value_bytes: int) -> None:
             nursery.start_soon(load)
 
 
-async def read_in_loops(node: ItemsNode, request: Request) -> Answer:
-    """Let callers read the first rows in turn."""
+def random_values(*, rows: int, value_bytes: int) -> Iterator[list[bytes]]:
+    """The values of so many rows, in a list for each command."""
+    for start in range(0, rows, ROWS_PER_COMMAND):
+        yield [os.urandom(value_bytes) for _ in range(min(ROWS_PER_COMMAND, rows - start))]
+
+
+def point_read(node: ItemsNode | trio_raft.sync.Node[Items], request: Request) -> Callable[[bytes], Any]:
+    """A call that reads the next of the first rows. On Trio, its result is awaited."""
+    if request["quick"] and not HAS_QUICK_QUERIES:
+        raise RequestFailed("this version of trio_raft has no quick queries")
     numbers = itertools.cycle(range(1, DISTINCT_KEYS + 1))
-
-    async def query(_: bytes) -> bytes:
-        return await node.query(Items.get(next(numbers)))
-
-    async def read_with_lease(_: bytes) -> bytes:
-        number = next(numbers)
-        return await node.read(lambda items: items.get(number), consistency="lease")
-
-    load = {name: request[name] for name in ("callers", "seconds", "command_bytes")}
-    return await propose_in_loops(read_with_lease if request["consistency"] == "lease" else query, **load)
+    get = Items.get_quickly if request["quick"] else Items.get
+    consistency = request["consistency"]
+    if consistency == "linearizable":
+        return lambda _: node.query(get(next(numbers)))
+    if HAS_QUICK_QUERIES:
+        return lambda _: node.query(get(next(numbers)), consistency=consistency)
+    return lambda _: node.read(lambda items: items.get(next(numbers)), consistency=consistency)
 
 
 async def insert_beside_query(node: ItemsNode, *, steps: int, value_bytes: int) -> Answer:
@@ -178,6 +231,7 @@ def main() -> None:
     parser.add_argument("node_id")
     parser.add_argument("members", nargs="+", metavar="ID=HOST:PORT", help="all members, including this one")
     parser.add_argument("--directory", type=Path, required=True, help="for the database and the data directory")
+    parser.add_argument("--plain", action="store_true", help="use trio_raft.sync")
     arguments = parser.parse_args()
     arguments.directory.mkdir(exist_ok=True)
     config = trio_raft.Config(
@@ -189,7 +243,10 @@ def main() -> None:
         limits=trio_raft.Limits(**given_settings("limits")),
     )
     tune_garbage_collector()
-    trio.run(serve, config, arguments.directory / "items.db")
+    if arguments.plain:
+        serve_plain(config, arguments.directory / "items.db")
+    else:
+        trio.run(serve, config, arguments.directory / "items.db")
 
 
 if __name__ == "__main__":

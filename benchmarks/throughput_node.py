@@ -15,6 +15,7 @@ from node_program import (
     Answer,
     Request,
     RequestFailed,
+    add_settings_option,
     distinct_commands,
     given_settings,
     propose_in_loops,
@@ -160,6 +161,7 @@ def main() -> None:
     parser.add_argument("members", nargs="+", metavar="ID=HOST:PORT", help="all members, including this one")
     parser.add_argument("--directory", type=Path, required=True, help="the data directory of this node")
     parser.add_argument("--max-clients", type=int, default=0, metavar="N", help="serve so many clients (default: 0)")
+    add_settings_option(parser)
     arguments = parser.parse_args()
     config = trio_raft.Config(
         node_id=arguments.node_id,
@@ -169,6 +171,7 @@ def main() -> None:
         timeouts=trio_raft.Timeouts(**given_settings("timeouts")),
         limits=trio_raft.Limits(**given_settings("limits")),
         max_clients=arguments.max_clients,
+        **arguments.settings,
     )
     try:
         tune_garbage_collector()

@@ -9,6 +9,7 @@ from . import (
     certificates,
     clients,
     crowd,
+    embedded,
     failover,
     fleet,
     gateway,
@@ -54,6 +55,7 @@ class Measure:
     loads: Sequence[str] = ()
     """Those among which ``--loads`` chooses."""
     takes_baseline: bool = False
+    takes_several_baselines: bool = False
     rounds: int = 4
     seconds: float = 2.0
     show: Callable[[Sequence[Row], Mapping[str, str]], None] = print_table
@@ -104,6 +106,18 @@ MEASURES = {
         takes_baseline=True,
         rounds=3,
         seconds=1.0,
+    ),
+    "embedded": Measure(
+        summary="a node beside busy threads, point reads beside dqlite, lone writes; with goals; ignores --callers",
+        measure=embedded.measure,
+        summarise=embedded.summarise,
+        columns=embedded.COLUMNS,
+        systems=(SUBJECT, sqlite.DQLITE, HASHICORP),
+        loads=embedded.LOADS,
+        takes_baseline=True,
+        takes_several_baselines=True,
+        rounds=11,
+        seconds=0.3,
     ),
     "store": Measure(
         summary="writes, gets, locks, watches and jobs of the store beside etcd; --loads chooses among them",

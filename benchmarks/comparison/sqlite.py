@@ -7,12 +7,18 @@
     {"do": "insert", "callers": 64,     as for ``propose``. dqlite's callers share so many connections, and it adds
      "seconds": 1.0, "connections": 1,  ``busy``: how often an insert failed as busy, and was repeated
      "command_bytes": 100}
-    {"do": "read", …,                   the same for reads of the first 4,096 rows. dqlite ignores the consistency
-     "consistency": "lease"}
+    {"do": "read", …,                   the same for reads of the first 4,096 rows. dqlite ignores the consistency,
+     "consistency": "lease",            and whether the query is declared quick
+     "quick": true}
     {"do": "long query", "count": 9999, as for ``propose``: one caller inserts while a query reads so many rows.
      "command_bytes": 100}              ``seconds`` is the time of the query
+
+Only ``sqlite_node.py`` answers::
+
+    {"do": "features"}                  {"quick": …}: whether its version of trio_raft has quick queries
 """
 
+import itertools
 import statistics
 import sys
 from collections.abc import Sequence
@@ -99,7 +105,8 @@ async def _ask(plan: Plan, turn: Turn, do: str, **request: object) -> Answer:
 async def _prepare(plan: Plan, turn: Turn) -> None:
     await _ask(plan, turn, "fill", count=ROWS)
     for do in ("insert", "read"):
-        await _ask(plan, turn, do, callers=4, connections=1, consistency="linearizable", seconds=plan.warm_up_seconds)
+        load = {"callers": 4, "connections": 1, "consistency": "linearizable", "quick": False}
+        await _ask(plan, turn, do, seconds=plan.warm_up_seconds, **load)
 
 
 async def _measure_rates(plan: Plan, loads: Sequence[str], turn: Turn) -> None:
@@ -113,22 +120,27 @@ async def _measure_rates(plan: Plan, loads: Sequence[str], turn: Turn) -> None:
             if "reads" in loads and turn.system == DQLITE:
                 await measure_rate("read")
             elif "reads" in loads:
-                for consistency in CONSISTENCIES:
-                    await measure_rate("read", consistency=consistency)
+                declarations = (False, True) if (await _ask(plan, turn, "features"))["quick"] else (False,)
+                for consistency, quick in itertools.product(CONSISTENCIES, declarations):
+                    await measure_rate(
+                        "read", read_in_words(consistency, quick=quick), consistency=consistency, quick=quick
+                    )
 
 
-async def _measure_rate(plan: Plan, turn: Turn, do: str, *, callers: int, connections: int, **labels: str) -> None:
+async def _measure_rate(
+    plan: Plan, turn: Turn, do: str, kind: str | None = None, *, callers: int, connections: int, **more: object
+) -> None:
     answer: Answer = {}
 
     async def load() -> Answer:
-        request = {"callers": callers, "connections": connections, "seconds": plan.seconds, **labels}
+        request = {"callers": callers, "connections": connections, "seconds": plan.seconds, **more}
         answer.update(await _ask(plan, turn, do, **request))
         return answer
 
     figures = await measure_request(turn.cluster, turn.leader, load, callers=callers, command_bytes=plan.command_bytes)
     figures["busy_per_second"] = answer.get("busy", 0) / answer["seconds"]
-    turn.record(figures, do=do, callers=callers, connections=connections, **labels)
-    variant = _connections_in_words(connections) if turn.system == DQLITE else labels.get("consistency")
+    turn.record({**figures, "kind": kind}, do=do, callers=callers, connections=connections)
+    variant = connections_in_words(connections) if turn.system == DQLITE else kind
     turn.report(f"{_rate_in_words(do, callers, variant)}: {figures['writes_per_second']:,.0f}")
 
 
@@ -168,25 +180,25 @@ def _rates(rows: Sequence[Row]) -> list[Row]:
         theirs = [row for row in rows if row["callers"] == callers and row["system"] == DQLITE.name]
         earlier = [row for row in rows if row["callers"] == callers and row["system"] == BASELINE]
         beside, best = _best_pool(theirs)
-        for consistency in dict.fromkeys(row.get("consistency") for row in ours) or [None]:
-            rates = _rates_with(consistency, ours)
-            row: Row = {"what": _rate_in_words(do, callers, consistency), "beside": beside, **side_by_side(rates, best)}
+        for kind in dict.fromkeys(row.get("kind") for row in ours) or [None]:
+            rates = _rates_with(kind, ours)
+            row: Row = {"what": _rate_in_words(do, callers, kind), "beside": beside, **side_by_side(rates, best)}
             has_goal = do == "insert" and callers in INSERT_GOALS
             table.append(at_least(INSERT_GOALS[callers], row) if has_goal else row)
-            if before := _rates_with(consistency, earlier):
+            if before := _rates_with(kind, earlier):
                 table.append(at_least(LEAST_OF_BASELINE, row | {"beside": BASELINE} | side_by_side(rates, before)))
         table += _busy_failures(theirs, callers)
     return table
 
 
-def _rates_with(consistency: object, rows: Sequence[Row]) -> dict[object, float]:
-    return by_round([row for row in rows if row.get("consistency") == consistency], "writes_per_second")
+def _rates_with(kind: object, rows: Sequence[Row]) -> dict[object, float]:
+    return by_round([row for row in rows if row.get("kind") == kind], "writes_per_second")
 
 
 def _pools(rows: Sequence[Row], figure: str) -> dict[str, dict[object, float]]:
     """A figure by round, for each of dqlite's pools."""
     sizes = dict.fromkeys(int(row["connections"] or 0) for row in rows)
-    return {f"{DQLITE.name}, {_connections_in_words(size)}": by_round(rows, figure, connections=size) for size in sizes}
+    return {f"{DQLITE.name}, {connections_in_words(size)}": by_round(rows, figure, connections=size) for size in sizes}
 
 
 def _best_pool(rows: Sequence[Row]) -> tuple[str | None, dict[object, float]]:
@@ -221,5 +233,11 @@ def _rate_in_words(do: str, callers: int, variant: object) -> str:
     return words if variant is None else f"{words}, {variant}"
 
 
-def _connections_in_words(connections: int) -> str:
+def read_in_words(consistency: str, *, quick: bool) -> str:
+    """For the name of a rate."""
+    return f"{consistency}, quick" if quick else consistency
+
+
+def connections_in_words(connections: int) -> str:
+    """For the name of a pool."""
     return "1 connection" if connections == 1 else f"{connections} connections"

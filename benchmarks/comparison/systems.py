@@ -254,10 +254,10 @@ ETCD = Etcd(
 BASELINE = "baseline"
 
 
-def baseline(checkout: Path) -> System:
+def baseline(checkout: Path, name: str = BASELINE) -> System:
     """The subject's programs on the package of another checkout."""
     python = ("env", f"PYTHONPATH={checkout.resolve()}", sys.executable)
-    return System(BASELINE, (*python, *SUBJECT.program[1:]), remark=f"trio_raft of {checkout}", python=python)
+    return System(name, (*python, *SUBJECT.program[1:]), remark=f"trio_raft of {checkout}", python=python)
 
 
 def etcd_at(program: Path) -> System:

@@ -60,6 +60,12 @@ def at_least(least: float, row: Row) -> Row:
     return {**row, "goal": f"≥ {least:g}", "met": None if figure is None else yes_or_no(float(figure) >= least)}
 
 
+def at_most(most: float, row: Row) -> Row:
+    """The same for an upper bound."""
+    figure = row["figure"]
+    return {**row, "goal": f"≤ {most:g}", "met": None if figure is None else yes_or_no(float(figure) <= most)}
+
+
 def percentile(numbers: Sequence[float], share: float) -> float:
     """The number below which this share of all numbers lies."""
     return sorted(numbers)[min(len(numbers) - 1, int(len(numbers) * share))]

@@ -12,7 +12,7 @@ from .machine import Meter, with_descendants
 from .queue_peers import ARQ, PGQUEUER, QueuePeer
 from .store import LEAST_OF_BASELINE, with_store
 from .systems import BASELINE, BENCHMARKS, EXTRA_SECONDS, SUBJECT
-from .tables import Row, at_least, by_round, side_by_side, yes_or_no
+from .tables import Row, at_least, at_most, by_round, side_by_side
 
 COLUMNS = {
     "members": "{:d}",
@@ -146,18 +146,9 @@ def summarise(rows: Sequence[Row]) -> list[Row]:
         beside_peers.append(at_least(LEAST[peer][concurrency], row) if concurrency in LEAST[peer] else row)
         if before:
             row = {**row, "beside": BASELINE, **side_by_side(ours, before)}
-            beside_baseline.append(_no_growth(row) if load == START else at_least(LEAST_OF_BASELINE, row))
+            beside_baseline.append(at_most(MOST_GROWTH, row) if load == START else at_least(LEAST_OF_BASELINE, row))
     table = beside_peers + beside_baseline
     if most := by_round(rows, "value", load=MEMORY):
         figures = side_by_side(most, by_round(rows, "after_a_tenth", load=MEMORY))
-        table.append(_no_growth({"members": 1, "load": MEMORY, "beside": "first tenth", **figures}))
+        table.append(at_most(MOST_GROWTH, {"members": 1, "load": MEMORY, "beside": "first tenth", **figures}))
     return table
-
-
-def _no_growth(row: Row) -> Row:
-    figure = row["figure"]
-    return {
-        **row,
-        "goal": f"≤ {MOST_GROWTH:g}",
-        "met": None if figure is None else yes_or_no(float(figure) <= MOST_GROWTH),
-    }

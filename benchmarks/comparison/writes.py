@@ -50,19 +50,23 @@ async def measure_request(
     after = await cluster.usage(leader)
     if before["term"] != after["term"]:
         raise BenchmarkFailed(f"the leader changed while {callers} callers were measured")
-    return {
+    calls = max(1, done["writes"])
+    figures: Row = {
         "writes_per_second": round(done["writes"] / done["seconds"], 1),
         "p50_ms": round(done["p50_ms"], 3),
         "p99_ms": round(done["p99_ms"], 3),
         "max_ms": round(done["max_ms"], 3),
         "entries_per_sync": _entries_per_sync(before, after),
-        "leader_cpu_us_per_command": round(spent.by_process[cluster.processes()[leader]] * 1e6 / done["writes"], 2),
-        "cpu_us_per_command": round(sum(spent.by_process.values()) * 1e6 / done["writes"], 2),
+        "leader_cpu_us_per_command": round(spent.by_process[cluster.processes()[leader]] * 1e6 / calls, 2),
+        "cpu_us_per_command": round(sum(spent.by_process.values()) * 1e6 / calls, 2),
         "others_percent": round(100 * spent.others_share, 1),
         "writes": done["writes"],
         "seconds": round(done["seconds"], 3),
         "command_bytes": command_bytes,
     }
+    if "work_per_second" in done:
+        figures["work_per_second"] = round(done["work_per_second"], 1)
+    return figures
 
 
 def _entries_per_sync(before: Mapping[str, float], after: Answer) -> float | None:

@@ -24,6 +24,7 @@ import trio
 from comparison import (
     clients,
     crowd,
+    embedded,
     fleet,
     gateway,
     gateway_watchers,
@@ -158,7 +159,7 @@ def test_every_measurement_has_a_run():
     assert set(MEASURES) == {
         *("clients", "nodes", "failover-silent", "store-size", "store-jobs", "store-steady", "store"),
         *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet", "certificates", "crowd"),
-        *("schedules", "replicated", "sqlite"),
+        *("schedules", "replicated", "sqlite", "embedded"),
     }
 
 
@@ -197,8 +198,9 @@ async def test_replicated_size(table, state):
 async def test_sqlite(table):
     """Without dqlite, only the slowest insert has a verdict."""
     rows = await table("sqlite", "--loads=inserts,reads,long-query", "--callers=4")
-    rates = ["inserts/s, 4 callers", "reads/s, 4 callers, linearizable", "reads/s, 4 callers, lease"]
-    assert [row["what"] for row in rows[:3]] == rates
+    kinds = ["linearizable", "linearizable, quick", "lease", "lease, quick"]
+    rates = ["inserts/s, 4 callers", *(f"reads/s, 4 callers, {kind}" for kind in kinds)]
+    assert [row["what"] for row in rows[:5]] == rates
     assert all(row["ours"] > 0 for row in rows)
     assert [row["what"] for row in rows if row.get("met")] == [sqlite.SLOWEST]
 
@@ -219,6 +221,14 @@ async def test_sqlite_of_dqlite(measure):
     assert found["versions"]["dqlite"]
     assert {"inserts/s, 2 callers", "reads/s, 2 callers", sqlite.SLOWEST} <= {row["what"] for row in found["table"]}
     assert all(row["its"] > 0 for row in found["table"])
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("load", embedded.LOADS)
+async def test_embedded(table, load):
+    rows = await table("embedded", f"--loads={load}")
+    assert {row["what"] for row in rows} == {ratio.ours.name for ratio in embedded.RATIOS[load]}
+    assert all(row["ours"] > 0 for row in rows)
 
 
 @pytest.mark.soak

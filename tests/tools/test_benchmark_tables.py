@@ -7,6 +7,7 @@ import pytest
 import throughput
 from comparison import (
     clients,
+    embedded,
     fleet,
     gateway,
     gateway_watchers,
@@ -162,6 +163,42 @@ def table_of(name: str, rows: list[Row], *columns: str) -> list[tuple[object, ..
     table = measure.summarise(rows)
     measure.show(table, measure.columns)
     return [tuple(row.get(column) for column in columns) for row in table]
+
+
+def embedded_rows(load: str, figure: str, values: dict[tuple[str, embedded.Trial], float]) -> list[Row]:
+    return [
+        {"system": system, "load": load, **trial.labels, "round": 1, figure: value}
+        for (system, trial), value in values.items()
+    ]
+
+
+def test_embedded_writes_are_beside_each_baseline_and_the_fastest_build() -> None:
+    """A baseline's default writes stand beside ours with the setting, which it may lack."""
+    ratios = embedded.RATIOS["writes"]
+    default, inline, [peer] = ratios[0].ours, ratios[2].ours, ratios[2].theirs
+    rates = {
+        (SUBJECT.name, default): 120,
+        (SUBJECT.name, inline): 150,
+        ("baseline a", default): 100,
+        ("baseline b", default): 120,
+        ("hashicorp a", peer): 100,
+        ("hashicorp b", peer): 200,
+    }
+    assert table_of("embedded", embedded_rows("writes", embedded.RATE, rates), "ours", "beside", "figure", "met") == [
+        (120, "baseline a", 1.2, "yes"),
+        (120, "baseline b", 1, "NO"),
+        (120, "hashicorp b", 0.6, None),
+        (150, "hashicorp b", 0.75, "NO"),
+        (150, "baseline a", 1.5, "yes"),
+        (150, "baseline b", 1.25, "NO"),
+    ]
+
+
+def test_embedded_latency_beside_busy_threads_has_an_upper_bound() -> None:
+    one, four = (ratio for ratio in embedded.RATIOS["busy"] if ratio.most)
+    times = {(SUBJECT.name, one.theirs[0]): 2, (SUBJECT.name, one.ours): 16, (SUBJECT.name, four.ours): 62}
+    rows = embedded_rows("busy", embedded.LATENCY, times)
+    assert table_of("embedded", rows, "figure", "goal", "met") == [(8, "≤ 8", "yes"), (31, "≤ 30", "NO")]
 
 
 def test_certificates_are_beside_the_full_one_or_the_baseline() -> None:
