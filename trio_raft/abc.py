@@ -471,7 +471,7 @@ class LogStore(abc.ABC, Generic[PlanT, ReadPlanT, UpkeepT]):
     Writing takes three steps, so that threads never see state that changes: ``plan`` runs on the event loop and returns
     an immutable plan, ``execute`` does the blocking work in a thread, and ``done`` runs on the event loop again.  Only
     one plan at a time is executed.  If the execution was abandoned, ``done`` is not called.  Reads and upkeep work in
-    the same way, beside the writes.
+    the same way, beside the writes.  With ``Config.inline_writes``, ``execute`` may also run on the event loop.
     """
 
     @abc.abstractmethod

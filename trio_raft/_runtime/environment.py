@@ -65,6 +65,10 @@ QUERIES_AT_ONCE = 8
 """Each takes a thread, and a connection with its cache.  A cancelled one counts until its thread returns."""
 
 
+BRIEF_SECONDS = 0.001
+"""The longest that ``Environment.run_briefly`` blocks the event loop."""
+
+
 def no_work() -> None:
     """Give this to a worker to wait until all its earlier work is done."""
 
@@ -167,6 +171,13 @@ class TrioClock:
         scope.deadline = deadline
 
 
+# Protected: Ctrl-C must reach the program, and not leave a write half done.
+@trio.lowlevel.enable_ki_protection
+async def _run_here(_worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+    await trio.lowlevel.checkpoint_if_cancelled()
+    return function(*args)
+
+
 @attrs.frozen
 class Environment:
     """What a node needs from outside, apart from files and streams."""
@@ -178,6 +189,11 @@ class Environment:
     """Deprecated, and has no effect: ``run_blocking`` writes the log."""
     observe: Callable[[Any], None] = lambda _: None
     """Called with each new ``Server`` before it runs; a simulation attaches its invariant checks here."""
+    run_briefly: RunBlocking | None = None
+    """``run_blocking`` for a call that should end at once: the event loop first blocks for it, up to ``BRIEF_SECONDS``.
+    None if that would gain nothing."""
+    run_inline: RunBlocking = _run_here
+    """Makes the call on the event loop, in place of an idle worker.  Nothing else runs until it returns."""
 
 
 def lease_clock() -> Callable[[], float]:

@@ -29,6 +29,7 @@ from typing import Any, TypeVar, TypeVarTuple, cast
 import trio
 
 from trio_raft._runtime.environment import (
+    BRIEF_SECONDS,
     QUERIES_AT_ONCE,
     Environment,
     TrioClock,
@@ -90,6 +91,10 @@ class WorkerThreads:
         if worker is Worker.MACHINE and self._machine is not None:
             return await _thread_of(self._machine).run(partial(function, *args), may_block=self._may_block)
         return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True, limiter=self._limiters[worker])
+
+    async def run_briefly(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        """See ``Environment``.  Not for a worker that runs the application's code."""
+        return await self._threads[worker].run(partial(function, *args), is_brief=True)
 
     def _is_idle(self, worker: Worker) -> bool:
         """Is it certain that no call of this worker runs or waits?"""
@@ -247,6 +252,10 @@ class _WorkerThread:
         for end in (self._wakeup_receiver, self._wakeup_sender):
             end.setblocking(False)
             close_socket_in_children(end)
+        self._loop_blocks = False
+        """Does the event loop wait for ``_delivered``?  Then the thread releases that, and sends no wake-up."""
+        self._delivered = threading.Lock()
+        self._delivered.acquire()
         self._closed = False
         self._close_lock = threading.Lock()
         """Held while the thread sends its wake-up, and while the sockets are closed.  Otherwise the thread could send
@@ -258,7 +267,7 @@ class _WorkerThread:
 
     # Protected: Ctrl-C between setting _busy and starting the call would leave a worker that is busy for ever.
     @trio.lowlevel.enable_ki_protection
-    async def run(self, function: Callable[[], T]) -> T:
+    async def run(self, function: Callable[[], T], *, is_brief: bool = False) -> T:
         await trio.lowlevel.checkpoint_if_cancelled()
         if self._is_taken:
             await self._next_lot.park()
@@ -266,7 +275,10 @@ class _WorkerThread:
         try:
             if self._busy:
                 await self._wait_until_idle()
+            self._loop_blocks = is_brief
             self._start(function)
+            if is_brief:
+                self._block_briefly()
             await self._wait_until_idle()
             result: T = self._result
             error, self._result, self._error = self._error, None, None
@@ -289,6 +301,12 @@ class _WorkerThread:
         self._busy = True
         self._calls.put(function)
 
+    def _block_briefly(self) -> None:
+        if not self._delivered.acquire(timeout=BRIEF_SECONDS):
+            with self._close_lock:
+                self._loop_blocks = False
+                self._delivered.acquire(blocking=False)  # The call may have ended just now.
+
     def _serve(self) -> None:
         """Run calls until ``close``; this is the thread."""
         take = self._calls.get
@@ -309,6 +327,8 @@ class _WorkerThread:
             self._busy = False
             if self._closed:
                 self._close_sockets()
+            elif self._loop_blocks:
+                self._delivered.release()
             else:
                 send_wakeup(self._wakeup_sender)
 
@@ -345,4 +365,6 @@ async def _in_any_thread(_worker: Worker, function: Callable[[*Ts], T], /, *args
 
 def real_environment(workers: WorkerThreads) -> Environment:
     """Trio's clock, a generator seeded by the system, worker threads."""
-    return Environment(clock=TrioClock(), random=seeded_by_the_system(), run_blocking=workers)
+    return Environment(
+        clock=TrioClock(), random=seeded_by_the_system(), run_blocking=workers, run_briefly=workers.run_briefly
+    )

@@ -343,6 +343,7 @@ def _recovered_journal(
         limits=config.limits,
         events=events,
         last_index=recovered.last_index,
+        inline_writes=config.inline_writes,
     )
     if recovered.superseded:
         journal.save_snapshot(recovered.base, keep=False)

@@ -514,6 +514,9 @@ class Config:
     """How many programs outside the cluster may be connected to this server at once (``open_client``).  0: none, so
     that only your own program decides who may write.  Each takes some KiB, and up to ``limits.max_frame_body`` bytes
     for the calls that it has in flight.  Three quarters of ``ulimit -n``, less 64, are the limit if that is lower."""
+    inline_writes: bool = False
+    """While the disk is quick, the event loop itself writes a lone short entry to the log, which saves two switches of
+    threads.  The price: if that write hangs, so does the event loop, with all its tasks and timeouts."""
     io_uring: bool = True
     """Has no effect: a thread writes the log.  Accepted so that existing settings stay valid."""
     tls: TLS | None = None
@@ -535,7 +538,7 @@ class Config:
     Larger: such threads slow the node more.  Smaller: several of them lose more time to switching."""
 
     def __attrs_post_init__(self) -> None:
-        for name in ("forwarding", "insecure", "io_uring"):
+        for name in ("forwarding", "inline_writes", "insecure", "io_uring"):
             require(name, getattr(self, name), bool, "true or false")
         check_cluster_id("cluster_id", self.cluster_id)
         self._check_members()

@@ -91,8 +91,8 @@ class LoopBlocked(Event, subsystem="node", level=logging.WARNING):
     """
 
     call: str
-    """The state machine's ``apply`` or ``snapshot``, a query, a read function or a log handler; or what else took
-    the time: a garbage collection, or a pause of the whole process."""
+    """The state machine's ``apply`` or ``snapshot``, a query, a read function, a log handler or an inline write of
+    the log; or what else took the time: a garbage collection, or a pause of the whole process."""
     seconds: float
 
     def __str__(self) -> str:

@@ -14,7 +14,7 @@ comes from the seed.  Members are always visited in the order of their names.
 import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from itertools import permutations
 from typing import Any, Generic, Literal, TypeVar, cast
@@ -150,6 +150,7 @@ class Cluster(Generic[MachineT_co]):
             limits=self.settings.limits,
             snapshots=self.settings.snapshots,
             forwarding=self.settings.forwarding,
+            inline_writes=self.settings.inline_writes,
             max_clients=self.settings.max_clients,
         )
 
@@ -162,6 +163,7 @@ class Cluster(Generic[MachineT_co]):
         # The machine is on, and its process is not stopped.
         self.network.resume(node_id)
         self.network.thaw(node_id)
+        member.blocking_loop = partial(self._blocking_loop, member)
         make_machine = partial(self._open_machine, member, self._deployed.get(node_id, self.make_machine))
         await self._nursery.start(
             run_life, member, config, make_machine, transport, checker, name=f"{node_id}, life {member.lives}"
@@ -451,23 +453,45 @@ class Cluster(Generic[MachineT_co]):
     def pause(self, *ids: str) -> None:
         """Stop the processes of these members, as SIGSTOP does."""
         for member in self._named(ids):
-            if member.life is not None and not member.paused:
+            if member.life is not None and (member.is_blocked or not member.paused):
                 self.trace.note(member.id, "is paused")
-                member.paused = True
-                member.clock.pause()
                 member.workers.pause()
-                self.network.pause(member.id)
+                self._pause_loop(member)
 
     def resume(self, *ids: str) -> None:
         """Continue paused members (default: all), as SIGCONT does.  Timers that expired meanwhile fire now."""
         for member in self._named(ids or self.ids):
             if member.paused:
                 self.trace.note(member.id, "goes on")
-                member.paused = False
-                member.clock.resume()
-                member.workers.resume()
-                self.network.resume(member.id)
-                member.changed.unpark_all()
+                if member.is_blocked:
+                    member.workers.resume()
+                else:
+                    self._resume_loop(member)
+
+    def _pause_loop(self, member: SimulatedMember[MachineT_co]) -> None:
+        if not member.paused:
+            member.paused = True
+            member.clock.pause()
+            self.network.pause(member.id)
+
+    def _resume_loop(self, member: SimulatedMember[MachineT_co]) -> None:
+        member.paused = False
+        member.clock.resume()
+        member.workers.resume()
+        self.network.resume(member.id)
+        member.changed.unpark_all()
+
+    @contextmanager
+    def _blocking_loop(self, member: SimulatedMember[MachineT_co]) -> Iterator[None]:
+        self.trace.note(member.id, "is blocked by an inline write")
+        member.is_blocked = True
+        self._pause_loop(member)
+        try:
+            yield
+        finally:
+            member.is_blocked = False
+            if not member.workers.paused:
+                self._resume_loop(member)
 
     def block(self, node_id: str, seconds: float) -> None:
         """The present call of this member's code takes ``seconds``, and blocks its event loop meanwhile.

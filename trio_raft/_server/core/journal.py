@@ -24,15 +24,16 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol, TypeVar, TypeVarTuple
 
 import attrs
 import trio
 
 from trio_raft._errors import StorageError, StorageFull, is_about_descriptors
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
-from trio_raft._runtime.environment import Environment, Worker, sleep_until_due
+from trio_raft._runtime.environment import Environment, RunBlocking, Worker, sleep_until_due
 from trio_raft._runtime.event_hub import EventHub
+from trio_raft._server.core.quick_writes import QuickWrites
 from trio_raft._server.core.shortages import Shortages
 from trio_raft._server.core.slow_disk import SlowDisk
 from trio_raft._settings.config import Limits, Timeouts
@@ -49,9 +50,13 @@ from trio_raft.abc import (
     SaveSnapshot,
     SaveVote,
 )
-from trio_raft.events import DiskFull, DiskHasRoom, DiskRecovered, DiskStalled
+from trio_raft.events import DiskFull, DiskHasRoom, DiskRecovered, DiskStalled, LoopBlocked
 
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+INLINE_WRITE = "a write of the log (inline_writes)"
+"""What has blocked the event loop."""
 
 SMALL_ITEM_BYTES = 1024
 """Size of any item without entries, for the byte bound of a batch.  An upper bound."""
@@ -80,8 +85,8 @@ class JournalOwner(Protocol):
     def note_durable(self) -> None:
         """A write is durable.  Called in the same step in which the journal records that."""
 
-    def write_starts(self) -> None:
-        """A write starts.  Called before the disk gets it."""
+    def write_starts(self) -> bool:
+        """A write starts.  Called before the disk gets it.  True if tasks have to work meanwhile."""
 
     def write_ended(self) -> None:
         """Everything is noted that follows from a write.  The last call of a fast write's step."""
@@ -109,6 +114,7 @@ class Journal:
         limits: Limits,
         events: EventHub,
         last_index: LogIndex,
+        inline_writes: bool = False,
     ) -> None:
         self._store = store
         self._environment = environment
@@ -155,6 +161,9 @@ class Journal:
         """Known once the upkeep runs."""
         self.statistics, self.write_seconds = JournalStatistics(), Histogram()
         self.slow_disk = SlowDisk(timeouts.disk_stall_timeout, events)
+        self._quick = QuickWrites(environment, inline=inline_writes)
+        self.inline_since: float | None = None
+        """The stopwatch at the start of the write that the event loop itself is making.  Any thread may read it."""
 
     # ------------------------------------------------------------------------------------ the queue
 
@@ -295,7 +304,7 @@ class Journal:
         self._batch_in_progress, self.is_writing = batch, True
         started = clock.now()
         self._start_times.append(started)
-        owner.write_starts()
+        needs_loop = owner.write_starts()
         if self.is_upgraded is not None and self.is_upgraded(batch):
             self.is_upgraded = None
             self._store.mark_upgraded()
@@ -304,8 +313,11 @@ class Journal:
             self._upkeep_lot.unpark_all()
             await self._space_lot.park()
         execute = partial(_timed, self._store.execute, plan, clock.stopwatch)
+        run = self._environment.run_blocking
+        if not needs_loop and self._quick.suits(batch) and started >= self.slow_disk.busy_until:
+            run = self._run_inline if self._quick.is_inline else self._quick.run
         try:
-            on_disk = await self._run_repeatedly(Worker.JOURNAL, execute)
+            on_disk = await self._run_repeatedly(run, Worker.JOURNAL, execute)
         except OSError as error:
             raise _storage_error("writing", error) from error
         self._store.done(plan)
@@ -319,13 +331,26 @@ class Journal:
         if self._upkeep_lot and self._store.plan_upkeep() is not None:
             self._upkeep_lot.unpark_all()
         owner.write_ended()
-        # Only entries count, because followers write the same.  A simulation's time stands still inside a worker.
-        if self.statistics.entries > entries_before and self.slow_disk.note_write(on_disk or ended - started, ended):
-            owner.note_slow_write()
+        # Only entries count, because followers write the same.
+        if self.statistics.entries > entries_before:
+            seconds = on_disk or ended - started  # A simulation's time stands still inside a worker.
+            self._quick.note_write(batch, seconds)
+            if self.slow_disk.note_write(seconds, ended):
+                owner.note_slow_write()
 
-    async def _run_repeatedly(self, worker: Worker, work: Callable[[], T]) -> T:
+    async def _run_inline(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        """``watch`` cannot run meanwhile, so a write that took long is reported afterwards."""
+        stopwatch = self._environment.clock.stopwatch
+        self.inline_since = began = stopwatch()
+        try:
+            return await self._quick.run(worker, function, *args)
+        finally:
+            self.inline_since = None
+            if (seconds := stopwatch() - began) > self._timeouts.loop_blocked_threshold:
+                self._events.publish(LoopBlocked(INLINE_WRITE, seconds))
+
+    async def _run_repeatedly(self, run: RunBlocking, worker: Worker, work: Callable[[], T]) -> T:
         """Wait for file descriptors.  Only with StorageFull does the store say that no write has failed (S2)."""
-        run = self._environment.run_blocking
         return await self.shortages.wait_for_descriptors(lambda: run(worker, work), StorageFull)
 
     def _note_durable(self, batch: list[JournalItem], owner: JournalOwner) -> None:
@@ -414,8 +439,9 @@ class Journal:
             if work is None:
                 await self._upkeep_lot.park()
                 continue
+            execute = partial(self._store.execute_upkeep, work)
             try:
-                await self._run_repeatedly(Worker.PREPARE, partial(self._store.execute_upkeep, work))
+                await self._run_repeatedly(self._environment.run_blocking, Worker.PREPARE, execute)
             except StorageFull as error:
                 self.shortages.begin(self, error)
                 await self._environment.clock.sleep(self._timeouts.retry_backoff_cap)

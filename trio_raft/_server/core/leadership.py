@@ -226,12 +226,15 @@ class Leadership:
         for sender in idle:
             sender.wake()
 
-    def send_now(self) -> None:
-        """Let idle pipelines send new entries in this step.  Those that cannot are woken."""
+    def send_now(self) -> bool:
+        """Let idle pipelines send new entries in this step.  False if one cannot; it is woken."""
+        all_sent = True
         for sender in list(self.idle_senders):
             if not sender.send_now():
                 self.idle_senders.remove(sender)
                 sender.wake()
+                all_sent = False
+        return all_sent
 
     def note_awaited(self, member: ServerId, index: LogIndex) -> None:
         """Callers at this member wait until it has applied ``index``, so it must soon know that this is committed."""

@@ -823,10 +823,12 @@ class Server:
         self.state.log.release(self.journal.durable_index)
         self._commit_or_disk_moved()
 
-    def write_starts(self) -> None:
-        """The journal starts a write: send the same entries to the followers meanwhile (dissertation 10.2.1)."""
-        if self.leadership is not None:
-            self.leadership.send_now()
+    def write_starts(self) -> bool:
+        """The journal starts a write: send the same entries to the followers meanwhile (dissertation 10.2.1).
+
+        True if tasks must do that.
+        """
+        return self.leadership is not None and not self.leadership.send_now()
 
     def write_ended(self) -> None:
         """The journal's step ends: do at once what waited for this write.  Replies first: ``apply`` may be slow."""

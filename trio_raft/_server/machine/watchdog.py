@@ -6,6 +6,8 @@ It reads the stacks only while the loop does not answer, or one call in a thread
 A call that holds the GIL stops this thread, too.  For that case, ``TRACE_VARIABLE`` writes the note before each
 command.
 
+With ``Config.inline_writes``, a write of the log may hold the loop.  That is logged, and no call is blamed meanwhile.
+
 House rule: this thread only reads the server.  A simulation has no such thread: see ``MachineCalls.watch``.
 """
 
@@ -21,8 +23,9 @@ from typing import Any
 import attrs
 import trio
 
-from trio_raft._runtime.environment import date_and_time
+from trio_raft._runtime.environment import TrioClock, date_and_time
 from trio_raft._runtime.pulse import GRACE_SECONDS, LOOK_SECONDS, Lapse, Patience, current_pulse
+from trio_raft._server.core.journal import INLINE_WRITE
 from trio_raft._server.core.machine_calls import READ, MachineCall
 from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.reject_command import reject_command
@@ -31,7 +34,7 @@ from trio_raft._server.core.tenancy import Tenancy
 from trio_raft._server.machine.call_frames import SeenCall, call_in, stacks
 from trio_raft._settings.variables import TRACE_VARIABLE
 from trio_raft.abc import Committed
-from trio_raft.events import MachineResumed, MachineStalled
+from trio_raft.events import DiskStalled, MachineResumed, MachineStalled
 
 _IN_THREAD = frozenset({Tenancy.call.__code__, MachineThread.read_here.__code__})
 """Every call in a thread for which the node waits passes one of these."""
@@ -62,6 +65,8 @@ class Watchdog:
         self._awaited: MachineCall | None = None
         """At the last look."""
         self._long: _LongCall | None = None
+        self._logged_write: float | None = None
+        """The start of the last inline write that was logged as stalled."""
         self._is_traced = directory is not None and os.environ.get(TRACE_VARIABLE, "0") not in ("", "0")
         self.defers_ctrl_c: list[Callable[..., object]] = []
         """Functions that call the machine under Trio's protection.  They lose it while a reported call lasts."""
@@ -119,6 +124,9 @@ class Watchdog:
 
     def _look(self) -> None:
         is_held = self._pulse.held_seconds() > 0
+        if is_held and (since := self._server.journal.inline_since) is not None:
+            self._look_at_write(since)
+            return
         awaited = self._server.machine_calls.oldest()
         # A held loop cannot notice that a call in a thread has returned.
         lasting = awaited if awaited is self._awaited and not is_held else None
@@ -138,6 +146,13 @@ class Watchdog:
         if not long.is_reported and long.stall.seconds >= self._timeouts.replication_stall_timeout:
             long.is_reported = True
             self._report(long.stall, is_held=is_held)
+
+    def _look_at_write(self, since: float) -> None:
+        """No note is written, because that would hang, too."""
+        seconds = TrioClock.stopwatch() - since
+        if seconds >= self._timeouts.disk_stall_timeout and since != self._logged_write:
+            self._logged_write = since
+            self._server.events.log(DiskStalled(seconds))
 
     def _find(self, *, is_held: bool) -> SeenCall | None:
         for thread, stack in stacks().items():
@@ -188,12 +203,15 @@ class Watchdog:
             trio.lowlevel.enable_ki_protection(function)
 
     def _why_held(self) -> str:
+        if self._server.journal.inline_since is not None:
+            return f"{INLINE_WRITE} holds the node's event loop"
         long = self._long
         return "a call holds the node's event loop" if long is None else long.stall.cause
 
     def _log_close(self) -> None:
         long = self._long
-        stall = MachineStalled("a call on the event loop", self._pulse.held_seconds()) if long is None else long.stall
+        call = "a call on the event loop" if self._server.journal.inline_since is None else INLINE_WRITE
+        stall = MachineStalled(call, self._pulse.held_seconds()) if long is None else long.stall
         self._server.events.log(attrs.evolve(stall, is_abandoned=True))
 
     def _reject_command(self, index: int, term: int) -> str:

@@ -15,6 +15,7 @@ from trio_raft._errors import NO_INCARNATION, is_about_descriptors, one_line, sh
 from trio_raft._runtime.environment import Worker, date_of, unix_time
 from trio_raft._server.core.digests import Digest, report_key
 from trio_raft._server.core.follower_progress import Follower
+from trio_raft._server.core.journal import INLINE_WRITE
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import Statistics, take_statistics, why_no_leader
 from trio_raft._server.status.figures import Figures
@@ -319,7 +320,9 @@ class Reporter:
             remedy = "Fix status_figures in the state machine; until then, figures are missing"
             yield self._own("figures_failed", self.figures.failure, remedy, degrades=False)
         if blocked := hub.last(events.LoopBlocked, within=60.0):
-            yield self._own("loop_blocked", str(blocked), self.server.stalls.remedy, degrades=False)
+            is_disk = blocked.call == INLINE_WRITE
+            remedy = "If this repeats, turn inline_writes off" if is_disk else self.server.stalls.remedy
+            yield self._own("loop_blocked", str(blocked), remedy, degrades=False)
 
     def _stalled_machine(self) -> Iterator[Problem]:
         if stall := self.server.machine_calls.stall():

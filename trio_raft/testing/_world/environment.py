@@ -18,6 +18,7 @@ import random
 import time
 import weakref
 from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import TypeVar, TypeVarTuple
 
@@ -33,6 +34,9 @@ Ts = TypeVarTuple("Ts")
 
 DISK_LATENCY = Latency(0.0002)
 """Latency of one blocking call."""
+
+UNNOTICED_SECONDS = 0.002
+"""An inline call that takes no longer does not pause its node, whose timers would then count as disturbed."""
 
 SCOPES_KEPT = 64
 """A clock drops references to dead scopes when it has this many, or twice as many as were alive the last time."""
@@ -268,6 +272,8 @@ class SimulatedWorkers:
         """The last one."""
         self._machine_thread: SteppedThread | None = None
         """While a fault needs it.  Its syncs take effect at once."""
+        self._inline: Worker | None = None
+        """The one whose call blocks the event loop.  Meanwhile no other call starts or returns."""
         self.paused = False
         """While True, no call starts or returns."""
 
@@ -304,6 +310,25 @@ class SimulatedWorkers:
         if worker is Worker.DECODE:  # It is the caller's work, so no fault of the node may hold it up.
             await trio.lowlevel.checkpoint()
             return function(*args)
+        return await self._call(worker, partial(function, *args), self._draw_latency)
+
+    async def run_inline(
+        self, worker: Worker, function: Callable[[], T], blocking_loop: Callable[[], AbstractContextManager[None]]
+    ) -> T:
+        """A call on the event loop.  If the disk is slow or hangs, ``blocking_loop`` stops the rest of the node."""
+        seconds = self._draw_latency()
+        if seconds <= UNNOTICED_SECONDS and self._stalled_until[worker] <= trio.current_time():
+            return await self._call(worker, function, lambda: seconds)
+        self._inline = worker
+        self._count("blocked inline write")
+        with blocking_loop():
+            try:
+                return await self._call(worker, function, lambda: seconds)
+            finally:
+                self._inline = None
+                self._changed.unpark_all()
+
+    async def _call(self, worker: Worker, function: Callable[[], T], latency: Callable[[], float]) -> T:
         turn = self._turns[worker]
         try:
             turn.acquire_nowait()
@@ -314,7 +339,7 @@ class SimulatedWorkers:
                 self.stall(self.restore_seconds, worker)
             await self._wait_until_running(worker)
             if worker is Worker.MACHINE and self._machine_thread is not None:
-                return await self._machine_thread.call(partial(function, *args))
+                return await self._machine_thread.call(function)
             answers: list[T] = []
             failure: Exception | None = None
             with self.disk.staging() as call:
@@ -322,13 +347,13 @@ class SimulatedWorkers:
                 if worker is Worker.MACHINE:
                     self._machine_call = call
                 try:
-                    answers.append(function(*args))
+                    answers.append(function())
                 except Exception as error:
                     # A failing call takes its time, too. What it synced before the failure is durable.
                     failure = error
                 finally:
                     self._running = None
-            await trio.sleep(self._draw_latency())
+            await trio.sleep(latency())
             await self._wait_until_running(worker)
             call.complete()
             if failure is not None:
@@ -352,7 +377,7 @@ class SimulatedWorkers:
 
     async def _wait_until_running(self, worker: Worker) -> None:
         while True:
-            if self._frozen or self.paused:
+            if self._frozen or self.paused or self._inline not in (None, worker):
                 await self._changed.park()
             elif self._stalled_until[worker] > trio.current_time():
                 with trio.move_on_at(self._stalled_until[worker]):

@@ -44,6 +44,9 @@ class ClusterSettings:
     forwarding: bool = True
     """Do members pass calls on to the leader?  If not, clients must find the leader by themselves."""
 
+    inline_writes: bool = False
+    """``Config.inline_writes`` of each member.  A slow or hanging disk then pauses the member."""
+
     max_clients: int = 0
     """``Config.max_clients`` of each member.  ``Cluster.open_client`` needs it; ``Cluster.client`` does not."""
 

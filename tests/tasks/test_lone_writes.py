@@ -1,0 +1,144 @@
+"""The short ways of a lone write, with real threads."""
+
+import signal
+import threading
+import time
+
+import pytest
+import trio
+
+import trio_raft
+import trio_raft.sync
+from tests.support.ports import held_ports
+from trio_raft._runtime import threads
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.core import quick_writes
+from trio_raft._storage.log_store import FileLogStore
+
+PATIENCE = 30
+
+
+class Counter(trio_raft.StateMachine[int, int]):
+    value = 0
+
+    def apply(self, entry):
+        self.value += entry.command
+        return self.value
+
+
+@pytest.fixture(autouse=True)
+def every_disk_is_quick(monkeypatch):
+    """Also on a busy machine."""
+    monkeypatch.setattr(quick_writes, "INLINE_SECONDS", PATIENCE)
+    monkeypatch.setattr(quick_writes, "BRIEF_SECONDS", PATIENCE)
+    monkeypatch.setattr("trio_raft._server.core.slow_disk.SLOW_WRITE", PATIENCE)
+
+
+@pytest.fixture
+def settings(tmp_path):
+    with held_ports() as [port]:
+        members = {"n1": f"127.0.0.1:{port}"}
+        yield {"node_id": "n1", "cluster_id": "c", "members": members, "data_directory": tmp_path / "n1"}
+
+
+@pytest.fixture
+def before_entry(monkeypatch):
+    """A list of functions.  Each is called before one write of entries, where that is made."""
+    calls, execute = [], FileLogStore.execute
+
+    def execute_later(store, plan):
+        if calls and isinstance(plan.items[-1], tuple):
+            calls.pop(0)()
+        execute(store, plan)
+
+    monkeypatch.setattr(FileLogStore, "execute", execute_later)
+    return calls
+
+
+@pytest.mark.parametrize("inline", [False, True])
+async def test_only_the_setting_lets_the_event_loop_write(settings, before_entry, inline):
+    writers = []
+    async with trio_raft.open_node(trio_raft.Config(**settings, inline_writes=inline), Counter()) as node:
+        before_entry += [lambda: writers.append(threading.current_thread())] * 10
+        assert [await node.propose(1) for _ in range(10)] == list(range(1, 11))
+    assert (threading.current_thread() in writers) == inline
+
+
+async def test_by_default_the_event_loop_outlives_a_hang(settings, before_entry):
+    """The write ends only when a task lets it."""
+    hangs, goes_on, outcomes = threading.Event(), threading.Event(), []
+    async with trio_raft.open_node(trio_raft.Config(**settings), Counter()) as node:
+        for _ in range(3):
+            await node.propose(1)
+        before_entry.append(lambda: (hangs.set(), outcomes.append(goes_on.wait(PATIENCE))))
+        ticket = await node.submit(1)
+        assert await trio.to_thread.run_sync(hangs.wait, PATIENCE)
+        assert not ticket.settled
+        goes_on.set()
+        assert [await ticket.wait(), await node.propose(1)] == [4, 5]
+    assert outcomes == [True]
+
+
+async def test_a_brief_call_gets_its_own_outcome_whenever_it_ends():
+    """Before the event loop stops blocking, at that moment, or later."""
+
+    def work(number):
+        time.sleep(threads.BRIEF_SECONDS * (number % 20) / 15)
+        return 1 / (number % 7) and number
+
+    workers = threads.WorkerThreads()
+    try:
+        for number in range(140):
+            if number % 7:
+                assert await workers.run_briefly(Worker.JOURNAL, work, number) == number
+            else:
+                with pytest.raises(ZeroDivisionError):
+                    await workers.run_briefly(Worker.JOURNAL, work, number)
+    finally:
+        workers.close()
+
+
+@pytest.mark.parametrize("inline", [False, True])
+def test_ctrl_c_during_a_write_reaches_the_program(settings, before_entry, inline):
+    """The write is finished, and the node goes on."""
+
+    async def main():
+        async with trio_raft.open_node(trio_raft.Config(**settings, inline_writes=inline), Counter()) as node:
+            for _ in range(3):
+                await node.propose(1)
+            before_entry.append(lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGINT))
+            node.submit_nowait(1)
+            with pytest.raises(KeyboardInterrupt):
+                await trio.sleep(PATIENCE)
+            assert await node.propose(1) == 5
+
+    trio.run(main)
+
+
+@pytest.mark.slow
+def test_a_hang_on_the_event_loop_blames_no_command(settings, before_entry, caplog):
+    """A plain thread's timeout ends, the log names the disk, and no note tells the operator to reject an entry."""
+    timeouts = trio_raft.Timeouts(disk_stall_timeout=0.2, request_timeout=0.2, replication_stall_timeout=0.2)
+    goes_on, node_threads = threading.Event(), []
+
+    def hang_if_inline():
+        if threading.current_thread() in node_threads:
+            goes_on.wait(PATIENCE)
+
+    config = trio_raft.Config(**settings, inline_writes=True, timeouts=timeouts)
+    with trio_raft.sync.open_node(config, Counter()) as node:
+        node_threads.append(node.read(lambda _: threading.current_thread()))
+        before_entry += [hang_if_inline] * 100
+        try:
+            with pytest.raises(TimeoutError, match="inline_writes"):
+                for _ in range(100):
+                    node.propose(1, timeout=0.5)
+            ends = time.monotonic() + PATIENCE
+            while trio_raft.DiskStalled not in (logged := [type(getattr(r, "event", None)) for r in caplog.records]):
+                assert time.monotonic() < ends
+                time.sleep(0.01)
+            assert trio_raft.MachineStalled not in logged
+            assert not (config.data_directory / "trio-raft.stalled").exists()
+        finally:
+            goes_on.set()
+        assert node.propose(0) > 0
