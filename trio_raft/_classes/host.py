@@ -23,8 +23,11 @@ from trio_raft._values.digest_parts import StateInParts
 from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
+    from trio_raft._runtime.pulse import Pulse
     from trio_raft._server.core.notes import Notes
+    from trio_raft._server.core.server import Server
     from trio_raft._server.machine.stored_data import StoredData
+    from trio_raft._server.reads.in_caller import CallerReads
 
 T = TypeVar("T")
 
@@ -89,6 +92,11 @@ class ClassHost(MachineHost):
 
     def reader(self, function: Callable[[Any], T]) -> Callable[[Any], T]:
         return partial(read_without_adding_keys, function) if self._declaration.attributes else function
+
+    def caller_reads(self, server: "Server", pulse: "Pulse") -> "CallerReads | None":
+        from trio_raft._server.reads.in_caller import IdleLoopReads  # noqa: PLC0415  # A client needs no server.
+
+        return None if self.machine.runs_in_thread else IdleLoopReads(server, pulse)
 
     def set_format(self, *, is_second: bool) -> None:
         object.__setattr__(self.machine, "_raft_has_first_format", not is_second)

@@ -53,13 +53,20 @@ class QueryGuard:
         saved = self._copy_if_due(title, state)
         try:
             yield
-        finally:
-            _forget_missing_keys(state, lengths)
-            changed = _differing(lengths, self._lengths(state)) if saved is None else saved.changed_attribute()
-            if changed:
-                if saved is not None:
-                    saved.put_back()
-                raise self._refuse(title, changed, is_undone=saved is not None)
+        except GeneratorExit:
+            raise  # Ctrl-C has skipped the end of the block.  By now, commands may have changed the state.
+        except BaseException:
+            self._check(title, state, lengths, saved)
+            raise
+        self._check(title, state, lengths, saved)
+
+    def _check(self, title: str, state: dict[str, Any], lengths: dict[str, int], saved: ShallowCopy | None) -> None:
+        _forget_missing_keys(state, lengths)
+        changed = _differing(lengths, self._lengths(state)) if saved is None else saved.changed_attribute()
+        if changed:
+            if saved is not None:
+                saved.put_back()
+            raise self._refuse(title, changed, is_undone=saved is not None)
 
     def _lengths(self, state: Mapping[str, Any]) -> dict[str, int]:
         return {name: len(state[name]) for name in self._state.attributes if state[name].__class__ in _SIZED}

@@ -205,6 +205,13 @@ def lease_clock() -> Callable[[], float]:
     return lambda: now() + seconds_suspended()
 
 
+class NodeClock(TrioClock):
+    """Make it in a Trio task.  Any thread may call its ``now_for_leases``."""
+
+    def __init__(self) -> None:
+        self.now_for_leases = lease_clock()  # type: ignore[method-assign]
+
+
 def seeded_by_the_system() -> random.Random:
     """A new generator for each node, so that two nodes in one process do not draw the same numbers (E9)."""
     return random.Random()

@@ -66,6 +66,8 @@ class Pulse:
         self._token = token
         self._ping = _Ping(is_answered=True)
         self.patience = Patience()
+        self.holder: int | None = None
+        """The thread that holds the loop from outside, for a read."""
         self.why_held: Callable[[], str] = str
         """Names the call that holds the loop."""
         self.note_abandoned: Callable[[], object] = bool

@@ -39,6 +39,7 @@ from trio_raft._runtime.environment import (
 )
 from trio_raft._runtime.forks import close_socket_in_children
 from trio_raft._runtime.platform import send_wakeup
+from trio_raft._runtime.query_places import QueryPlaces
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -69,6 +70,7 @@ class WorkerThreads:
         self._limiters = {worker: trio.CapacityLimiter(1) for worker in USER_CODE}
         self._limiters[Worker.QUERY].total_tokens = QUERIES_AT_ONCE
         self._limiters[Worker.DECODE].total_tokens = QUERIES_AT_ONCE
+        self.query_places = QueryPlaces()
         self._threads: dict[Worker, _WorkerThread] = {}
         try:
             for worker in Worker:
@@ -85,12 +87,15 @@ class WorkerThreads:
             return cast("T", None)
         if function is no_work and worker is Worker.QUERY:
             await _wait_for_all_tokens(self._limiters[worker])
+            while not self.query_places.are_free:  # noqa: ASYNC110  # The program's threads tell nobody.
+                await trio.sleep(0.005)
             return cast("T", None)
         if (thread := self._threads.get(worker)) is not None:
             return await thread.run(partial(function, *args))
         if worker is Worker.MACHINE and self._machine is not None:
             return await _thread_of(self._machine).run(partial(function, *args), may_block=self._may_block)
-        return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True, limiter=self._limiters[worker])
+        call = partial(self.query_places.call, function, *args) if worker is Worker.QUERY else partial(function, *args)
+        return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._limiters[worker])
 
     async def run_briefly(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
         """See ``Environment``.  Not for a worker that runs the application's code."""
@@ -102,6 +107,8 @@ class WorkerThreads:
             return self._threads[worker].is_idle
         if worker is Worker.MACHINE and self._machine is not None:
             return False  # Its thread runs already.
+        if worker is Worker.QUERY and not self.query_places.are_free:
+            return False
         return not self._limiters[worker].borrowed_tokens
 
     def close(self) -> None:

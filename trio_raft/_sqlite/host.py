@@ -28,10 +28,12 @@ from trio_raft._values.method_calls import OperatorCommand
 from trio_raft.abc import Committed
 
 if TYPE_CHECKING:
+    from trio_raft._runtime.pulse import Pulse
     from trio_raft._server.core.machine_thread import MachineThread
     from trio_raft._server.core.server import Server
     from trio_raft._server.machine.host import SqlNode, SqlRequest
     from trio_raft._server.machine.stored_data import Claim, StoredData
+    from trio_raft._sqlite.caller_reads import DatabaseCallerReads
     from trio_raft._sqlite.machine import ReplicatedSQLite
 
 T = TypeVar("T")
@@ -64,6 +66,7 @@ class DatabaseHost(ClassHost):
         """A snapshot should cover this entry.  The machine's thread raises it."""
         self._snapshot_wanted = LogIndex(0)
         self._has_migrated_tables = False
+        self._caller_reads: DatabaseCallerReads | None = None
 
     @property
     def sqlite_version(self) -> str:  # type: ignore[override]
@@ -121,6 +124,8 @@ class DatabaseHost(ClassHost):
 
     def detach(self) -> None:
         self._reads.close()
+        if self._caller_reads is not None:
+            self._caller_reads.close()
 
     def release(self) -> None:
         """An override of ``node_closed`` may not have called ours."""
@@ -195,6 +200,17 @@ class DatabaseHost(ClassHost):
     def read(self, thread: "MachineThread", function: Callable[[Any], T]) -> Awaitable[T]:  # noqa: ARG002
         """Not in that thread, but beside it."""
         return self._reads.call(function)
+
+    def caller_reads(self, server: "Server", pulse: "Pulse") -> "DatabaseCallerReads | None":  # noqa: ARG002
+        from trio_raft._sqlite.caller_reads import DatabaseCallerReads
+
+        machine = self._machine
+        database = machine._raft_database
+        if database is not None:  # The node may have failed already.
+            self._caller_reads = DatabaseCallerReads(
+                server, lambda: database.read(self._reads.log_time(), machine._raft_view)
+            )
+        return self._caller_reads
 
     # ------------------------------------------------------------------------------------ the operator's SQL
 

@@ -24,7 +24,7 @@ T = TypeVar("T")
 DESCRIPTOR_PAUSES = (0.05, 0.1, 0.25, 0.5, 1.0, 1.0, 1.0, 1.0)
 """Seconds between the attempts of a read that lacks file descriptors.  After the last, its caller gets the OSError."""
 
-_CLOSED = "the node was closed before the database answered"
+CLOSED = "the node was closed before the database answered"
 
 
 class DatabaseReads:
@@ -81,7 +81,7 @@ class DatabaseReads:
 
     async def _call_once(self, function: Callable[[Any], T]) -> T:
         if self._is_closed:
-            raise trio.ClosedResourceError(_CLOSED)
+            raise trio.ClosedResourceError(CLOSED)
         self._server.fence.require_none()
         read = self._begin(self.log_time())
         scope = trio.CancelScope()
@@ -94,7 +94,7 @@ class DatabaseReads:
                 raise
             finally:
                 del self._callers[scope]
-        raise trio.ClosedResourceError(_CLOSED)
+        raise trio.ClosedResourceError(CLOSED)
 
     def log_time(self) -> float:
         """In seconds since 1970.  A follower's estimate may be behind the entries that it has applied."""
@@ -113,13 +113,13 @@ async def _wait_for_first_switch(server: Server) -> None:
 
     Takes at most two heartbeat timeouts: while a member is missing, no switch comes.  This may be no checkpoint.
     """
-    if _may_precede_first_switch(server):
+    if may_precede_first_switch(server):
         with server.environment.clock.move_on_after(2 * server.config.timeouts.heartbeat_timeout):
-            while _may_precede_first_switch(server) and not server.closed:
+            while may_precede_first_switch(server) and not server.closed:
                 await server.change_lot.park()
 
 
-def _may_precede_first_switch(server: Server) -> bool:
+def may_precede_first_switch(server: Server) -> bool:
     state = server.state
     versions = server.versions
     is_new = state.last_applied <= state.current_term  # Before it, the log has one no-op for each term at most.

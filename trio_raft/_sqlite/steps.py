@@ -60,6 +60,11 @@ class Steps:
         self._period = min(period, _LONGEST_PERIOD)
         sqlite3.Connection.set_progress_handler(self._db, self._on_progress, self._period)
 
+    def call_python_often(self) -> None:
+        """Until ``install``: be the progress handler even if there is nothing to count."""
+        if not self._period:
+            sqlite3.Connection.set_progress_handler(self._db, self._on_progress, _LONGEST_PERIOD)
+
     def begin(self, *, has_budget: bool) -> None:
         self.is_counting = True
         self._until_handler = self._handler_steps

@@ -11,7 +11,7 @@ Plain code cannot be cancelled when its lease is lost.  Call ``lock.check()``, o
 end of the block raises LeaseLost.
 
 ``open_node`` runs a state machine of your own, in the same style.  That machine, and the functions that you pass to
-``read`` and ``wait_for``, run in the node's thread.
+``read`` and ``wait_for``, run in the node's thread; ``Node.read`` says which reads run in yours.
 """
 
 from trio_raft._errors import show_public_names

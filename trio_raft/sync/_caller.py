@@ -11,11 +11,13 @@ House rule: every call of a node, a session, a ticket or a feed goes through her
 """
 
 import os
+import signal
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
@@ -27,7 +29,14 @@ from trio_raft._runtime.threads import is_worker_of
 from trio_raft.store._client.values import Duration
 from trio_raft.sync._timeouts import ANSWER_SECONDS, nothing_came, seconds_of
 
+if TYPE_CHECKING:
+    from trio_raft._server.reads.in_caller import CallerReads
+
 T = TypeVar("T")
+
+_SIGNALS = range(1, min(signal.NSIG, 32))
+_handler_of = sys.modules.get("_signal", signal).getsignal
+"""The public one takes longer than a read to make enums of all results."""
 
 
 class JobCalls:
@@ -64,6 +73,9 @@ class Caller:
         self._jobs: dict[InJob, object] = {}
         """The blocks of ``Node.leadership`` that run now, with their threads."""
         self.bridge = opened.bridge
+        server = opened.value._server  # noqa: SLF001
+        self._reads: CallerReads | None = server.host.caller_reads(server, self.bridge.pulse)
+        self._main_thread = threading.main_thread().ident
 
     @property
     def is_forked(self) -> bool:
@@ -79,6 +91,28 @@ class Caller:
         """A call that needs the cluster, and writes nothing."""
         seconds = seconds_of(timeout)
         return self._call(partial(within, seconds, self._why_no_leader, function), seconds)
+
+    def read_here(self, function: Callable[[Any], T], consistency: str, timeout: Duration | None) -> tuple[T] | None:
+        """Make a lease or stale read in this thread.  None if the node must make it, or refuse it."""
+        if consistency not in ("lease", "stale") or timeout is not None:  # Nothing could end a function that hangs.
+            return None
+        reads = self._reads
+        thread = threading.get_ident()
+        if reads is None or thread in reads.threads or os.getpid() != self._process:
+            return None
+        if trio.lowlevel.in_trio_run() or is_worker_of(self.bridge.token):
+            return None
+        if self._jobs and threading.current_thread() in list(self._jobs.values()):
+            return None  # The end of the leadership must end it.
+        is_main = thread == self._main_thread
+        if is_main and _has_signal_handlers():
+            return None
+        refuse_green_threads()
+        try:
+            return reads.read(function, consistency, thread, is_main=is_main)
+        except trio.ClosedResourceError:
+            with self._naming_failure():
+                raise
 
     def write(self, timeout: Duration | None, function: Callable[[], Awaitable[T]]) -> T:
         """A call that may write.  If it has, its cancel must say so: see ``in_doubt``."""
@@ -99,6 +133,8 @@ class Caller:
         """Call a quick function in the node's thread.  The state machine may do this, too."""
         self.refuse_fork()
         refuse_green_threads()
+        if self._reads is not None and self._is_reading():
+            self._reads.before_call_of_node()
         with self._naming_failure():
             return call_now(self.bridge, function)
 
@@ -126,11 +162,14 @@ class Caller:
 
     def refuse_own_thread(self) -> None:
         """Raise RuntimeError where a wait for the node would never end."""
-        if threading.current_thread() is self.bridge or is_worker_of(self.bridge.token):
+        if threading.current_thread() is self.bridge or is_worker_of(self.bridge.token) or self._is_reading():
             raise RuntimeError(
                 "this call would wait for the node, which waits for the caller. A state machine, a log handler and a "
                 "function for read or wait_for must not make it. Make it in another thread, and do not wait for that"
             )
+
+    def _is_reading(self) -> bool:
+        return self._reads is not None and threading.get_ident() in self._reads.threads
 
     def _call(self, function: Callable[[], Awaitable[T]], seconds: float | None, *, may_write: bool = False) -> T:
         self.refuse_fork()
@@ -163,6 +202,11 @@ class Caller:
 
     def _why_no_leader(self) -> str:
         return self._opened.value.statistics().why_no_leader
+
+
+def _has_signal_handlers() -> bool:
+    """Other than Python's for Ctrl-C.  One may call the node, which it must not do from inside a read."""
+    return list(filter(callable, map(_handler_of, _SIGNALS))) not in ([], [signal.default_int_handler])
 
 
 def refuse_trio() -> None:

@@ -16,6 +16,7 @@ from trio_raft._bridge.blocking import Opened, wait_for_old_worker
 from trio_raft._bridge.gunicorn import has_several_workers
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.method_results import for_caller
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._types.event import Event
 from trio_raft._values.method_calls import Command, Query
@@ -216,7 +217,13 @@ class Node(Generic[MachineT_co]):
         consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
         timeout: Duration | None = None,
     ) -> T:
-        """Call ``function(machine)`` in the node's thread, and return its value.  Return copies of what may change."""
+        """Call ``function(machine)``, and return its value.  Return copies of what may change.
+
+        The function runs in a thread of the node.  But for a ``Replicated`` class or a database, a lease or stale read
+        without ``timeout`` usually runs in the calling thread, which is much faster.
+        """
+        if found := self._caller.read_here(function, consistency, timeout):
+            return found[0]
         return self._caller.ask(timeout, partial(self._inner.read, function, consistency=consistency))
 
     @overload
@@ -243,7 +250,9 @@ class Node(Generic[MachineT_co]):
         consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
         timeout: Duration | None = None,
     ) -> T:
-        """Return the answer of the state machine's ``query``.  Waits while that raises NotYet."""
+        """Return the answer of the state machine's ``query``.  Waits while that raises NotYet.  Runs as ``read``."""
+        if found := self._caller.read_here(partial(_answer, question), consistency, timeout):
+            return for_caller(found[0])
         return self._caller.ask(timeout, partial(self._inner.query, copy_of(question), consistency=consistency))
 
     def read_index(self, *, timeout: Duration | None = None) -> trio_raft.LogIndex:
@@ -409,6 +418,11 @@ class Node(Generic[MachineT_co]):
         self._opened.close()
         if self._opened.problem is not None:
             raise self._opened.problem
+
+
+def _answer(question: object, machine: Any) -> Any:
+    """A replicated class copies the question itself."""
+    return machine.query(question)
 
 
 async def _propose(node: "trio_raft.Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> ResultT:

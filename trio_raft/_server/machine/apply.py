@@ -229,6 +229,7 @@ class Applier(Generic[CommandT, ResultT]):
             await self._run()
         finally:
             self._server.apply_now = wake
+            self._server.has_stopped_applying = True
 
     @trio.lowlevel.enable_ki_protection
     def apply_now(self) -> None:

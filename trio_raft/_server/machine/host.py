@@ -26,6 +26,7 @@ from trio_raft._types.messages import Problem
 from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
+    from trio_raft._runtime.pulse import Pulse
     from trio_raft._server.core.leadership import Leadership
     from trio_raft._server.core.machine_thread import MachineThread
     from trio_raft._server.core.server import Server
@@ -286,6 +287,9 @@ class MachineHost:
     def read(self, thread: "MachineThread", function: Callable[[Any], T]) -> Awaitable[T]:
         """Call the function with a machine that runs in a thread, and has at least the state of ``last_applied``."""
         return thread.call(function, self.machine)
+
+    def caller_reads(self, server: "Server", pulse: "Pulse") -> Any:
+        """The ``CallerReads`` of a node in plain Python; None if only the node may read.  Runs in any thread."""
 
     async def run_sql(self, node: SqlNode, request: SqlRequest) -> str:
         """The answer as JSON.  Raises ValueError for a refusal, and RaftError.  Cancelled: a write may still happen."""

@@ -155,8 +155,9 @@ class Watchdog:
             self._server.events.log(DiskStalled(seconds))
 
     def _find(self, *, is_held: bool) -> SeenCall | None:
+        holder = self._pulse.holder or self._loop_thread
         for thread, stack in stacks().items():
-            is_held_loop = is_held and thread == self._loop_thread
+            is_held_loop = is_held and thread == holder
             frames = stack if is_held_loop else list(dropwhile(lambda frame: frame.f_code not in _IN_THREAD, stack))
             if seen := call_in(frames, self._owners):
                 return seen

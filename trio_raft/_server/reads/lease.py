@@ -55,15 +55,24 @@ def may_read(server: Server) -> bool:
 
     From the first call on, heartbeats ask for promises, so that it may soon.
     """
-    leadership, state = server.leadership, server.state
+    leadership = server.leadership
     if leadership is None:
         return False
     if not leadership.needs_lease:
         leadership.needs_lease = True
         leadership.begin_round()
+    return covers_read(server, leadership)
+
+
+def covers_read(server: Server, leadership: Leadership) -> bool:
+    """Has the state every write that completed before this call?  Any thread may ask, once ``needs_lease`` is set.
+
+    The lease shows that no other server had led when the call began.  It does not matter if it ends before the read.
+    """
+    commit_index = server.state.commit_index  # Only once, because the event loop may raise it meanwhile.
     # Everything that any server may have shown to a client must be applied (Q3, Q5).
-    is_applied = state.commit_index <= state.last_applied
-    return is_applied and leadership.serves_reads(state.commit_index) and has_lease(server, leadership)
+    is_applied = commit_index <= server.state.last_applied
+    return is_applied and leadership.serves_reads(commit_index) and has_lease(server, leadership)
 
 
 def is_current(server: Server) -> bool:
