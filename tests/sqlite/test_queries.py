@@ -4,6 +4,7 @@ The simulator has no threads, so most of these tests use a real member.  Gates d
 """
 
 import asyncio
+import contextvars
 import itertools
 import threading
 from collections import defaultdict
@@ -205,6 +206,61 @@ async def test_queries_of_one_batch_do_not_wait_for_each_other(config, words, ga
         quick = [start(nursery, client, Words.count("a")) for _ in range(50)]
         assert [await each.receive() for each in quick] == [1] * 50
         gate.permits.release()
+
+
+@pytest.mark.parametrize("slow", [Words.count_slowly("a"), Words.endless()], ids=["python", "sql"])
+async def test_slow_queries_hold_up_none_that_wait_with_them(slow, config, words, gate):
+    """Neither the answers before them, nor the queries behind them."""
+    async with opened("node", config, words) as (node, _, nursery):
+        answers = []
+        for _ in range(QUERIES_AT_ONCE - 1):
+            answers += [start(nursery, node, Words.count("a")) for _ in range(10)]
+            start(nursery, node, slow)
+        answers += [start(nursery, node, Words.count("a")) for _ in range(10)]
+        assert {0} == {await each.receive() for each in answers}
+        await wait_for(gate.arrived, QUERIES_AT_ONCE - 1)
+        nursery.cancel_scope.cancel()
+        gate.permits.release(QUERIES_AT_ONCE)
+
+
+async def test_reads_that_share_a_thread_keep_their_own_context_and_cancellation(config, words, gate):
+    name = contextvars.ContextVar("name")
+
+    def look(_):
+        trio.from_thread.check_cancelled()
+        return name.get(), trio.from_thread.run_sync(name.get)
+
+    def wait_for_cancel(_):
+        gate.hold()
+        with pytest.raises(trio.Cancelled):
+            trio.from_thread.check_cancelled()
+        gate.ended.release()
+
+    async def read(number):
+        name.set(number)
+        assert await node.read(look) == (number, number)
+
+    async with opened("node", config, words) as (node, _, nursery):
+        async with trio.open_nursery() as cancelled:
+            cancelled.start_soon(node.read, wait_for_cancel)
+            await wait_for(gate.arrived)
+            cancelled.cancel_scope.cancel()
+        for number in range(20):
+            nursery.start_soon(read, number)
+        gate.permits.release()
+        await wait_for(gate.ended)
+
+
+async def test_read_fails_alone_if_the_system_allows_no_thread(config, words, monkeypatch):
+    def refuse(*_):
+        raise RuntimeError("can't start new thread")
+
+    async with opened("node", config, words) as (node, _, _):
+        with monkeypatch.context() as patch:
+            patch.setattr(trio.lowlevel, "start_thread_soon", refuse)
+            with pytest.raises(RuntimeError, match="new thread"):
+                await node.query(Words.count("a"))
+        assert await node.query(Words.count("a")) == 0
 
 
 async def test_large_query_of_a_client(config, words):

@@ -1,6 +1,6 @@
 """Time, random numbers and blocking work: everything that a simulation replaces.
 
-Only this module and ``_runtime/threads.py`` ask for the time, sleep, set deadlines, draw random numbers or start
+Only this module and the threads of ``_runtime/`` ask for the time, sleep, set deadlines, draw random numbers or start
 threads; ruff and ``tests/test_layering.py`` enforce it.  So a simulation can run the shipped code with a drifting
 clock, a seeded generator and a disk in virtual time for each node.
 

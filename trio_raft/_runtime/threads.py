@@ -2,7 +2,7 @@
 
 Each *worker* runs one call at a time, in order of arrival, independent of the other workers and of the application's
 threads.  Trio's shared thread limiter would not do: forty busy threads of the application delayed a log write by more
-than a second.  Only ``Worker.QUERY`` and ``Worker.DECODE`` run several calls at once.
+than a second.  Only ``Worker.QUERY`` (``query_threads.py``) and ``Worker.DECODE`` run several calls at once.
 
 Every batch of every node passes here on its way to the disk, so this path is short: one thread for each worker waits at
 a queue, and wakes the event loop through a socket pair.  That takes about half the CPU time of
@@ -21,7 +21,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeVar, TypeVarTuple, cast
@@ -40,6 +40,7 @@ from trio_raft._runtime.environment import (
 from trio_raft._runtime.forks import close_socket_in_children
 from trio_raft._runtime.platform import send_wakeup
 from trio_raft._runtime.query_places import QueryPlaces
+from trio_raft._runtime.query_threads import QueryThreads
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -67,10 +68,10 @@ class WorkerThreads:
         """
         self._may_block = may_block
         self._machine = machine
-        self._limiters = {worker: trio.CapacityLimiter(1) for worker in USER_CODE}
-        self._limiters[Worker.QUERY].total_tokens = QUERIES_AT_ONCE
+        self._limiters = {worker: trio.CapacityLimiter(1) for worker in USER_CODE - {Worker.QUERY}}
         self._limiters[Worker.DECODE].total_tokens = QUERIES_AT_ONCE
         self.query_places = QueryPlaces()
+        self._queries = QueryThreads(self.query_places, _FROM_THREAD)
         self._threads: dict[Worker, _WorkerThread] = {}
         try:
             for worker in Worker:
@@ -81,21 +82,20 @@ class WorkerThreads:
             raise
 
     async def __call__(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        if worker is Worker.QUERY:
+            if function is not no_work:
+                return await self._queries.run(partial(function, *args))
+            await self._queries.wait_until_idle()
+            return cast("T", None)
         # A node may close at the exit of the program, when Python 3.12 starts no thread any more.
         if function is no_work and self._is_idle(worker):
             await trio.lowlevel.checkpoint()
-            return cast("T", None)
-        if function is no_work and worker is Worker.QUERY:
-            await _wait_for_all_tokens(self._limiters[worker])
-            while not self.query_places.are_free:  # noqa: ASYNC110  # The program's threads tell nobody.
-                await trio.sleep(0.005)
             return cast("T", None)
         if (thread := self._threads.get(worker)) is not None:
             return await thread.run(partial(function, *args))
         if worker is Worker.MACHINE and self._machine is not None:
             return await _thread_of(self._machine).run(partial(function, *args), may_block=self._may_block)
-        call = partial(self.query_places.call, function, *args) if worker is Worker.QUERY else partial(function, *args)
-        return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._limiters[worker])
+        return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True, limiter=self._limiters[worker])
 
     async def run_briefly(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
         """See ``Environment``.  Not for a worker that runs the application's code."""
@@ -107,23 +107,12 @@ class WorkerThreads:
             return self._threads[worker].is_idle
         if worker is Worker.MACHINE and self._machine is not None:
             return False  # Its thread runs already.
-        if worker is Worker.QUERY and not self.query_places.are_free:
-            return False
         return not self._limiters[worker].borrowed_tokens
 
     def close(self) -> None:
         """End the threads; a busy one ends after its call.  Only the machine's takes further calls.  Idempotent."""
         for thread in self._threads.values():
             thread.close()
-
-
-async def _wait_for_all_tokens(limiter: trio.CapacityLimiter) -> None:
-    """Return once all earlier borrowers have returned their tokens."""
-    with ExitStack() as borrowed:
-        for _ in range(int(limiter.total_tokens)):
-            borrower = object()
-            await limiter.acquire_on_behalf_of(borrower)
-            borrowed.callback(limiter.release_on_behalf_of, borrower)
 
 
 class _PinnedThread:

@@ -1,0 +1,171 @@
+"""The threads of ``Worker.QUERY``.  Calls that wait together share one switch to a thread, and one switch back.
+
+A switch costs several times as much as a short query, and threads that run short queries side by side only take the GIL
+from each other.  So a thread works through a queue, and hands its answers back when that is empty.
+
+A call that finds the queue empty gets a thread at once, unless ``QUERIES_AT_ONCE`` are working.  Any other shares the
+thread of those before it, and ``_watch`` looks on.  That keeps a slow call from delaying others: it hands back the
+answers that are ready, and spreads the calls behind a slow one over further threads.  These leave again after a short
+call, until one is left.
+
+House rule: a cancelled call leaves its thread behind, which counts as working until the function returns.
+"""
+
+import contextvars
+import threading
+from collections import OrderedDict, deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NoReturn, TypeVar, cast
+
+import trio
+
+from trio_raft._runtime.environment import QUERIES_AT_ONCE, thread_seconds
+from trio_raft._runtime.query_places import QueryPlaces
+
+T = TypeVar("T")
+
+PATIENCE_SECONDS = 0.003
+"""Between two looks at the queue.  A slow call delays another by twice that at most, while a thread is free."""
+
+FEWEST_CALLS = 12
+"""If fewer begin in that time, they take longer than a switch to a thread, and are better run side by side."""
+
+MOST_ANSWERS = 64
+"""So many may wait for the end of the queue, because their callers would take the GIL from the thread."""
+
+SHORT_SECONDS = 0.001
+"""Of CPU time.  On the wall clock, all calls are long while threads wait for the GIL."""
+
+
+class _Call:
+    __slots__ = ("context", "error", "function", "number", "raise_cancel", "result", "task")
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self.function = function
+        self.context = contextvars.copy_context()
+        self.task = trio.lowlevel.current_task()
+        self.raise_cancel: list[Callable[[], NoReturn] | None] = [None]
+        """Set once the caller is cancelled.  ``trio.from_thread.check_cancelled`` needs it in a list."""
+        self.number = 0
+        """In the order in which threads have taken the calls."""
+        self.result: object = None
+        self.error: BaseException | None = None
+
+
+class QueryThreads:
+    """Of one node.  The threads are those of Trio's cache, so there is nothing to close."""
+
+    def __init__(self, places: QueryPlaces, from_thread: Any) -> None:
+        """``from_thread``: where ``trio.from_thread`` finds a thread's run and cancellation."""
+        self._places = places
+        self._from_thread = from_thread
+        self._lock = threading.Lock()
+        """Held while the next two change."""
+        self._queue = OrderedDict[_Call, None]()
+        self._working = 0
+        self._begun = 0
+        """All calls that a thread has taken."""
+        self._answered = deque[_Call]()
+        self._is_watched = False
+
+    # Protected: otherwise a call may be queued whose task does not wait, and waking it crashes Trio.
+    @trio.lowlevel.enable_ki_protection
+    async def run(self, function: Callable[[], T]) -> T:
+        """Raises what the function raises, and RuntimeError if the system allows no further thread."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        call = _Call(function)
+
+        def give_up(raise_cancel: Callable[[], NoReturn]) -> trio.lowlevel.Abort:
+            call.raise_cancel[0] = raise_cancel
+            with self._lock:
+                self._queue.pop(call, None)
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        self._add(call)
+        await trio.lowlevel.wait_task_rescheduled(give_up)
+        if call.error is None:
+            return cast("T", call.result)
+        try:
+            raise call.error
+        finally:
+            call.error = None  # The error refers to this frame; this breaks the cycle.
+
+    async def wait_until_idle(self) -> None:
+        """Also for the functions of cancelled calls, and for the reads in the program's threads."""
+        await trio.lowlevel.checkpoint()
+        while self._working or not self._places.are_free:  # noqa: ASYNC110  # The program's threads tell nobody.
+            await trio.sleep(PATIENCE_SECONDS)
+
+    def _add(self, call: _Call) -> None:
+        with self._lock:
+            if not self._queue and self._working < QUERIES_AT_ONCE:
+                self._start_thread()
+            elif not self._is_watched:
+                trio.lowlevel.spawn_system_task(self._watch, name="trio_raft queries")
+                self._is_watched = True
+            self._queue[call] = None
+
+    def _start_thread(self) -> None:
+        """With the lock.  Raises RuntimeError, and then nothing has changed."""
+        token = trio.lowlevel.current_trio_token()
+        trio.lowlevel.start_thread_soon(lambda: self._work(token), lambda _: self._hand_back_soon(token))
+        self._working += 1
+
+    async def _watch(self) -> None:
+        while self._queue:
+            queued = len(self._queue)
+            before = self._begun
+            await trio.sleep(PATIENCE_SECONDS)
+            begun = self._begun - before
+            if begun < min(queued, FEWEST_CALLS):
+                self._spread()
+            if begun < FEWEST_CALLS or len(self._answered) > MOST_ANSWERS:
+                self._hand_back()
+        self._is_watched = False
+        self._hand_back()  # A thread may have answered one and taken the last, a slow one, just now.
+
+    def _spread(self) -> None:
+        """Give each queued call a thread.  If the system allows no further one, they wait."""
+        with self._lock, suppress(RuntimeError):
+            for _ in range(min(len(self._queue), QUERIES_AT_ONCE - self._working)):
+                self._start_thread()
+
+    def _hand_back(self) -> None:
+        while self._answered:
+            call = self._answered.popleft()
+            if call.raise_cancel[0] is None:
+                trio.lowlevel.reschedule(call.task)
+
+    # ------------------------------------------------------------------------------------ in a thread
+
+    def _work(self, token: trio.lowlevel.TrioToken) -> None:
+        from_thread = vars(self._from_thread)
+        from_thread.update(token=token, abandon_on_cancel=True)
+        call = self._take()
+        while call is not None:
+            began = thread_seconds()
+            from_thread["cancel_register"] = call.raise_cancel
+            try:
+                call.result = self._places.call(call.context.run, call.function)
+            except BaseException as error:  # The caller gets every exception, and the thread goes on.
+                call.error = error
+            self._answered.append(call)
+            call = self._take(call if thread_seconds() - began < SHORT_SECONDS else None)
+        from_thread.clear()
+
+    def _take(self, short_call: _Call | None = None) -> _Call | None:
+        """``short_call``: the one that this thread has just run.  After None, it no longer counts as working."""
+        with self._lock:
+            is_surplus = short_call is not None and short_call.number < self._begun
+            if is_surplus or not self._queue:
+                self._working -= 1
+                return None
+            call, _ = self._queue.popitem(last=False)
+            self._begun += 1
+            call.number = self._begun
+            return call
+
+    def _hand_back_soon(self, token: trio.lowlevel.TrioToken) -> None:
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(self._hand_back)
