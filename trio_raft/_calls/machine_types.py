@@ -29,6 +29,16 @@ class Answers(Protocol[QuestionT_contra, AnswerT_co]):
         ...
 
 
+@attrs.define(eq=False, repr=False)
+class Asking:
+    """The function of a read that only asks a query.  So the machine's host can tell which."""
+
+    question: Any
+
+    def __call__(self, machine: Any) -> Any:
+        return machine.query(self.question)
+
+
 def result_type(machine: Machine) -> Any:
     """The declared type of a machine's results; ``Any`` if there is none."""
     declared = _declared_types(machine)

@@ -180,8 +180,9 @@ def query(method: Any = _NO_METHOD, /, *, quick: Any = False) -> Any:
     One server runs it, on a state that includes every write that completed before.  It writes nothing to the log.  It
     may raise ``NotYet`` to wait, as ``StateMachine.query`` does.
 
-    ``@query(quick=True)`` declares that a query of ``ReplicatedSQLite`` reads a few rows and waits for nothing.  For
-    other classes it changes nothing.  Adding or removing it needs no new version.
+    ``@query(quick=True)`` declares that a query of ``ReplicatedSQLite`` reads a few rows and waits for nothing.  It
+    then runs on the event loop, and is repeated in a thread if its SQL exceeds a budget.  For other classes this
+    changes nothing.  Adding or removing it needs no new version.
 
     Raises TypeError as ``command`` does.
     """

@@ -18,6 +18,7 @@ _FOR_ANYONE = (
     "If this repeats, give the member more CPU time and memory, or raise timeouts.loop_blocked_threshold and "
     "timeouts.heartbeat_timeout"
 )
+_FOR_OWN_CODE = "split the call, or set runs_in_thread"
 
 
 class Stalls:
@@ -39,7 +40,7 @@ class Stalls:
             self._sampled_at, self._cpu, self._collections = now, thread_seconds(), _full_collections()
         return now
 
-    def cause(self, call: str, seconds: float, *, is_own: bool = False) -> str:
+    def cause(self, call: str, seconds: float, *, is_own: bool = False, advice: str = _FOR_OWN_CODE) -> str:
         """What to blame for a call that has just taken so long.  ``is_own``: the program wrote the function."""
         is_own, self.remedy = is_own or self.has_own_machine, _FOR_ANYONE
         if self._is_real() and _full_collections() != self._collections:
@@ -49,7 +50,7 @@ class Stalls:
                 return "a pause of the whole process"
             call = f"a pause of the whole process, or a wait in {call},"
         if is_own:
-            self.remedy += ". If your own code is slow, split the call, or set runs_in_thread"
+            self.remedy += f". If your own code is slow, {advice}"
         return call
 
     def _is_real(self) -> bool:

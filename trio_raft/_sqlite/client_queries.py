@@ -14,6 +14,7 @@ House rule: a task takes the next query only when the connection has taken its l
 
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -45,6 +46,7 @@ class DatabaseQueries(Queries):
         nursery: trio.Nursery,
     ) -> None:
         super().__init__(server, codecs, connection, reads.call, bounds, shared)
+        self._reads = reads
         self._nursery = nursery
         self._queued = OrderedDict[ClientQuery, None]()
         self._running: dict[ClientQuery, trio.CancelScope] = {}
@@ -106,16 +108,24 @@ class DatabaseQueries(Queries):
     async def _outcome_of(self, query: ClientQuery) -> Outcome:
         try:
             if len(query.data) <= self._quick_bytes:
-                return await self._read(partial(self._ask_database, query, self._codec.decode))
+                ask = partial(self._ask_database, query, self._codec.decode)
+                return await self._reads.call(ask, self._question_of(query))
             question = await self._bounds.decode_query(self._codec, query.data)
-            return await self._read(partial(self._ask_database, query, lambda _: question))
+            return await self._reads.call(partial(self._ask_database, query, lambda _: question))
         except (NotYet, ValueError, *NOT_HERE) as error:
             return error
         except Exception as error:
             return self._cannot_answer(error)
 
+    def _question_of(self, query: ClientQuery) -> object:
+        """Only to tell if it is quick.  None if it is not worth decoding, or cannot be: that is reported later."""
+        if self._reads.has_quick_methods:
+            with suppress(Exception):
+                return self._codec.decode(query.data)
+        return None
+
     def _ask_database(self, query: ClientQuery, decode: Callable[[bytes], Any], machine: Any) -> Outcome:
-        """Runs in a thread.  Raises NotYet, which ``DatabaseReads.call`` must see."""
+        """Runs where the query does.  Raises NotYet, which ``DatabaseReads.call`` must see."""
         [outcome] = self._ask_machine([query], decode, machine)
         if isinstance(outcome, NotYet):
             raise outcome

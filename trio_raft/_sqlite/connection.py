@@ -20,6 +20,8 @@ from functools import lru_cache, partial, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, Self
 
+import trio
+
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._sqlite import functions
 from trio_raft._sqlite.callbacks import reporting, reporting_aggregate
@@ -479,6 +481,7 @@ for _name in ("enable_load_extension", "load_extension", "set_trace_callback", "
 
 def _watched(fetch: Callable[..., Any], *, is_many: bool = False) -> Callable[..., Any]:
     @wraps(fetch)
+    @trio.lowlevel.enable_ki_protection
     def call(self: "Cursor", /, *arguments: Any, **named: Any) -> Any:
         connection = self.connection
         try:
@@ -533,6 +536,8 @@ class Cursor(sqlite3.Cursor):
                 pass
         return self
 
+    # Protected, like fetching: on the event loop, SQLite would drop a Ctrl-C that comes in one of its callbacks.
+    @trio.lowlevel.enable_ki_protection
     def _execute(self, method: Callable[..., object], sql: str, parameters: Any, *, is_many: bool = False) -> Self:
         connection = self.connection
         outer = connection.statement  # The generator of an ``executemany`` may run statements, too.

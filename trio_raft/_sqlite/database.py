@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import attrs
 
@@ -20,6 +20,7 @@ from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.descriptors import lacks_descriptors
 from trio_raft._sqlite.digest import DatabaseDigest
 from trio_raft._sqlite.owned_file import OwnedFile, keeping_wal
+from trio_raft._sqlite.quick import QuickConnection, QuickReaders
 from trio_raft._sqlite.readers import Pin, QueryRun, ReadConnection, Readers
 from trio_raft._sqlite.switching import Hook, Switch
 from trio_raft._sqlite.write_connection import WriteConnection
@@ -55,6 +56,7 @@ class Database:
             raise ConfigurationError("", f"Python has SQLite {sqlite3.sqlite_version}. Install {needed} or later")
         self._definition = definition
         self.readers = Readers(self._connect_reader, self._require_in_place, self._least_index)
+        self._quick_readers: QuickReaders | None = None
         self.writer = self._open_writer()
         self.connection: Connection = self.writer.db
         """What the program gets outside a query."""
@@ -72,6 +74,8 @@ class Database:
     def close(self) -> None:
         """Call this once."""
         self.readers.close()
+        if self._quick_readers is not None:
+            self._quick_readers.close()
         file = self.writer.file
         with ExitStack() as afterwards:
             afterwards.callback(self.writer.db.shut)
@@ -104,10 +108,10 @@ class Database:
             unless_opened.pop_all()
         return writer
 
-    def _connect_reader(self) -> ReadConnection:
+    def _connect_reader(self, kind: type[ReadConnection] = ReadConnection) -> ReadConnection:
         path = self._definition.path
         try:
-            db = ReadConnection(path, f"{path.as_uri()}?mode=ro")
+            db = kind(path, f"{path.as_uri()}?mode=ro")
         except sqlite3.Error as error:
             raise host_error(error, path) from error
         try:
@@ -313,6 +317,12 @@ class Database:
 
     def read(self, time: float, view: Callable[[Pin], object]) -> QueryRun:
         return QueryRun(self.readers, time, view)
+
+    def quick_readers(self) -> QuickReaders:
+        """Call this once, after ``claim``.  Never waits."""
+        connect = partial(self._connect_reader, QuickConnection)
+        self._quick_readers = QuickReaders(connect, cast("OwnedFile", self.writer.file), self._least_index)
+        return self._quick_readers
 
     def snapshot(self) -> Iterator[bytes]:
         pin = self._pin()

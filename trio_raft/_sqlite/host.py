@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import attrs
 
+from trio_raft._calls.machine_types import Asking
 from trio_raft._calls.versions import FIRST_VERSION, Code
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.host import ClassHost
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from trio_raft._runtime.pulse import Pulse
     from trio_raft._server.core.machine_thread import MachineThread
     from trio_raft._server.core.server import Server
-    from trio_raft._server.machine.host import SqlNode, SqlRequest
+    from trio_raft._server.machine.host import ExtraTask, Propose, SqlNode, SqlRequest
     from trio_raft._server.machine.stored_data import Claim, StoredData
     from trio_raft._sqlite.caller_reads import DatabaseCallerReads
     from trio_raft._sqlite.machine import ReplicatedSQLite
@@ -108,19 +109,25 @@ class DatabaseHost(ClassHost):
 
     def attach(self, server: "Server") -> None:
         from trio_raft._sqlite.client_queries import DatabaseQueries
+        from trio_raft._sqlite.loop_reads import LoopReads
         from trio_raft._sqlite.reads import DatabaseReads
 
-        self._reads = DatabaseReads(server, self._machine._raft_read)
+        database = self._machine._raft_open()
+        self._on_loop = LoopReads(server, self._declaration, database.quick_readers(), self._machine._raft_view)
+        self._reads = DatabaseReads(server, self._machine._raft_read, self._on_loop)
         self.client_queries = partial(DatabaseQueries, server, self._reads)
         server.snapshots.timing.spaces_small_snapshots = True
         server.snapshots.keeps_way_back = True
         server.versions.failed = self._failure_memory.failure
         self._server = server
-        database = self._machine._raft_open()
         if self.guards_state:
             database.writer.note_change = server.outcomes.note_change
         database.check_rejection = self._require_guard
         database.note_copied = server.snapshots.timing.note_copied
+
+    def tasks(self, propose: "Propose") -> "list[ExtraTask]":
+        own = [("quick queries", self._on_loop.end_turns)] if self._on_loop.methods else []
+        return [*super().tasks(propose), *own]
 
     def detach(self) -> None:
         self._reads.close()
@@ -199,7 +206,7 @@ class DatabaseHost(ClassHost):
 
     def read(self, thread: "MachineThread", function: Callable[[Any], T]) -> Awaitable[T]:  # noqa: ARG002
         """Not in that thread, but beside it."""
-        return self._reads.call(function)
+        return self._reads.call(function, function.question if isinstance(function, Asking) else None)
 
     def caller_reads(self, server: "Server", pulse: "Pulse") -> "DatabaseCallerReads | None":  # noqa: ARG002
         from trio_raft._sqlite.caller_reads import DatabaseCallerReads

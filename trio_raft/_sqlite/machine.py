@@ -51,7 +51,7 @@ class ReplicatedSQLite(Replicated):
     that would differ between members raises ``sqlite3.NotSupportedError``.
 
     Queries and the functions of ``Node.read`` run in threads, beside the commands.  Each sees one committed state.
-    Cancelled: their SQL is interrupted.
+    Cancelled: their SQL is interrupted.  A ``query`` that is declared quick runs on the event loop.
 
     The class statement raises TypeError for annotated attributes, because all state is in the database.
     """

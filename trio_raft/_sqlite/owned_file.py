@@ -156,12 +156,26 @@ class OwnedFile:
         except FileNotFoundError:
             self._is_replaced = True
         else:
-            is_same = os.path.samestat(main, self._main) and os.path.samestat(wal, self._locked_wal)
+            is_same = self._are_same(main, wal)
             if not is_same or (main.st_mtime_ns != self._main.st_mtime_ns and self._is_overwritten(main)):
                 self._is_replaced = True
             if not self._is_replaced:
                 return wal.st_size
         raise replaced(self._db.path)
+
+    @property
+    def newest_index(self) -> int:
+        """No reader has seen a later state.  For any thread."""
+        return self._latest.applied
+
+    def is_untouched(self) -> bool:
+        """Would ``require_in_place`` pass without opening the file?  Raises OSError.  For any thread."""
+        main, wal = map(os.stat, self._names)
+        is_unchanged = main.st_mtime_ns == self._main.st_mtime_ns or self._changing_main.locked()
+        return is_unchanged and not self._is_replaced and self._are_same(main, wal)
+
+    def _are_same(self, main: os.stat_result, wal: os.stat_result) -> bool:
+        return os.path.samestat(main, self._main) and os.path.samestat(wal, self._locked_wal)
 
     def _is_overwritten(self, found: os.stat_result) -> bool:
         """The main file has changed.  A checkpoint of another program does no harm."""

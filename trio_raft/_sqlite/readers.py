@@ -111,6 +111,7 @@ class Pin:
         if applied < least_index:  # Such as by ``.restore`` in the shell, which keeps both files in place.
             self.release()
             raise replaced(self.db.path)
+        self.applied: int = applied
         self.version: int = FIRST_VERSION + migrations
 
     def db_for_query(self) -> ReadConnection:

@@ -1,4 +1,4 @@
-"""Reads of a database.  They run in threads of their own, beside the commands and each other.
+"""Reads of a database.  They run beside the commands: in threads, or if declared quick on the event loop.
 
 A query may raise ``NotYet`` for a state that a command has changed since.  Its notification then found no waiter.  So
 if commands were applied meanwhile, the query runs once more, and this time a waiter listens for its topics (Q6).
@@ -7,6 +7,7 @@ House rule: a read whose caller is gone is interrupted.  It counts for ``Worker.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 import trio
@@ -16,6 +17,8 @@ from trio_raft._errors import DESCRIPTOR_ADVICE, NotYet
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.waiters import Waiter
+from trio_raft._sqlite.loop_reads import LoopReads
+from trio_raft._sqlite.quick import NeedsThread
 from trio_raft._sqlite.readers import QueryRun
 from trio_raft._types.entry import seconds_of
 
@@ -30,10 +33,12 @@ CLOSED = "the node was closed before the database answered"
 class DatabaseReads:
     """Of one server."""
 
-    def __init__(self, server: Server, begin: Callable[[float], QueryRun]) -> None:
+    def __init__(self, server: Server, begin: Callable[[float], QueryRun], on_loop: LoopReads) -> None:
         """``begin`` makes a read at this log time."""
         self._server = server
         self._begin = begin
+        self._on_loop = on_loop
+        self.has_quick_methods = bool(on_loop.methods)
         self._state = server.state
         self._waiters = server.waiters
         self._log_clock = server.log_clock
@@ -42,15 +47,30 @@ class DatabaseReads:
         self._callers: dict[trio.CancelScope, None] = {}
         server.waiters.keeps_every_topic = True
 
-    async def call(self, function: Callable[[Any], T]) -> T:
+    async def call(self, function: Callable[[Any], T], question: object = None) -> T:
         """Call the function with a read-only machine, which has at least the state of ``last_applied``.
+
+        ``question``: if the function only asks it; otherwise None.  For a quick one, this may be no checkpoint.
 
         Raises what the function raises.  After NotYet, a waiter that is added in the same step misses no notification.
         Raises ``trio.ClosedResourceError`` when the node is closed, also if the function hangs.
 
         Cancelled: the function is interrupted, but may still run.
         """
-        await _wait_for_first_switch(self._server)
+        if may_precede_first_switch(self._server):
+            await _wait_for_first_switch(self._server)
+        on_loop = self._on_loop
+        if (method := on_loop.methods.get(type(question).__name__)) is not None:
+            if on_loop.must_yield:
+                await trio.lowlevel.cancel_shielded_checkpoint()
+            self._require_readable()
+            try:
+                return on_loop.call(method, function, self.log_time())
+            except NeedsThread:
+                function = partial(on_loop.call_in_thread, function)
+        return await self._call_in_thread(function)
+
+    async def _call_in_thread(self, function: Callable[[Any], T]) -> T:
         state = self._state
         waiters = self._waiters
         listener = Waiter((), _ignore)
@@ -80,9 +100,7 @@ class DatabaseReads:
         return await self._call_once(function)
 
     async def _call_once(self, function: Callable[[Any], T]) -> T:
-        if self._is_closed:
-            raise trio.ClosedResourceError(CLOSED)
-        self._server.fence.require_none()
+        self._require_readable()
         read = self._begin(self.log_time())
         scope = trio.CancelScope()
         self._callers[scope] = None
@@ -96,6 +114,11 @@ class DatabaseReads:
                 del self._callers[scope]
         raise trio.ClosedResourceError(CLOSED)
 
+    def _require_readable(self) -> None:
+        if self._is_closed:
+            raise trio.ClosedResourceError(CLOSED)
+        self._server.fence.require_none()
+
     def log_time(self) -> float:
         """In seconds since 1970.  A follower's estimate may be behind the entries that it has applied."""
         estimate = sum(self._log_clock.last_known()) or self._environment.clock.wall_time()
@@ -104,6 +127,7 @@ class DatabaseReads:
     def close(self) -> None:
         """The node is closed: end all reads."""
         self._is_closed = True
+        self._on_loop.release()
         for scope in self._callers:
             scope.cancel()
 
@@ -113,10 +137,9 @@ async def _wait_for_first_switch(server: Server) -> None:
 
     Takes at most two heartbeat timeouts: while a member is missing, no switch comes.  This may be no checkpoint.
     """
-    if may_precede_first_switch(server):
-        with server.environment.clock.move_on_after(2 * server.config.timeouts.heartbeat_timeout):
-            while may_precede_first_switch(server) and not server.closed:
-                await server.change_lot.park()
+    with server.environment.clock.move_on_after(2 * server.config.timeouts.heartbeat_timeout):
+        while may_precede_first_switch(server) and not server.closed:
+            await server.change_lot.park()
 
 
 def may_precede_first_switch(server: Server) -> bool:

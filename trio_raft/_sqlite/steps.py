@@ -53,12 +53,13 @@ class Steps:
 
     def install(self) -> None:
         """Become the progress handler of the connection, if there is anything to count."""
-        if self._handler is not None:
-            period = math.ceil(self._handler_steps / _PERIODS_OF_HANDLER)
-        else:
-            period = math.ceil((self.budget or 0) / _PERIODS_OF_BUDGET)
-        self._period = min(period, _LONGEST_PERIOD)
+        self._period = min(self._choose_period(), _LONGEST_PERIOD)
         sqlite3.Connection.set_progress_handler(self._db, self._on_progress, self._period)
+
+    def _choose_period(self) -> int:
+        if self._handler is not None:
+            return math.ceil(self._handler_steps / _PERIODS_OF_HANDLER)
+        return math.ceil((self.budget or 0) / _PERIODS_OF_BUDGET)
 
     def call_python_often(self) -> None:
         """Until ``install``: be the progress handler even if there is nothing to count."""

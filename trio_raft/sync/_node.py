@@ -15,7 +15,7 @@ import trio_raft
 from trio_raft._bridge.blocking import Opened, wait_for_old_worker
 from trio_raft._bridge.gunicorn import has_several_workers
 from trio_raft._calls.arguments import copy_of
-from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.machine_types import Answers, Asking
 from trio_raft._calls.method_results import for_caller
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._types.event import Event
@@ -251,7 +251,7 @@ class Node(Generic[MachineT_co]):
         timeout: Duration | None = None,
     ) -> T:
         """Return the answer of the state machine's ``query``.  Waits while that raises NotYet.  Runs as ``read``."""
-        if found := self._caller.read_here(partial(_answer, question), consistency, timeout):
+        if found := self._caller.read_here(Asking(question), consistency, timeout):  # A class copies it itself.
             return for_caller(found[0])
         return self._caller.ask(timeout, partial(self._inner.query, copy_of(question), consistency=consistency))
 
@@ -418,11 +418,6 @@ class Node(Generic[MachineT_co]):
         self._opened.close()
         if self._opened.problem is not None:
             raise self._opened.problem
-
-
-def _answer(question: object, machine: Any) -> Any:
-    """A replicated class copies the question itself."""
-    return machine.query(question)
 
 
 async def _propose(node: "trio_raft.Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> ResultT:
