@@ -4,6 +4,7 @@ import json
 import sys
 from collections.abc import Sequence
 from functools import partial
+from importlib.metadata import distributions
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -55,7 +56,7 @@ class PySyncObj(System):
     async def version(self) -> str | None:
         """That of the installed package."""
         await trio.lowlevel.checkpoint()
-        return next((path.stem.partition("-")[2] for path in PACKAGES.glob("pysyncobj-*.dist-info")), None)
+        return next((each.version for each in distributions(name="pysyncobj", path=[str(PACKAGES)])), None)
 
 
 PYSYNCOBJ = PySyncObj(
