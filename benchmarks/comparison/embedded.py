@@ -108,7 +108,7 @@ def _threads_in_words(threads: int) -> str:
 
 
 def _styles() -> list[Ratio]:
-    no_goals = dict.fromkeys((1, 4))
+    no_goals: dict[int, float | None] = {1: None, 4: None}
     plain_client = Setup("store_node.py", client="plain")
     asyncio_client = Setup("throughput_node.py", ("--max-clients=1",), client="asyncio")
     return [
@@ -185,7 +185,7 @@ DEFAULT_LOADS = ("busy", "reads", "writes")
 
 
 async def measure(plan: Plan, results: Results) -> None:
-    """Make one row for each load, round, system and trial, and one for the use of the machine in each round."""
+    """Make one row for each load, round, system and trial, and one for the use of the machine during each load."""
     for load in plan.loads or DEFAULT_LOADS:
         trials = _trials(RATIOS[load], plan.systems)
         async with AsyncExitStack() as running:
@@ -250,9 +250,9 @@ async def _driver(plan: Plan, turn: Turn, setup: Setup, running: AsyncExitStack)
 
 async def _take_turns(plan: Plan, results: Results, load: str, turns: Sequence[tuple[Outside, Trial]]) -> None:
     """The order alternates. Round 0 only warms up. A trial that fails takes no further turn."""
+    processes = {driver.child.process.pid for driver, _ in turns}
+    meter = Meter(processes.union(*(driver.turn.cluster.processes().values() for driver, _ in turns)))
     for number in range(plan.rounds + 1):
-        processes = {driver.child.process.pid for driver, _ in turns}
-        meter = Meter(processes.union(*(driver.turn.cluster.processes().values() for driver, _ in turns)))
         passed = []
         for driver, trial in turns:
             system = driver.turn.system.name
@@ -262,9 +262,11 @@ async def _take_turns(plan: Plan, results: Results, load: str, turns: Sequence[t
                     results.rows.append({"system": system, "load": load, **trial.labels, **figures, "round": number})
                 passed.append((driver, trial))
         if number and passed:
-            results.rows.append({"others_percent": round(100 * meter.read().others_share, 1), "round": number})
             progress(f"{load}: round {number} of {plan.rounds}")
         turns = passed[::-1]
+    # Over all rounds, because one is too short for the kernel's ticks.
+    if turns:
+        results.rows.append({"others_percent": round(100 * meter.read().others_share, 1)})
 
 
 async def _measure_turn(driver: Outside, trial: Trial, seconds: float) -> Row:
