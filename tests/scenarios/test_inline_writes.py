@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+import trio.testing
 
 import trio_raft
 from tests.support.scenario import running_scenario
@@ -17,9 +18,9 @@ TIMEOUTS = trio_raft.Timeouts()
 
 
 @asynccontextmanager
-async def quick_cluster():
+async def quick_cluster(**settings):
     """Its disks have proved to be quick."""
-    async with running_scenario(inline_writes=True) as cluster:
+    async with running_scenario(inline_writes=True, **settings) as cluster:
         leader = await cluster.elected()
         await write_alone(cluster, leader, 3)
         yield cluster, leader
@@ -28,7 +29,7 @@ async def quick_cluster():
 async def write_alone(cluster, node, times):
     for _ in range(times):
         await cluster.write(node, b"%d" % len(cluster.written))
-        await trio.sleep(0.001)
+        await trio.sleep(0.005)
 
 
 async def hang(cluster, leader, name):
@@ -126,6 +127,26 @@ async def test_a_failed_write_stops_the_member(autojump_clock, role):
         assert isinstance(await cluster.stopped(name), trio_raft.StorageError)
         assert b"hangs" not in cluster.commands(name)
         await cluster.write(await cluster.elected(), b"goes on")
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_failure_in_the_callers_step_stops_the_member(autojump_clock, seed):
+    """The caller only learns that its outcome is unknown (S2)."""
+    async with quick_cluster(seed=seed) as (cluster, leader):
+        cluster.expect_failure(leader.node_id, trio_raft.StorageError)
+        cluster.disks[leader.node_id].fail("sync", errno.EIO)
+        with pytest.raises(trio_raft.OutcomeUnknown):
+            await leader.propose(b"fails")
+        assert isinstance(await cluster.stopped(leader.node_id), trio_raft.StorageError)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+async def test_a_command_is_never_applied_in_its_callers_step(autojump_clock, size):
+    """So a loop of writes lets other tasks run."""
+    async with quick_cluster(size=size) as (_, leader):
+        for _ in range(10):
+            with trio.testing.assert_checkpoints():
+                await leader.propose(b"a")
 
 
 async def test_a_pause_and_a_hang_end_independently(autojump_clock):

@@ -3,6 +3,8 @@
 import signal
 import threading
 import time
+from contextlib import nullcontext
+from functools import partial
 
 import pytest
 import trio
@@ -11,7 +13,6 @@ import trio_raft
 import trio_raft.sync
 from tests.support.ports import held_ports
 from trio_raft._runtime import threads
-from trio_raft._runtime.environment import Worker
 from trio_raft._server.core import quick_writes
 from trio_raft._storage.log_store import FileLogStore
 
@@ -82,18 +83,21 @@ async def test_by_default_the_event_loop_outlives_a_hang(settings, before_entry)
 async def test_a_brief_call_gets_its_own_outcome_whenever_it_ends():
     """Before the event loop stops blocking, at that moment, or later."""
 
+    ended = []
+
     def work(number):
         time.sleep(threads.BRIEF_SECONDS * (number % 20) / 15)
-        return 1 / (number % 7) and number
+        ended.append(number)
+        if number % 7 == 0:
+            raise OSError(number)
 
     workers = threads.WorkerThreads()
     try:
         for number in range(140):
-            if number % 7:
-                assert await workers.run_briefly(Worker.JOURNAL, work, number) == number
-            else:
-                with pytest.raises(ZeroDivisionError):
-                    await workers.run_briefly(Worker.JOURNAL, work, number)
+            with nullcontext() if number % 7 else pytest.raises(OSError, match=f"^{number}$"):
+                if rest := workers.start_briefly(partial(work, number)):
+                    await rest()
+            assert ended[-1] == number
     finally:
         workers.close()
 

@@ -11,7 +11,7 @@ import datetime
 import enum
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar, TypeVarTuple
 
 import attrs
@@ -66,7 +66,7 @@ QUERIES_AT_ONCE = 8
 
 
 BRIEF_SECONDS = 0.001
-"""The longest that ``Environment.run_briefly`` blocks the event loop."""
+"""The longest that ``Environment.start_briefly`` blocks the event loop."""
 
 
 def no_work() -> None:
@@ -171,11 +171,15 @@ class TrioClock:
         scope.deadline = deadline
 
 
-# Protected: Ctrl-C must reach the program, and not leave a write half done.
-@trio.lowlevel.enable_ki_protection
-async def _run_here(_worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-    await trio.lowlevel.checkpoint_if_cancelled()
-    return function(*args)
+Rest = Callable[[], Awaitable[None]]
+"""Waits for the end of a write that has been started, and raises its error."""
+
+StartWrite = Callable[[Callable[[], None]], Rest | None]
+"""Starts a write while ``Worker.JOURNAL`` is idle.  Returns None, or raises its error, if it has ended already."""
+
+
+def _write_here(write: Callable[[], None]) -> None:
+    write()
 
 
 @attrs.frozen
@@ -189,11 +193,10 @@ class Environment:
     """Deprecated, and has no effect: ``run_blocking`` writes the log."""
     observe: Callable[[Any], None] = lambda _: None
     """Called with each new ``Server`` before it runs; a simulation attaches its invariant checks here."""
-    run_briefly: RunBlocking | None = None
-    """``run_blocking`` for a call that should end at once: the event loop first blocks for it, up to ``BRIEF_SECONDS``.
-    None if that would gain nothing."""
-    run_inline: RunBlocking = _run_here
-    """Makes the call on the event loop, in place of an idle worker.  Nothing else runs until it returns."""
+    start_briefly: StartWrite | None = None
+    """In the journal's thread, while the event loop blocks for up to ``BRIEF_SECONDS``.  None without threads."""
+    start_inline: StartWrite = _write_here
+    """On the event loop.  Nothing else runs until the write has ended."""
 
 
 def lease_clock() -> Callable[[], float]:

@@ -32,6 +32,7 @@ from trio_raft._runtime.environment import (
     BRIEF_SECONDS,
     QUERIES_AT_ONCE,
     Environment,
+    Rest,
     TrioClock,
     Worker,
     no_work,
@@ -97,9 +98,9 @@ class WorkerThreads:
             return await _thread_of(self._machine).run(partial(function, *args), may_block=self._may_block)
         return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True, limiter=self._limiters[worker])
 
-    async def run_briefly(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-        """See ``Environment``.  Not for a worker that runs the application's code."""
-        return await self._threads[worker].run(partial(function, *args), is_brief=True)
+    def start_briefly(self, write: Callable[[], None]) -> Rest | None:
+        """See ``Environment``."""
+        return self._threads[Worker.JOURNAL].start_briefly(write)
 
     def _is_idle(self, worker: Worker) -> bool:
         """Is it certain that no call of this worker runs or waits?"""
@@ -263,7 +264,7 @@ class _WorkerThread:
 
     # Protected: Ctrl-C between setting _busy and starting the call would leave a worker that is busy for ever.
     @trio.lowlevel.enable_ki_protection
-    async def run(self, function: Callable[[], T], *, is_brief: bool = False) -> T:
+    async def run(self, function: Callable[[], T]) -> T:
         await trio.lowlevel.checkpoint_if_cancelled()
         if self._is_taken:
             await self._next_lot.park()
@@ -271,16 +272,35 @@ class _WorkerThread:
         try:
             if self._busy:
                 await self._wait_until_idle()
-            self._loop_blocks = is_brief
             self._start(function)
-            if is_brief:
-                self._block_briefly()
-            await self._wait_until_idle()
-            result: T = self._result
-            error, self._result, self._error = self._error, None, None
+            return cast("T", await self._wait_for_outcome())
         finally:
             # If a task waits, the lock passes to it without becoming free.
             self._is_taken = bool(self._next_lot and self._next_lot.unpark())
+
+    @trio.lowlevel.enable_ki_protection
+    def start_briefly(self, function: Callable[[], None]) -> Rest | None:
+        """See ``StartWrite``.  No other call may be made until this one has ended."""
+        if not self.is_idle:
+            raise AssertionError(f"{self._name} is busy")
+        self._loop_blocks = True
+        self._start(function)
+        has_ended = self._delivered.acquire(timeout=BRIEF_SECONDS)
+        with self._close_lock:
+            self._loop_blocks = False
+            has_ended = has_ended or self._delivered.acquire(blocking=False)
+        if not has_ended:
+            return self._wait_for_outcome
+        self._take_outcome()
+        return None
+
+    async def _wait_for_outcome(self) -> Any:
+        await self._wait_until_idle()
+        return self._take_outcome()
+
+    def _take_outcome(self) -> Any:
+        result, error = self._result, self._error
+        self._result = self._error = None
         if error is not None:
             try:
                 raise error
@@ -296,12 +316,6 @@ class _WorkerThread:
             self._thread = thread
         self._busy = True
         self._calls.put(function)
-
-    def _block_briefly(self) -> None:
-        if not self._delivered.acquire(timeout=BRIEF_SECONDS):
-            with self._close_lock:
-                self._loop_blocks = False
-                self._delivered.acquire(blocking=False)  # The call may have ended just now.
 
     def _serve(self) -> None:
         """Run calls until ``close``; this is the thread."""
@@ -362,5 +376,5 @@ async def _in_any_thread(_worker: Worker, function: Callable[[*Ts], T], /, *args
 def real_environment(workers: WorkerThreads) -> Environment:
     """Trio's clock, a generator seeded by the system, worker threads."""
     return Environment(
-        clock=TrioClock(), random=seeded_by_the_system(), run_blocking=workers, run_briefly=workers.run_briefly
+        clock=TrioClock(), random=seeded_by_the_system(), run_blocking=workers, start_briefly=workers.start_briefly
     )

@@ -1,10 +1,11 @@
-"""The journal: an ordered queue, and the only task that writes the log, the term and the vote to disk.
+"""The journal: an ordered queue, and the only writer of the log, the term and the vote to disk.
 
 A rule changes memory at once and queues here what must survive a crash.  Each queued item has a *position*.  A task
 that wants to promise something that depends on an item first awaits ``wait_durable(position)``.
 
 ``run`` takes everything that is queued, up to a byte bound, and stores it with one write and one sync.  This is group
-commit.  The leader's disk works in parallel with replication, not before it (dissertation 10.2.1).
+commit.  The leader's disk works in parallel with replication, not before it (dissertation 10.2.1).  A lone entry on a
+quick disk needs no switch to that task: ``write_lone`` starts its write, and ``run`` only finishes one that lasts.
 
 House rules:
 
@@ -21,7 +22,7 @@ beside the writer.
 """
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeVar, TypeVarTuple
@@ -31,9 +32,9 @@ import trio
 
 from trio_raft._errors import StorageError, StorageFull, is_about_descriptors
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
-from trio_raft._runtime.environment import Environment, RunBlocking, Worker, sleep_until_due
+from trio_raft._runtime.environment import Environment, Rest, Worker, sleep_until_due
 from trio_raft._runtime.event_hub import EventHub
-from trio_raft._server.core.quick_writes import QuickWrites
+from trio_raft._server.core.quick_writes import INLINE_WRITE, QuickWrites, is_lone
 from trio_raft._server.core.shortages import Shortages
 from trio_raft._server.core.slow_disk import SlowDisk
 from trio_raft._settings.config import Limits, Timeouts
@@ -55,9 +56,6 @@ from trio_raft.events import DiskFull, DiskHasRoom, DiskRecovered, DiskStalled, 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-INLINE_WRITE = "a write of the log (inline_writes)"
-"""What has blocked the event loop."""
-
 SMALL_ITEM_BYTES = 1024
 """Size of any item without entries, for the byte bound of a batch.  An upper bound."""
 
@@ -76,6 +74,23 @@ class JournalStatistics:
     longest_write_seconds: float = 0.0
 
 
+@attrs.define
+class _Write:
+    """A batch on its way to the disk."""
+
+    batch: list[JournalItem]
+    started: float
+    plan: object = None
+    """None while the store has no prepared space."""
+    rest: Rest | None = None
+    """Set if it has been started on the short way, and has not ended well."""
+    is_lone: bool = False
+    """Is it one short entry, while the event loop has no other work?"""
+    is_inline: bool = False
+    seconds: float = 0.0
+    """Measured around the store's call, so that a busy event loop is no slow disk."""
+
+
 class JournalOwner(Protocol):
     """The server for which a journal writes."""
 
@@ -86,7 +101,7 @@ class JournalOwner(Protocol):
         """A write is durable.  Called in the same step in which the journal records that."""
 
     def write_starts(self) -> bool:
-        """A write starts.  Called before the disk gets it.  True if tasks have to work meanwhile."""
+        """A write starts.  Called before the disk gets it.  True if the event loop has other work meanwhile."""
 
     def write_ended(self) -> None:
         """Everything is noted that follows from a write.  The last call of a fast write's step."""
@@ -123,6 +138,12 @@ class Journal:
         self._events = events
         self._queue: deque[JournalItem] = deque()
         self._batch_in_progress: Sequence[JournalItem] = ()
+        self._unfinished: _Write | None = None
+        """What ``write_lone`` has left to the writer."""
+        self._failure: BaseException | None = None
+        """An error of ``write_lone``, which the writer raises."""
+        self._wakes_writer = True
+        """False during ``write_lone``."""
         self._open_append: Append | None = None
         """The newest queued ``Append``, if the leader may still add entries to it."""
         self._last_queued_index = last_index
@@ -158,12 +179,10 @@ class Journal:
         """Set while the disk has no room for more log, or a task waits for file descriptors."""
         self.shortages = Shortages(environment.clock, self._note_full, pause=timeouts.retry_backoff_cap)
         self._owner: JournalOwner | None = None
-        """Known once the upkeep runs."""
+        """Known once the writer or the upkeep runs."""
         self.statistics, self.write_seconds = JournalStatistics(), Histogram()
         self.slow_disk = SlowDisk(timeouts.disk_stall_timeout, events)
-        self._quick = QuickWrites(environment, inline=inline_writes)
-        self.inline_since: float | None = None
-        """The stopwatch at the start of the write that the event loop itself is making.  Any thread may read it."""
+        self.quick = QuickWrites(environment, inline=inline_writes)
 
     # ------------------------------------------------------------------------------------ the queue
 
@@ -233,7 +252,8 @@ class Journal:
         self._queue.append(item)
         self._open_append = None
         self.position += 1
-        self._work_lot.unpark_all()
+        if self._wakes_writer:
+            self._work_lot.unpark_all()
         return self.position
 
     def _lower_durable_index(self, highest: LogIndex) -> None:
@@ -266,6 +286,7 @@ class Journal:
         Cancelled during a write: the thread is abandoned, and its write never counts as durable.
         """
         clock = self._environment.clock
+        self._owner = owner
         while True:
             if self._queue and self._open_append is not None:
                 # Give other callers of the leader, woken in the same turn of the event loop, time to join this batch.
@@ -276,9 +297,43 @@ class Journal:
                 if self._closing:
                     return
                 await self._work_lot.park()
+                await self._finish_lone(owner)
             if isinstance(self._queue[-1], SaveVote) and (delay := self.slow_disk.vote_delay(clock.now())):
                 await clock.sleep(delay)
-            await self._write(self._take_batch(), owner)
+            if (write := self._start_write(owner)) is not None:
+                await self._finish_write(write, owner)
+
+    def write_lone(self, queue: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        """Call a function that queues items.  If that is a lone entry for the short way, write it in this step.
+
+        Then the owner's ``write_ended`` may run in this step, too.  Raises only what the function raises.
+        """
+        owner = self._owner
+        if not (self.quick.is_open and self._work_lot) or owner is None:
+            return queue(*args)
+        self._wakes_writer = False
+        try:
+            return queue(*args)
+        finally:
+            self._write_if_lone(owner)
+            self._wakes_writer = True
+            if self._queue or self._unfinished or self._failure:
+                self._work_lot.unpark_all()
+
+    def _write_if_lone(self, owner: JournalOwner) -> None:
+        try:
+            if self._queue and is_lone(self._queue):
+                self._unfinished = self._start_write(owner)
+        except BaseException as error:
+            # It must end the node, not only the caller.
+            self._failure = error
+
+    async def _finish_lone(self, owner: JournalOwner) -> None:
+        if self._failure is not None:
+            raise self._failure
+        write, self._unfinished = self._unfinished, None
+        if write is not None:
+            await self._finish_write(write, owner)
 
     def close(self) -> None:
         """Let ``run`` return once the queue is empty."""
@@ -299,59 +354,82 @@ class Journal:
             self._open_append = None
         return batch
 
-    async def _write(self, batch: list[JournalItem], owner: JournalOwner) -> None:
-        clock = self._environment.clock
-        self._batch_in_progress, self.is_writing = batch, True
-        started = clock.now()
-        self._start_times.append(started)
+    def _start_write(self, owner: JournalOwner) -> _Write | None:
+        """Begin to write the next batch.  None if that has ended already, on the short way."""
+        write = _Write(self._take_batch(), self._environment.clock.now())
+        self._batch_in_progress = write.batch
+        self.is_writing = True
+        self._start_times.append(write.started)
         needs_loop = owner.write_starts()
-        if self.is_upgraded is not None and self.is_upgraded(batch):
+        write.is_lone = not needs_loop and is_lone(write.batch)
+        if self.is_upgraded is not None and self.is_upgraded(write.batch):
             self.is_upgraded = None
             self._store.mark_upgraded()
+        write.plan = self._store.plan(write.batch)
+        if write.plan is None or not (write.is_lone and self.quick.is_open):
+            return write
+        write.is_inline = self.quick.is_inline
+        try:
+            write.rest = self.quick.start(partial(self._execute, write))
+        except Exception as error:
+            write.rest = partial(_raise, error)
+        if write.rest is not None:
+            return write
+        self._end_write(write, owner)
+        return None
+
+    async def _finish_write(self, write: _Write, owner: JournalOwner) -> None:
         # Without prepared space, because the upkeep is behind or the disk is full, the writer waits.
-        while (plan := self._store.plan(batch)) is None:
+        while write.plan is None:
             self._upkeep_lot.unpark_all()
             await self._space_lot.park()
-        execute = partial(_timed, self._store.execute, plan, clock.stopwatch)
-        run = self._environment.run_blocking
-        if not needs_loop and self._quick.suits(batch) and started >= self.slow_disk.busy_until:
-            run = self._run_inline if self._quick.is_inline else self._quick.run
+            write.plan = self._store.plan(write.batch)
         try:
-            on_disk = await self._run_repeatedly(run, Worker.JOURNAL, execute)
+            await self._repeat(partial(self._attempt, write))
         except OSError as error:
             raise _storage_error("writing", error) from error
-        self._store.done(plan)
-        self._start_times.remove(started)
-        self._batch_in_progress, self.is_writing = (), False
-        ended, entries_before = clock.now(), self.statistics.entries
-        self._update_statistics(batch, ended - started)
-        self._note_disk_answered(started)
-        self._note_durable(batch, owner)
+        self._end_write(write, owner)
+
+    def _attempt(self, write: _Write) -> Awaitable[None]:
+        rest, write.rest = write.rest, None
+        return self._environment.run_blocking(Worker.JOURNAL, self._execute, write) if rest is None else rest()
+
+    async def _repeat(self, attempt: Callable[[], Awaitable[None]]) -> None:
+        """Wait for file descriptors.  Only with StorageFull does the store say that no write has failed (S2)."""
+        await self.shortages.wait_for_descriptors(attempt, StorageFull)
+
+    def _execute(self, write: _Write) -> None:
+        """The only part that a thread may run."""
+        stopwatch = self._environment.clock.stopwatch
+        began = stopwatch()
+        self._store.execute(write.plan)
+        write.seconds = stopwatch() - began
+
+    def _end_write(self, write: _Write, owner: JournalOwner) -> None:
+        self._store.done(write.plan)
+        self._start_times.remove(write.started)
+        self._batch_in_progress = ()
+        self.is_writing = False
+        ended = self._environment.clock.now()
+        entries_before = self.statistics.entries
+        self._update_statistics(write.batch, ended - write.started)
+        self._note_disk_answered(write.started)
+        self._note_durable(write.batch, owner)
         # Check here, once per write: waking the upkeep task for nothing costs more.
         if self._upkeep_lot and self._store.plan_upkeep() is not None:
             self._upkeep_lot.unpark_all()
         owner.write_ended()
         # Only entries count, because followers write the same.
         if self.statistics.entries > entries_before:
-            seconds = on_disk or ended - started  # A simulation's time stands still inside a worker.
-            self._quick.note_write(batch, seconds)
-            if self.slow_disk.note_write(seconds, ended):
-                owner.note_slow_write()
+            self._judge_disk(write, ended, owner)
 
-    async def _run_inline(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-        """``watch`` cannot run meanwhile, so a write that took long is reported afterwards."""
-        stopwatch = self._environment.clock.stopwatch
-        self.inline_since = began = stopwatch()
-        try:
-            return await self._quick.run(worker, function, *args)
-        finally:
-            self.inline_since = None
-            if (seconds := stopwatch() - began) > self._timeouts.loop_blocked_threshold:
-                self._events.publish(LoopBlocked(INLINE_WRITE, seconds))
-
-    async def _run_repeatedly(self, run: RunBlocking, worker: Worker, work: Callable[[], T]) -> T:
-        """Wait for file descriptors.  Only with StorageFull does the store say that no write has failed (S2)."""
-        return await self.shortages.wait_for_descriptors(lambda: run(worker, work), StorageFull)
+    def _judge_disk(self, write: _Write, now: float, owner: JournalOwner) -> None:
+        seconds = write.seconds or now - write.started  # A simulation's time stands still inside a worker.
+        if write.is_inline and seconds > self._timeouts.loop_blocked_threshold:
+            self._events.publish(LoopBlocked(INLINE_WRITE, seconds))
+        if self.slow_disk.note_write(seconds, now):
+            owner.note_slow_write()
+        self.quick.note_write(seconds, was_lone=write.is_lone, was_slow=now < self.slow_disk.busy_until)
 
     def _note_durable(self, batch: list[JournalItem], owner: JournalOwner) -> None:
         for item in batch:
@@ -439,9 +517,9 @@ class Journal:
             if work is None:
                 await self._upkeep_lot.park()
                 continue
-            execute = partial(self._store.execute_upkeep, work)
+            attempt = partial(self._environment.run_blocking, Worker.PREPARE, self._store.execute_upkeep, work)
             try:
-                await self._run_repeatedly(self._environment.run_blocking, Worker.PREPARE, execute)
+                await self._repeat(attempt)
             except StorageFull as error:
                 self.shortages.begin(self, error)
                 await self._environment.clock.sleep(self._timeouts.retry_backoff_cap)
@@ -467,11 +545,8 @@ class Journal:
             )
 
 
-def _timed(execute: Callable[[object], object], plan: object, stopwatch: Callable[[], float]) -> float:
-    """Write, and return the seconds.  They are measured in the worker, so that a busy event loop is no slow disk."""
-    began = stopwatch()
-    execute(plan)
-    return stopwatch() - began
+async def _raise(error: Exception) -> None:
+    raise error
 
 
 def _storage_error(operation: str, error: OSError) -> StorageError:

@@ -8,7 +8,7 @@ The tasks are elsewhere: ``leader.py`` starts them, those in ``replication/`` se
 each.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Any, Protocol
 
@@ -29,6 +29,12 @@ from trio_raft._types.messages import Incarnation, ServerId
 
 class Sender(Protocol):
     """The sender of a pipeline (``replication/pipeline.py``)."""
+
+    @property
+    def follower(self) -> Follower: ...
+
+    def send_at(self, deadline: float) -> None:
+        """Call ``Leadership.send_now`` at this time, in place of the time that was given before."""
 
     def send_now(self) -> bool:
         """Send what there is without waiting.  False if only the sender's task can do the rest.  Never raises."""
@@ -226,11 +232,11 @@ class Leadership:
         for sender in idle:
             sender.wake()
 
-    def send_now(self) -> bool:
+    def send_now(self, *, but: Collection[Sender] = ()) -> bool:
         """Let idle pipelines send new entries in this step.  False if one cannot; it is woken."""
         all_sent = True
         for sender in list(self.idle_senders):
-            if not sender.send_now():
+            if sender not in but and not sender.send_now():
                 self.idle_senders.remove(sender)
                 sender.wake()
                 all_sent = False

@@ -108,6 +108,16 @@ class Proposals:
             return server.leadership.queue_with_ticket(data)
         raise trio.WouldBlock
 
+    def submit_and_write(self, data: bytes) -> Ticket[Any] | None:
+        """``submit_if_possible``.  A leader may also send a lone command in this step, and write it.
+
+        But nothing is applied in it: the caller's stack may be too deep for that.
+        """
+        server = self._server
+        if server.state.last_applied < server.state.log.last_index or server.is_alone:
+            return self.submit_if_possible(data)
+        return server.journal.write_lone(self.submit_if_possible, data)
+
     def submit_if_possible(
         self, data: bytes, kind: EntryKind = _COMMAND, in_turn: bool = False, urgent: bool = False
     ) -> Ticket[Any] | None:

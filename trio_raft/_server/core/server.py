@@ -53,6 +53,7 @@ from trio_raft._server.core.fence import Fence
 from trio_raft._server.core.follower_progress import LONGEST_STALL, Follower, new_follower
 from trio_raft._server.core.journal import Journal
 from trio_raft._server.core.late_commands import LateCommands
+from trio_raft._server.core.late_followers import LateFollowers
 from trio_raft._server.core.leader_link import LeaderLinks
 from trio_raft._server.core.leadership import Jobs, LeaderJob, Leadership, Transfer
 from trio_raft._server.core.log_time import RESOLUTION, LogClock
@@ -186,6 +187,7 @@ class Server:
         self.ended_calls = EndedCalls()
         self.links = LeaderLinks(self.ended_calls)
         self.late_commands = LateCommands(environment.clock, config.timeouts)
+        self.late_followers = LateFollowers(config.node_id, state) if config.inline_writes else None
         self.sessions = Sessions()
         self.features = MemberFeatures(config.node_id)
         self.member_limits = MemberLimits()
@@ -828,9 +830,16 @@ class Server:
     def write_starts(self) -> bool:
         """The journal starts a write: send the same entries to the followers meanwhile (dissertation 10.2.1).
 
-        True if tasks must do that.
+        True if the event loop has other work meanwhile: tasks must send, or several entries wait for their commit.
         """
-        return self.leadership is not None and not self.leadership.send_now()
+        leadership = self.leadership
+        if leadership is None:
+            is_sent = True
+        elif self.late_followers is None:
+            is_sent = leadership.send_now()
+        else:
+            is_sent = self.late_followers.send(leadership, self.environment.clock.now())
+        return not is_sent or self.state.log.last_index > self.state.commit_index + 1
 
     def write_ended(self) -> None:
         """The journal's step ends: do at once what waited for this write.  Replies first: ``apply`` may be slow."""

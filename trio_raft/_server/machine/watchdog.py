@@ -25,9 +25,9 @@ import trio
 
 from trio_raft._runtime.environment import TrioClock, date_and_time
 from trio_raft._runtime.pulse import GRACE_SECONDS, LOOK_SECONDS, Lapse, Patience, current_pulse
-from trio_raft._server.core.journal import INLINE_WRITE
 from trio_raft._server.core.machine_calls import READ, MachineCall
 from trio_raft._server.core.machine_thread import MachineThread
+from trio_raft._server.core.quick_writes import INLINE_WRITE
 from trio_raft._server.core.reject_command import reject_command
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.tenancy import Tenancy
@@ -124,7 +124,7 @@ class Watchdog:
 
     def _look(self) -> None:
         is_held = self._pulse.held_seconds() > 0
-        if is_held and (since := self._server.journal.inline_since) is not None:
+        if is_held and (since := self._server.journal.quick.inline_since) is not None:
             self._look_at_write(since)
             return
         awaited = self._server.machine_calls.oldest()
@@ -204,14 +204,14 @@ class Watchdog:
             trio.lowlevel.enable_ki_protection(function)
 
     def _why_held(self) -> str:
-        if self._server.journal.inline_since is not None:
+        if self._server.journal.quick.inline_since is not None:
             return f"{INLINE_WRITE} holds the node's event loop"
         long = self._long
         return "a call holds the node's event loop" if long is None else long.stall.cause
 
     def _log_close(self) -> None:
         long = self._long
-        call = "a call on the event loop" if self._server.journal.inline_since is None else INLINE_WRITE
+        call = "a call on the event loop" if self._server.journal.quick.inline_since is None else INLINE_WRITE
         stall = MachineStalled(call, self._pulse.held_seconds()) if long is None else long.stall
         self._server.events.log(attrs.evolve(stall, is_abandoned=True))
 

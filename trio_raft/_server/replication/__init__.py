@@ -7,6 +7,7 @@
         +-- pipeline         pipeline.py   one for each connection; ends in any doubt
             +-- sender                     keeps several requests in flight
             +-- decoder                    reads the replies, and advances the commit index
+            +-- late entries               with ``inline_writes``: sends what was held back (``core/late_followers``)
 
 ``exchange`` makes the requests and handles the replies, for both probe and pipeline.  ``data_loss`` tells a follower
 that it has lost entries.  ``receiving`` is the follower's side.

@@ -4,6 +4,8 @@ House rule: the pipeline repairs nothing.  In any doubt (a rejection, a reply ou
 connection) it ends.  The connection is dropped, and the probe continues from ``match_index + 1``.
 """
 
+import math
+
 import trio
 
 from trio_raft._rules.append_entries import ReadFromStore, ReplyOutcome
@@ -37,6 +39,12 @@ class Pipeline:
         """An error of ``send_now``, which the sender raises."""
         self._reminder_lot = trio.lowlevel.ParkingLot()
         """Where the reminder task waits for the next request while the follower knows everything."""
+        self._late_scope = self._clock.move_on_at(math.inf)
+        """Expires when entries that were held back must leave (``core/late_followers.py``)."""
+
+    @property
+    def follower(self) -> Follower:
+        return self._follower
 
     async def run(self) -> None:
         """Keep several requests in flight.  The sender and the decoder end each other."""
@@ -48,6 +56,8 @@ class Pipeline:
                 nursery.start_soon(self._send, nursery, name=f"send[{follower.id}]")
                 nursery.start_soon(self._watch_replies, name=f"reply watch[{follower.id}]")
                 nursery.start_soon(self._remind, name=f"reminder[{follower.id}]")
+                if self._server.late_followers is not None:
+                    nursery.start_soon(self._send_late, name=f"late entries[{follower.id}]")
                 await self._decode()
                 nursery.cancel_scope.cancel()
         if follower.pipeline_scope.cancelled_caught and not follower.asks_for_snapshot:
@@ -108,6 +118,10 @@ class Pipeline:
             return True
         made = None if self._exchange.needs_snapshot() else self._encode_from_memory()
         return made is not None and self._channel.send_soon(self._put_in_flight(*made)) and not self._has_work()
+
+    def send_at(self, deadline: float) -> None:
+        """See ``Sender``."""
+        self._clock.set_deadline(self._late_scope, deadline)
 
     def wake(self) -> None:
         """See ``Sender``."""
@@ -210,6 +224,13 @@ class Pipeline:
                 self._follower.window_lot.unpark_all()
 
     # ------------------------------------------------------------------------------------ timers
+
+    async def _send_late(self) -> None:
+        while True:
+            with self._late_scope:
+                await self._clock.sleep_until(math.inf)
+            self._late_scope = self._clock.move_on_at(math.inf)
+            self._leadership.send_now()
 
     async def _watch_replies(self) -> None:
         """End the pipeline if nothing moves on its connection although a request waits for its reply (R15).

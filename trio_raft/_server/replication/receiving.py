@@ -15,6 +15,7 @@ from trio_raft._server.core.peers import check_sender
 from trio_raft._server.core.reply_queue import ReplyQueue
 from trio_raft._server.core.server import Server
 from trio_raft._transport.channel import Channel
+from trio_raft._transport.frames import Frame
 from trio_raft._types.messages import (
     AppendEntries,
 )
@@ -40,14 +41,7 @@ async def _read_requests(server: Server, channel: Channel, replies: ReplyQueue) 
         frames = await channel.receive_batch()
         queued = server.journal.position
         try:
-            for frame in frames:
-                if not isinstance(frame.message, AppendEntries):
-                    raise ProtocolError(channel.peer, f"it sent {type(frame.message).__name__} for replication")
-                check_sender(channel, frame.message.leader)
-                reply, position = server.answer_append(frame.message)
-                replies.put(position, frame.request_id, reply, frame.size)
-            # Replies that promise nothing new leave at once.
-            replies.send_ready()
+            server.journal.write_lone(_answer, server, channel, frames, replies)
         finally:
             # The first requests may have raised the commit index, and a later one may be wrong.
             if server.journal.position == queued:
@@ -55,3 +49,14 @@ async def _read_requests(server: Server, channel: Channel, replies: ReplyQueue) 
         await channel.flush()
         while len(replies) > QUEUED_REPLIES or replies.request_bytes > server.config.limits.max_frame_body:
             await replies.room_lot.park()
+
+
+def _answer(server: Server, channel: Channel, frames: list[Frame], replies: ReplyQueue) -> None:
+    for frame in frames:
+        if not isinstance(frame.message, AppendEntries):
+            raise ProtocolError(channel.peer, f"it sent {type(frame.message).__name__} for replication")
+        check_sender(channel, frame.message.leader)
+        reply, position = server.answer_append(frame.message)
+        replies.put(position, frame.request_id, reply, frame.size)
+    # Replies that promise nothing new leave at once.
+    replies.send_ready()

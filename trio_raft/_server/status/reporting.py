@@ -15,7 +15,7 @@ from trio_raft._errors import NO_INCARNATION, is_about_descriptors, one_line, sh
 from trio_raft._runtime.environment import Worker, date_of, unix_time
 from trio_raft._server.core.digests import Digest, report_key
 from trio_raft._server.core.follower_progress import Follower
-from trio_raft._server.core.journal import INLINE_WRITE
+from trio_raft._server.core.quick_writes import INLINE_WRITE
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import Statistics, take_statistics, why_no_leader
 from trio_raft._server.status.figures import Figures

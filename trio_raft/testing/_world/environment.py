@@ -24,13 +24,16 @@ from typing import TypeVar, TypeVarTuple
 
 import trio
 
-from trio_raft._runtime.environment import DurableWrite, Environment, TrioClock, Worker
+from trio_raft._runtime.environment import DurableWrite, Environment, Rest, TrioClock, Worker
 from trio_raft.testing._world.determinism import Latency
 from trio_raft.testing._world.disk import PendingCall, SimDisk
 from trio_raft.testing._world.stepped_thread import SteppedThread
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
+
+BlockingLoop = Callable[[], AbstractContextManager[None]]
+"""Pauses all of a node but its inline write."""
 
 DISK_LATENCY = Latency(0.0002)
 """Latency of one blocking call."""
@@ -312,18 +315,26 @@ class SimulatedWorkers:
             return function(*args)
         return await self._call(worker, partial(function, *args), self._draw_latency)
 
-    async def run_inline(
-        self, worker: Worker, function: Callable[[], T], blocking_loop: Callable[[], AbstractContextManager[None]]
-    ) -> T:
-        """A call on the event loop.  If the disk is slow or hangs, ``blocking_loop`` stops the rest of the node."""
+    def start_inline(self, write: Callable[[], None], blocking_loop: BlockingLoop) -> Rest | None:
+        """See ``Environment``.  Only a write that takes no virtual time can end in this step; half of the quick do.
+
+        If the disk is slow or hangs, ``blocking_loop`` stops the rest of the node.
+        """
         seconds = self._draw_latency()
-        if seconds <= UNNOTICED_SECONDS and self._stalled_until[worker] <= trio.current_time():
-            return await self._call(worker, function, lambda: seconds)
-        self._inline = worker
+        call = partial(self._call, Worker.JOURNAL, write, lambda: seconds)
+        if seconds > UNNOTICED_SECONDS or self._stalled_until[Worker.JOURNAL] > trio.current_time():
+            return partial(self._block_loop, call, blocking_loop)
+        if self._frozen or self.paused or self._random.random() < 0.5:
+            return call
+        write()
+        return None
+
+    async def _block_loop(self, call: Rest, blocking_loop: BlockingLoop) -> None:
+        self._inline = Worker.JOURNAL
         self._count("blocked inline write")
         with blocking_loop():
             try:
-                return await self._call(worker, function, lambda: seconds)
+                await call()
             finally:
                 self._inline = None
                 self._changed.unpark_all()

@@ -8,17 +8,17 @@ House rule: only the disk and the storage survive a life.
 """
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Any, Generic, Protocol, TypeVar, TypeVarTuple
+from typing import Any, Generic, Protocol, TypeVar
 
 import attrs
 import trio
 
 from trio_raft._errors import StorageError
 from trio_raft._node import Node, serve_node
-from trio_raft._runtime.environment import Environment, Worker
+from trio_raft._runtime.environment import Environment, Rest
 from trio_raft._server.core.server import Server
 from trio_raft._settings.config import Config
 from trio_raft._storage.log_store import FileLogStore
@@ -27,13 +27,11 @@ from trio_raft._types.entry import LogIndex, LogPosition
 from trio_raft.abc import Recovered, StateMachine, StoreIdentity, Transport
 from trio_raft.testing._world.determinism import divide
 from trio_raft.testing._world.disk import PowerCut, SimDisk
-from trio_raft.testing._world.environment import SimulatedClock, SimulatedWorkers
+from trio_raft.testing._world.environment import BlockingLoop, SimulatedClock, SimulatedWorkers
 from trio_raft.testing._world.own_storage import Storage
 from trio_raft.testing._world.settings import ClusterSettings
 
 MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 CLUSTER_ID = "simulation"
 
@@ -116,8 +114,7 @@ class SimulatedMember(Generic[MachineT]):
     paused: bool = False
     changed: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Wakes clients that wait for a paused member."""
-    blocking_loop: Callable[[], AbstractContextManager[None]] = attrs.field(default=nullcontext, init=False)
-    """Pauses all of its node but an inline write."""
+    blocking_loop: BlockingLoop = attrs.field(default=nullcontext, init=False)
     is_blocked: bool = attrs.field(default=False, init=False)
     """Does ``blocking_loop`` pause it?"""
 
@@ -143,12 +140,12 @@ class SimulatedMember(Generic[MachineT]):
         """The clock, the generator and the workers of the next life."""
         draws = divide(self.settings.seed, "node", self.id, self.lives)
         return Environment(
-            clock=self.clock, random=draws, run_blocking=self.workers, observe=observe, run_inline=self.run_inline
+            clock=self.clock, random=draws, run_blocking=self.workers, observe=observe, start_inline=self.start_inline
         )
 
-    async def run_inline(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+    def start_inline(self, write: Callable[[], None]) -> Rest | None:
         """See ``Environment``."""
-        return await self.workers.run_inline(worker, partial(function, *args), self.blocking_loop)
+        return self.workers.start_inline(write, self.blocking_loop)
 
     def store(self, disk: SimDisk | None = None) -> FileLogStore:
         """The log store on this member's disk, or on a copy of the disk; not opened yet."""

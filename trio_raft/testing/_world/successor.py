@@ -50,7 +50,7 @@ class Successor(Generic[MachineT]):
             random=divide(member.settings.seed, "successor", member.id, member.lives),
             run_blocking=self._run_blocking,
             observe=partial(observer.life_recovered, member, life),
-            run_inline=member.run_inline,
+            start_inline=member.start_inline,
         )
         try:
             await serve_life(member, life, config, transport, environment, observer, task_status)
