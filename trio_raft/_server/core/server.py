@@ -208,8 +208,8 @@ class Server:
     def _make_places_to_wait(self) -> None:
         self.membership_lot = trio.lowlevel.ParkingLot()
         """Where tasks wait until a configuration is appended or committed."""
-        self.has_stopped_applying = False
-        """Has the apply task ended?  A command that has failed may be half done."""
+        self.has_apply_failed = False
+        """Then a command may be half done, and the node is about to close."""
         self.apply_lot = trio.lowlevel.ParkingLot()
         """Where the apply task waits while there is nothing to apply."""
         self.apply_now: Callable[[], object] = self.apply_lot.unpark_all

@@ -223,13 +223,16 @@ class Applier(Generic[CommandT, ResultT]):
         if self._server.machine_thread is None:
             self._server.apply_now = self.apply_now
         try:
-            await self._run()
-        except ReplayDiffers as error:
-            await wait_for_leaders_state(self._server, error)
-            await self._run()
+            try:
+                await self._run()
+            except ReplayDiffers as error:
+                await wait_for_leaders_state(self._server, error)
+                await self._run()
+        except (Exception, SystemExit, KeyboardInterrupt):
+            self._server.has_apply_failed = True
+            raise
         finally:
             self._server.apply_now = wake
-            self._server.has_stopped_applying = True
 
     @trio.lowlevel.enable_ki_protection
     def apply_now(self) -> None:
@@ -247,6 +250,7 @@ class Applier(Generic[CommandT, ResultT]):
         except (Exception, SystemExit, KeyboardInterrupt) as error:
             # An error of the machine must end the node, not only the caller, which may serve one connection.
             self._failure = error
+            server.has_apply_failed = True
         if self._failure is not None or self._at_mark or server.state.last_applied < server.applicable_index:
             server.apply_lot.unpark_all()
 
