@@ -21,7 +21,7 @@ from trio_raft._sqlite.descriptors import lacks_descriptors
 from trio_raft._sqlite.digest import DatabaseDigest
 from trio_raft._sqlite.owned_file import OwnedFile, keeping_wal
 from trio_raft._sqlite.quick import QuickConnection, QuickReaders
-from trio_raft._sqlite.readers import Pin, QueryRun, ReadConnection, Readers
+from trio_raft._sqlite.readers import LastingPin, Pin, QueryRun, ReadConnection, Readers
 from trio_raft._sqlite.switching import Hook, Switch
 from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft._sqlite.writer import Writer, reporting_faults
@@ -336,7 +336,7 @@ class Database:
 
     def _pin(self) -> Pin:
         self.writer.commit()
-        return Pin(self.readers)
+        return LastingPin(self.readers)
 
     def restore(self, state: SavedState) -> None:
         """Raises ValueError for the snapshot of another class."""

@@ -214,9 +214,7 @@ class DatabaseHost(ClassHost):
         machine = self._machine
         database = machine._raft_database
         if database is not None:  # The node may have failed already.
-            self._caller_reads = DatabaseCallerReads(
-                server, lambda: database.read(self._reads.log_time(), machine._raft_view)
-            )
+            self._caller_reads = DatabaseCallerReads(server, database.readers, self._reads.log_time, machine._raft_view)
         return self._caller_reads
 
     # ------------------------------------------------------------------------------------ the operator's SQL

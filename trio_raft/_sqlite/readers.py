@@ -64,26 +64,51 @@ class Readers:
         self._idle: list[ReadConnection] = []
         self._busy: set[ReadConnection] = set()
         self._is_closed = False
+        self._of_main_thread: Readers | None = None
+
+    def for_main_thread(self) -> "Readers":
+        """Further connections, which are closed with these.  Ctrl-C ends their SQL with SQLITE_INTERRUPT."""
+
+        def connect() -> ReadConnection:
+            db = self._connect()
+            db.steps.call_python_often()
+            return db
+
+        self._of_main_thread = Readers(connect, self.require_in_place, self.least_index)
+        return self._of_main_thread
 
     def take(self) -> ReadConnection:
         """Raises OSError, and what ``connection_opened`` raises."""
         with self._lock:
-            db = self._idle.pop() if self._idle else None
-        db = db or self._connect()
+            if self._idle:
+                self._busy.add(self._idle[-1])
+                return self._idle.pop()
+        db = self._connect()
         with self._lock:
             self._busy.add(db)
         return db
 
     def give_back(self, db: ReadConnection) -> None:
         with self._lock:
-            self._busy.discard(db)
             if not self._is_closed:
                 self._idle.append(db)
+                self._busy.discard(db)
                 return
+            self._busy.discard(db)
         db.shut()
+
+    def shut_all(self) -> None:
+        """Also those that have not come back.  Only if no other thread uses these readers."""
+        with self._lock:
+            for db in (*self._idle, *self._busy):
+                db.shut()
+            self._idle.clear()
+            self._busy.clear()
 
     def close(self) -> None:
         """Busy connections are interrupted, and closed when they come back."""
+        if self._of_main_thread is not None:
+            self._of_main_thread.close()
         with self._lock:
             self._is_closed = True
             for db in list(self._busy):
@@ -93,7 +118,7 @@ class Readers:
 
 
 class Pin:
-    """The last committed state, until it is released or becomes garbage.  Meanwhile, the write-ahead log grows."""
+    """The last committed state, until it is released.  Meanwhile, the write-ahead log grows."""
 
     _cursor: sqlite3.Cursor | None = None
 
@@ -146,6 +171,10 @@ class Pin:
 
     def __exit__(self, *_: object) -> None:
         self.release()
+
+
+class LastingPin(Pin):
+    """Is also released when it becomes garbage.  Not for each query, because Python drops a Ctrl-C in ``__del__``."""
 
     def __del__(self) -> None:
         self.release()

@@ -62,7 +62,7 @@ class Steps:
         return math.ceil((self.budget or 0) / _PERIODS_OF_BUDGET)
 
     def call_python_often(self) -> None:
-        """Until ``install``: be the progress handler even if there is nothing to count."""
+        """Be the progress handler even if there is nothing to count.  Python notices Ctrl-C only in its own code."""
         if not self._period:
             sqlite3.Connection.set_progress_handler(self._db, self._on_progress, _LONGEST_PERIOD)
 

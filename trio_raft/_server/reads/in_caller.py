@@ -5,11 +5,12 @@
     a database               beside the commands, as by a worker        ``_sqlite/caller_reads.py``
     any other                by the node, whose thread it may need
 
-House rule: the thread waits for nothing here.  Whatever needs a wait, or ends in an error of the node, takes the usual
-way through ``Node.read``.  So a function may be called twice, as after ``NotYet``.
+House rule: a read that must wait for the node, or gets one of its errors, takes the usual way through ``Node.read``.
+So a function may be called twice, as after ``NotYet``.
 """
 
 import inspect
+import math
 import threading
 import traceback
 from collections.abc import Callable
@@ -27,6 +28,10 @@ from trio_raft._server.reads import lease
 from trio_raft.events import LoopBlocked
 
 T = TypeVar("T")
+
+READS_BESIDE_WRITES = 32
+"""In one sleep of the event loop, while entries are on their way.  A thread that reads without a pause holds the GIL,
+so each system call for these entries would take the whole switch interval."""
 
 
 class UsualWay(BaseException):
@@ -60,6 +65,8 @@ class CallerReads:
             raise
         except KeyboardInterrupt:
             self._leave(thread)  # It may have come there.
+            if is_main:
+                self._after_ctrl_c()
             raise
         if isinstance(value, CoroutineType):
             value.close()
@@ -76,6 +83,9 @@ class CallerReads:
     def _leave(self, thread: int) -> None:
         """Give back what ``_call`` has taken.  Idempotent."""
         raise NotImplementedError
+
+    def _after_ctrl_c(self) -> None:
+        """The main thread's read has ended at any step."""
 
     def _require_readable(self, consistency: str) -> None:
         """Raises UsualWay unless ``Node.read`` would call the function at once."""
@@ -109,10 +119,15 @@ class IdleLoopReads(CallerReads, trio.abc.Instrument):
         self._is_installed = False
         """Only from the first read on, because each turn of the loop pays for it."""
         self._is_idle = False
-        self._reading = threading.RLock()  # It knows its owner, also after Ctrl-C.
+        self._reads_left = math.inf
+        self._reading = threading.RLock()
 
     def before_io_wait(self, timeout: float) -> None:
-        self._is_idle = timeout > 0
+        if timeout > 0:
+            state = self._server.state
+            has_writes = state.last_applied < state.log.last_index
+            self._reads_left = READS_BESIDE_WRITES if has_writes else math.inf
+            self._is_idle = True
 
     def after_io_wait(self, timeout: float) -> None:
         if timeout > 0:
@@ -129,6 +144,9 @@ class IdleLoopReads(CallerReads, trio.abc.Instrument):
             self._is_installed = True
         # The first look keeps readers from taking the lock for which the loop waits.
         if not (self._is_idle and self._reading.acquire(blocking=False) and self._is_idle):
+            raise UsualWay
+        self._reads_left -= 1
+        if self._reads_left < 0:
             raise UsualWay
         self._pulse.holder = thread
         self._require_readable(consistency)
@@ -150,10 +168,15 @@ class IdleLoopReads(CallerReads, trio.abc.Instrument):
         self.threads.discard(thread)
         if self._pulse.holder == thread:
             self._pulse.holder = None
-        try:  # noqa: SIM105  # ``suppress`` would add a third to a read.
-            self._reading.release()
-        except RuntimeError:
-            pass
+        release_if_owned(self._reading)
+
+
+def release_if_owned(lock: "threading.RLock") -> None:
+    """After Ctrl-C, only the lock knows whether this thread has it."""
+    try:  # noqa: SIM105  # ``suppress`` would add a tenth to a read.
+        lock.release()
+    except RuntimeError:
+        pass
 
 
 def name_of_reader(function: Any) -> str:
