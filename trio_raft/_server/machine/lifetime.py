@@ -10,6 +10,7 @@ from trio_raft._calls.versions import Code
 from trio_raft._errors import ConfigurationError, StateMachineError, error_text
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
+from trio_raft._server.core.machine_thread import is_wrong_thread
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._types.entry import LogIndex
@@ -89,11 +90,6 @@ def problem_of(error: Exception, text: Callable[[Exception], str] = error_text) 
     """An exception of the machine, in words."""
     advice = " (Set runs_in_thread, and connect at the first use, not in __init__, which runs in another thread)"
     return text(error) + (advice if is_wrong_thread(error) else "")
-
-
-def is_wrong_thread(error: Exception) -> bool:
-    """Was a ``sqlite3`` connection used outside its thread?"""
-    return "SQLite objects created in a thread" in error_text(error)
 
 
 def defines_digest(machine: StateMachine[Any, Any]) -> bool:

@@ -5,11 +5,11 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from trio_raft._runtime.environment import Environment, Worker
+from trio_raft._server.core.machine_thread import is_wrong_thread
 from trio_raft._server.core.tenancy import Tenancy
 from trio_raft._server.machine.claims import release_machine
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
-from trio_raft._server.machine.lifetime import is_wrong_thread
 from trio_raft._server.machine.stored_data import Claim
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import StateMachine

@@ -1,4 +1,4 @@
 """Reads without a log entry.
 
-Reading order: ``read_index``, ``confirming``, ``lease``.
+Reading order: ``read_index``, ``confirming``, ``lease``, ``in_caller``.
 """

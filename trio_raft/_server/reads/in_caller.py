@@ -22,8 +22,8 @@ import trio
 
 from trio_raft._errors import NotYet, RaftError
 from trio_raft._runtime.pulse import Pulse
+from trio_raft._server.core.machine_thread import is_wrong_thread
 from trio_raft._server.core.server import Server
-from trio_raft._server.machine.lifetime import is_wrong_thread
 from trio_raft._server.reads import lease
 from trio_raft.events import LoopBlocked
 

@@ -29,12 +29,11 @@ import trio
 from trio_raft._errors import RaftError, RaftInternalError, SnapshotUnavailable
 from trio_raft._log_text import log_text
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.machine_thread import MachineThread
+from trio_raft._server.core.machine_thread import MachineThread, is_wrong_thread
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import failure_reason
 from trio_raft._server.machine.copying import Capture, let_commands_pass, machines_turn, report_unsaveable
 from trio_raft._server.machine.history import MachineHistory
-from trio_raft._server.machine.lifetime import is_wrong_thread
 from trio_raft._server.snapshots.capturing import END, STEP_BYTES, capture_pieces, meta_at, next_piece, next_step
 from trio_raft.abc import (
     SnapshotMeta,
