@@ -13,14 +13,15 @@ House rule: a cancelled call leaves its thread behind, which counts as working u
 
 import contextvars
 import threading
+import time
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, TypeVar
 
 import trio
 
-from trio_raft._runtime.environment import QUERIES_AT_ONCE, thread_seconds
+from trio_raft._runtime.environment import QUERIES_AT_ONCE
 from trio_raft._runtime.query_places import QueryPlaces
 
 T = TypeVar("T")
@@ -49,7 +50,7 @@ class _Call:
         """Set once the caller is cancelled.  ``trio.from_thread.check_cancelled`` needs it in a list."""
         self.number = 0
         """In the order in which threads have taken the calls."""
-        self.result: object = None
+        self.result: Any = None
         self.error: BaseException | None = None
 
 
@@ -76,7 +77,7 @@ class QueryThreads:
         await trio.lowlevel.checkpoint_if_cancelled()
         call = _Call(function)
 
-        def give_up(raise_cancel: Callable[[], NoReturn]) -> trio.lowlevel.Abort:
+        def give_up(raise_cancel: "Callable[[], NoReturn]") -> trio.lowlevel.Abort:
             call.raise_cancel[0] = raise_cancel
             with self._lock:
                 self._queue.pop(call, None)
@@ -84,8 +85,9 @@ class QueryThreads:
 
         self._add(call)
         await trio.lowlevel.wait_task_rescheduled(give_up)
+        result: T = call.result
         if call.error is None:
-            return cast("T", call.result)
+            return result
         try:
             raise call.error
         finally:
@@ -144,14 +146,14 @@ class QueryThreads:
         from_thread.update(token=token, abandon_on_cancel=True)
         call = self._take()
         while call is not None:
-            began = thread_seconds()
+            began = time.thread_time()
             from_thread["cancel_register"] = call.raise_cancel
             try:
                 call.result = self._places.call(call.context.run, call.function)
             except BaseException as error:  # The caller gets every exception, and the thread goes on.
                 call.error = error
             self._answered.append(call)
-            call = self._take(call if thread_seconds() - began < SHORT_SECONDS else None)
+            call = self._take(call if time.thread_time() - began < SHORT_SECONDS else None)
         from_thread.clear()
 
     def _take(self, short_call: _Call | None = None) -> _Call | None:

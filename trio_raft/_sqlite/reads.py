@@ -73,7 +73,7 @@ class DatabaseReads:
     async def _call_in_thread(self, function: Callable[[Any], T]) -> T:
         state = self._state
         waiters = self._waiters
-        listener = Waiter((), _ignore)
+        listener = _NOT_LISTENING
         try:
             while True:
                 applied = state.last_applied
@@ -151,3 +151,6 @@ def may_precede_first_switch(server: Server) -> bool:
 
 def _ignore(_problem: Exception | None) -> None:
     """Nobody waits for a listener.  It is enough that it no longer is a waiter."""
+
+
+_NOT_LISTENING = Waiter((), _ignore)

@@ -100,6 +100,7 @@ async def _confirm_read_index(server: Server, leadership: Leadership) -> LogInde
 
 
 async def _confirm_round(server: Server, leadership: Leadership) -> None:
+    """Always a checkpoint."""
     number = join_round(leadership)
     confirmations = leadership.confirmations
     if not confirmations.is_gathering:
@@ -111,6 +112,11 @@ async def _confirm_round(server: Server, leadership: Leadership) -> None:
             if server.leadership is leadership:
                 send_round(server, leadership)
         _require_same(server, leadership)
+    elif _is_confirmed(server, leadership, number):  # By the only voter.
+        await trio.lowlevel.checkpoint()
+        _require_same(server, leadership)
+    else:
+        await _park(server, leadership)
     while not _is_confirmed(server, leadership, number):
         await _park(server, leadership)
 
@@ -123,6 +129,8 @@ async def _confirm_by_heartbeats(server: Server, leadership: Leadership) -> None
 
 
 def _is_confirmed(server: Server, leadership: Leadership, number: int) -> bool:
+    if leadership.confirmations.confirmed >= number:
+        return True  # That spares each read of a round the count of the votes.
     return leadership.reads.confirmed(server.state.configuration, server.node_id) >= number
 
 

@@ -238,9 +238,9 @@ async def wait_until_current(server: Server, begun: BegunReads | None = None) ->
     is fenced.
     """
     server.fence.require_none()
-    if begun is not None:
+    if begun is not None or server.leadership is not None:
         try:
-            await begun.confirm_applied()
+            await (confirm_applied(server) if begun is None else begun.confirm_applied())
         except NotLeader:
             if not server.config.forwarding:
                 raise
