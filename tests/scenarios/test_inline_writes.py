@@ -49,7 +49,7 @@ async def test_a_leader_whose_write_hangs_is_replaced(autojump_clock):
     """It sends no heartbeats, its lease ends, and afterwards it names the write and rejoins (S9, Q2)."""
     async with quick_cluster() as (cluster, old):
         await old.read(lambda _: None, consistency="lease")
-        await write_alone(cluster, old, 1)
+        await write_alone(cluster, old, 3)
         await hang(cluster, old, old.node_id)
         new = await cluster.elected(*cluster.others(old), within=2 * TIMEOUTS.heartbeat_timeout + 0.5)
         await cluster.write(new, b"new")
@@ -113,6 +113,18 @@ async def test_batches_and_long_entries_are_left_to_the_thread(autojump_clock, c
         await trio.sleep(TIMEOUTS.disk_stall_timeout + 0.1)
         assert cluster.seen(leader.node_id, DiskStalled)
         assert not blocked_writes(cluster, leader.node_id)
+
+
+async def test_beside_reads_the_thread_writes(autojump_clock):
+    """The leader and the follower that confirms its rounds keep their event loops for them."""
+    async with quick_cluster() as (cluster, leader):
+        for name in cluster.ids:
+            cluster.workers[name].stall(1, Worker.JOURNAL)
+        await leader.read(lambda _: None)
+        leader.submit_nowait(b"a")
+        await trio.sleep(0.1)
+        assert [cluster.members[name].paused for name in cluster.ids].count(True) == 1
+        assert not cluster.members[leader.node_id].paused
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])

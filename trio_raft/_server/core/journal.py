@@ -102,6 +102,7 @@ class JournalOwner(Protocol):
 
     def write_starts(self) -> bool:
         """A write starts.  Called before the disk gets it.  True if the event loop has other work meanwhile."""
+        ...
 
     def write_ended(self) -> None:
         """Everything is noted that follows from a write.  The last call of a fast write's step."""
@@ -517,9 +518,8 @@ class Journal:
             if work is None:
                 await self._upkeep_lot.park()
                 continue
-            attempt = partial(self._environment.run_blocking, Worker.PREPARE, self._store.execute_upkeep, work)
             try:
-                await self._repeat(attempt)
+                await self._repeat(partial(self._prepare, work))
             except StorageFull as error:
                 self.shortages.begin(self, error)
                 await self._environment.clock.sleep(self._timeouts.retry_backoff_cap)
@@ -529,6 +529,9 @@ class Journal:
             self._store.done_upkeep(work)
             self.shortages.end(self)
             self._space_lot.unpark_all()
+
+    async def _prepare(self, work: object) -> None:
+        await self._environment.run_blocking(Worker.PREPARE, self._store.execute_upkeep, work)
 
     def _note_full(self, full: StorageFull | None) -> None:
         owner = self._owner

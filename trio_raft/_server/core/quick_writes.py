@@ -1,7 +1,8 @@
 """Which writes of the log the event loop waits for, in place of being woken after them.
 
 On a quick disk, waking a thread and being woken by it takes as long as the write.  A batch shares that cost, and the
-loop has other work meanwhile.  So only a *lone* entry takes the short way, and only while the disk has been quick:
+loop has other work meanwhile.  So only a *lone* entry takes the short way, and only while the disk has been quick
+and no other entry or linearizable read is under way:
 
 * By default the thread still writes, and the loop blocks for a bounded moment (``Environment.start_briefly``).
 * With ``Config.inline_writes`` the loop itself writes, for however long that takes (``Environment.start_inline``).

@@ -101,6 +101,9 @@ LONGEST_EXCUSE = 3
 """Heartbeat timeouts for which slow calls may explain that another server is silent.  In this time leader and followers
 can be blocked one after the other, each for one heartbeat timeout."""
 
+MORE_READS_SECONDS = 0.005
+"""For so long after a linearizable read, more are expected.  The event loop then blocks for no write."""
+
 NO_PROCESS = (ServerId(""), "")
 """No server, and the boot id of no process."""
 
@@ -114,6 +117,7 @@ class Server:
 
     closed = False
     crash: BaseException | None = None
+    _reads_until = -math.inf
     vote_position = 0
     """Journal position of the current (term, vote)."""
     vote_process = ""
@@ -641,6 +645,7 @@ class Server:
 
     def answer_confirm(self, request: Confirm, leader: ServerId) -> ConfirmReply:
         """As ``answer_heartbeat``, but it changes nothing, and is no sign of the leader's life."""
+        self.note_read()
         confirms = self.standing.may_vote and self.follows(leader, request.term)
         return ConfirmReply(self.state.current_term, request.round if confirms else 0)
 
@@ -830,16 +835,21 @@ class Server:
     def write_starts(self) -> bool:
         """The journal starts a write: send the same entries to the followers meanwhile (dissertation 10.2.1).
 
-        True if the event loop has other work meanwhile: tasks must send, or several entries wait for their commit.
+        True if the event loop has other work meanwhile: tasks must send, or other entries or reads are under way.
         """
+        now = self.environment.clock.now()
         leadership = self.leadership
         if leadership is None:
             is_sent = True
         elif self.late_followers is None:
             is_sent = leadership.send_now()
         else:
-            is_sent = self.late_followers.send(leadership, self.environment.clock.now())
-        return not is_sent or self.state.log.last_index > self.state.commit_index + 1
+            is_sent = self.late_followers.send(leadership, now)
+        return not is_sent or self.state.log.last_index > self.state.commit_index + 1 or now < self._reads_until
+
+    def note_read(self) -> None:
+        """This server takes part in a linearizable read."""
+        self._reads_until = self.environment.clock.now() + MORE_READS_SECONDS
 
     def write_ended(self) -> None:
         """The journal's step ends: do at once what waited for this write.  Replies first: ``apply`` may be slow."""

@@ -34,6 +34,7 @@ def send_round(server: Server, leadership: Leadership) -> None:
     state = leadership.confirmations
     if state.wanted <= state.confirmed or state.asked > state.confirmed:
         return
+    server.note_read()
     chosen = state.chosen
     if chosen is None or any(each.is_asked for each in chosen):
         chosen = state.chosen = _choose(server, leadership)

@@ -251,6 +251,7 @@ async def wait_until_current(server: Server, begun: BegunReads | None = None) ->
         if link is None:
             await confirm_applied(server)
             return None
+        server.note_read()
         return link, await link.read_index()
 
     while (found := await _until_answered(server, ask)) is not None:
