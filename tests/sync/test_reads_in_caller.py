@@ -23,6 +23,7 @@ from tests.sync.support import in_thread, plain_node
 from trio_raft import sync
 from trio_raft._runtime.environment import QUERIES_AT_ONCE
 from trio_raft._server.reads import lease
+from trio_raft._sqlite import kept_pin
 
 STEADY = trio_raft.Timeouts(heartbeat_timeout=STEADY_SECONDS, election_timeout=STEADY_SECONDS)
 
@@ -87,6 +88,7 @@ def kind(request):
 def node(tmp_path, kind):
     with plain_node(tmp_path, new(kind, tmp_path)) as node:
         node.propose(kind.add())
+        node.barrier()
         yield node
 
 
@@ -357,7 +359,62 @@ def test_commit_index_that_rises_during_the_check_does_not_count(node):
     assert not lease.covers_read(server, leadership)
 
 
+def test_series_of_reads_sees_each_write(node, kind, kept_for_ever):
+    """On a database they share a pin (Q8)."""
+    for count in range(2, 8):
+        for _ in range(3):
+            node.query(kind.both(), consistency="stale")
+        node.propose(kind.add())
+        assert node.query(kind.both(), consistency="stale") == (count, count)
+
+
 # ---------------------------------------------------------------------------------------------------- bounds and ends
+
+
+@pytest.fixture
+def kept_for_ever(monkeypatch):
+    monkeypatch.setattr(kept_pin, "KEEP_SECONDS", PATIENCE)
+    monkeypatch.setattr(kept_pin, "LOOK_SECONDS", PATIENCE)
+
+
+def is_pinned(path, seconds=0):
+    with closing(sqlite3.connect(path, timeout=seconds)) as db:
+        return bool(db.execute("pragma wal_checkpoint(restart)").fetchone()[0])
+
+
+@only_database
+def test_kept_pin_is_released_when_the_reads_end(node, tmp_path, monkeypatch):
+    monkeypatch.setattr(kept_pin, "KEEP_SECONDS", PATIENCE)
+    for _ in range(2):
+        here(node)
+        here(node)
+        assert not is_pinned(tmp_path / "n1.db", PATIENCE)
+        node.propose(PairInSQL.add())
+
+
+@only_database
+def test_kept_pin_ends_with_a_write_and_with_the_node(node, tmp_path, kept_for_ever):
+    path = tmp_path / "n1.db"
+    here(node)
+    here(node)
+    assert is_pinned(path)
+    node.propose(PairInSQL.add())
+    assert not is_pinned(path)
+    assert here(node, lambda pair: pair.both()) == (2, 2)
+    here(node, lambda _: in_thread(node.propose, PairInSQL.add()).result(PATIENCE))
+    assert here(node, lambda pair: pair.both()) == (3, 3)
+    node.close()
+    assert [each.name for each in tmp_path.glob("n1.db*")] == ["n1.db"]
+
+
+@only_database
+def test_kept_pin_hides_no_removed_file_and_serves_no_late_statement(node, tmp_path, kept_for_ever):
+    here(node)
+    with pytest.raises(RuntimeError, match="the query has ended"):
+        here(node, lambda pair: pair).both()
+    os.rename(tmp_path / "n1.db", tmp_path / "moved")
+    with pytest.raises(OSError, match=r"n1\.db"):
+        here(node)
 
 
 @only_database
@@ -445,7 +502,8 @@ def test_ctrl_c_ends_long_sql(node):
 
 
 @pytest.mark.slow
-def test_ctrl_c_at_any_step_is_raised_and_leaves_nothing_behind(node, kind):
+@pytest.mark.parametrize(("kind", "keep_seconds"), [(Pair, 0), (PairInSQL, 0), (PairInSQL, PATIENCE)])
+def test_ctrl_c_at_any_step_is_raised_and_leaves_nothing_behind(node, kind, keep_seconds, monkeypatch):
     """The errors are kept, as a notebook keeps its last one, and are dropped after further commands (Q8)."""
 
     def press(frame, event, argument):
@@ -457,6 +515,7 @@ def test_ctrl_c_at_any_step_is_raised_and_leaves_nothing_behind(node, kind):
         if left == 0:
             raise KeyboardInterrupt
 
+    monkeypatch.setattr(kept_pin, "KEEP_SECONDS", keep_seconds)
     count = 1
     errors = []
     before = sys.getprofile()
@@ -471,7 +530,7 @@ def test_ctrl_c_at_any_step_is_raised_and_leaves_nothing_behind(node, kind):
             errors.append(error)
         else:
             assert left > 0
-            if step - left > 60:
+            if step - left > 40:
                 break
         finally:
             sys.setprofile(before)

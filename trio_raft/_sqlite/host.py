@@ -142,6 +142,8 @@ class DatabaseHost(ClassHost):
 
     def batch(self) -> AbstractContextManager[None]:
         """Its entries share a transaction."""
+        if self._caller_reads is not None:
+            self._caller_reads.kept.release_unless_read()
         return self._machine._raft_open().batch()
 
     def reach(self, index: LogIndex) -> None:
@@ -208,13 +210,15 @@ class DatabaseHost(ClassHost):
         """Not in that thread, but beside it."""
         return self._reads.call(function, function.question if isinstance(function, Asking) else None)
 
-    def caller_reads(self, server: "Server", pulse: "Pulse") -> "DatabaseCallerReads | None":  # noqa: ARG002
+    def caller_reads(self, server: "Server", pulse: "Pulse") -> "DatabaseCallerReads | None":
         from trio_raft._sqlite.caller_reads import DatabaseCallerReads
 
         machine = self._machine
         database = machine._raft_database
         if database is not None:  # The node may have failed already.
-            self._caller_reads = DatabaseCallerReads(server, database.readers, self._reads.log_time, machine._raft_view)
+            self._caller_reads = DatabaseCallerReads(
+                server, pulse, database.readers, self._reads.log_time, machine._raft_view
+            )
         return self._caller_reads
 
     # ------------------------------------------------------------------------------------ the operator's SQL

@@ -64,9 +64,9 @@ class Readers:
         self._idle: list[ReadConnection] = []
         self._busy: set[ReadConnection] = set()
         self._is_closed = False
-        self._of_main_thread: Readers | None = None
+        self._of_plain_threads: Readers | None = None
 
-    def for_main_thread(self) -> "Readers":
+    def for_plain_threads(self) -> "Readers":
         """Further connections, which are closed with these.  Ctrl-C ends their SQL with SQLITE_INTERRUPT."""
 
         def connect() -> ReadConnection:
@@ -74,8 +74,8 @@ class Readers:
             db.steps.call_python_often()
             return db
 
-        self._of_main_thread = Readers(connect, self.require_in_place, self.least_index)
-        return self._of_main_thread
+        self._of_plain_threads = Readers(connect, self.require_in_place, self.least_index)
+        return self._of_plain_threads
 
     def take(self) -> ReadConnection:
         """Raises OSError, and what ``connection_opened`` raises."""
@@ -107,8 +107,8 @@ class Readers:
 
     def close(self) -> None:
         """Busy connections are interrupted, and closed when they come back."""
-        if self._of_main_thread is not None:
-            self._of_main_thread.close()
+        if self._of_plain_threads is not None:
+            self._of_plain_threads.close()
         with self._lock:
             self._is_closed = True
             for db in list(self._busy):
