@@ -103,8 +103,8 @@ async def test_a_disk_that_turns_slow_blocks_the_loop_once(autojump_clock, secon
         await hang(cluster, leader, leader.node_id)
 
 
-@pytest.mark.parametrize("commands", [[b"a", b"b"], [bytes(5000)]], ids=["batch", "long"])
-async def test_batches_and_long_entries_are_left_to_the_thread(autojump_clock, commands):
+@pytest.mark.parametrize("commands", [[bytes(6000)] * 3, [bytes(16 << 10)]], ids=["batch", "entry"])
+async def test_long_writes_are_left_to_the_thread(autojump_clock, commands):
     """So a hang there is handled as without the setting (S9)."""
     async with quick_cluster() as (cluster, leader):
         cluster.workers[leader.node_id].stall(math.inf, Worker.JOURNAL)

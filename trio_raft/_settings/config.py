@@ -515,9 +515,9 @@ class Config:
     that only your own program decides who may write.  Each takes some KiB, and up to ``limits.max_frame_body`` bytes
     for the calls that it has in flight.  Three quarters of ``ulimit -n``, less 64, are the limit if that is lower."""
     inline_writes: bool = False
-    """While the disk is quick, the event loop itself writes a lone short entry to the log, and a leader sends one
-    caller's stream of them at once only to a majority.  The price: if a write hangs, so does the event loop, with all
-    its tasks and timeouts; and if a follower falls silent, one write may take 3 ms longer."""
+    """While the disk is quick, the event loop itself makes a lone short write of the log, and a leader sends one
+    caller's stream of entries at once only to a majority.  The price: if a write hangs, so does the event loop, with
+    all its tasks and timeouts; and if a follower falls silent, one write may take 3 ms longer."""
     io_uring: bool = True
     """Has no effect: a thread writes the log.  Accepted so that existing settings stay valid."""
     tls: TLS | None = None

@@ -4,8 +4,8 @@ A rule changes memory at once and queues here what must survive a crash.  Each q
 that wants to promise something that depends on an item first awaits ``wait_durable(position)``.
 
 ``run`` takes everything that is queued, up to a byte bound, and stores it with one write and one sync.  This is group
-commit.  The leader's disk works in parallel with replication, not before it (dissertation 10.2.1).  A lone entry on a
-quick disk needs no switch to that task: ``write_lone`` starts its write, and ``run`` only finishes one that lasts.
+commit.  The leader's disk works in parallel with replication, not before it (dissertation 10.2.1).  A lone write on a
+quick disk needs no switch to that task: ``write_lone`` starts it, and ``run`` only finishes one that lasts.
 
 House rules:
 
@@ -34,7 +34,7 @@ from trio_raft._errors import StorageError, StorageFull, is_about_descriptors
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Environment, Rest, Worker, sleep_until_due
 from trio_raft._runtime.event_hub import EventHub
-from trio_raft._server.core.quick_writes import INLINE_WRITE, QuickWrites, is_lone
+from trio_raft._server.core.quick_writes import INLINE_WRITE, QuickWrites, is_short
 from trio_raft._server.core.shortages import Shortages
 from trio_raft._server.core.slow_disk import SlowDisk
 from trio_raft._settings.config import Limits, Timeouts
@@ -85,7 +85,7 @@ class _Write:
     rest: Rest | None = None
     """Set if it has been started on the short way, and has not ended well."""
     is_lone: bool = False
-    """Is it one short entry, while the event loop has no other work?"""
+    """Is it short, while the event loop has no other work?"""
     is_inline: bool = False
     seconds: float = 0.0
     """Measured around the store's call, so that a busy event loop is no slow disk."""
@@ -305,7 +305,7 @@ class Journal:
                 await self._finish_write(write, owner)
 
     def write_lone(self, queue: Callable[[*Ts], T], /, *args: *Ts) -> T:
-        """Call a function that queues items.  If that is a lone entry for the short way, write it in this step.
+        """Call a function that queues items.  If their write takes the short way, make it in this step.
 
         Then the owner's ``write_ended`` may run in this step, too.  Raises only what the function raises.
         """
@@ -323,7 +323,7 @@ class Journal:
 
     def _write_if_lone(self, owner: JournalOwner) -> None:
         try:
-            if self._queue and is_lone(self._queue):
+            if self._queue and is_short(self._queue):
                 self._unfinished = self._start_write(owner)
         except BaseException as error:
             # It must end the node, not only the caller.
@@ -362,7 +362,7 @@ class Journal:
         self.is_writing = True
         self._start_times.append(write.started)
         needs_loop = owner.write_starts()
-        write.is_lone = not needs_loop and is_lone(write.batch)
+        write.is_lone = not needs_loop and is_short(write.batch)
         if self.is_upgraded is not None and self.is_upgraded(write.batch):
             self.is_upgraded = None
             self._store.mark_upgraded()
@@ -395,9 +395,9 @@ class Journal:
         rest, write.rest = write.rest, None
         return self._environment.run_blocking(Worker.JOURNAL, self._execute, write) if rest is None else rest()
 
-    async def _repeat(self, attempt: Callable[[], Awaitable[None]]) -> None:
+    def _repeat(self, attempt: Callable[[], Awaitable[None]]) -> Awaitable[None]:
         """Wait for file descriptors.  Only with StorageFull does the store say that no write has failed (S2)."""
-        await self.shortages.wait_for_descriptors(attempt, StorageFull)
+        return self.shortages.wait_for_descriptors(attempt, StorageFull)
 
     def _execute(self, write: _Write) -> None:
         """The only part that a thread may run."""
@@ -421,16 +421,18 @@ class Journal:
             self._upkeep_lot.unpark_all()
         owner.write_ended()
         # Only entries count, because followers write the same.
-        if self.statistics.entries > entries_before:
-            self._judge_disk(write, ended, owner)
+        if entries := self.statistics.entries - entries_before:
+            self._judge_disk(write, entries, ended, owner)
 
-    def _judge_disk(self, write: _Write, now: float, owner: JournalOwner) -> None:
+    def _judge_disk(self, write: _Write, entries: int, now: float, owner: JournalOwner) -> None:
         seconds = write.seconds or now - write.started  # A simulation's time stands still inside a worker.
         if write.is_inline and seconds > self._timeouts.loop_blocked_threshold:
             self._events.publish(LoopBlocked(INLINE_WRITE, seconds))
         if self.slow_disk.note_write(seconds, now):
             owner.note_slow_write()
-        self.quick.note_write(seconds, was_lone=write.is_lone, was_slow=now < self.slow_disk.busy_until)
+        self.quick.note_write(
+            seconds, entries=entries, was_lone=write.is_lone, was_slow=now < self.slow_disk.busy_until
+        )
 
     def _note_durable(self, batch: list[JournalItem], owner: JournalOwner) -> None:
         for item in batch:

@@ -1,8 +1,8 @@
 """Which writes of the log the event loop waits for, in place of being woken after them.
 
-On a quick disk, waking a thread and being woken by it takes as long as the write.  A batch shares that cost, and the
-loop has other work meanwhile.  So only a *lone* entry takes the short way, and only while the disk has been quick
-and no other entry or linearizable read is under way:
+On a quick disk, waking a thread and being woken by it takes as long as the write.  That pays only if the loop has other
+work meanwhile.  So a *lone* write takes the short way: one of a few entries, while no other entry and no linearizable
+read is under way, and while the disk has been quick.
 
 * By default the thread still writes, and the loop blocks for a bounded moment (``Environment.start_briefly``).
 * With ``Config.inline_writes`` the loop itself writes, for however long that takes (``Environment.start_inline``).
@@ -16,8 +16,8 @@ from trio_raft.abc import Append, JournalItem, SaveVote
 INLINE_WRITE = "a write of the log (inline_writes)"
 """What has blocked the event loop."""
 
-SHORT_BYTES = 4096
-"""A longer entry is left to the thread."""
+SHORT_BYTES = 16 << 10
+"""A longer write is left to the thread."""
 
 INLINE_SECONDS = 0.002
 """The mean of a quick disk for ``inline_writes``.  It has room for the GIL, which a busy thread returns late."""
@@ -34,9 +34,11 @@ class QuickWrites:
         self.is_inline = inline
         self._limit = INLINE_SECONDS if inline else BRIEF_SECONDS / 2
         self._mean_seconds = self._limit
-        """Of the writes of lone entries.  The disk must first prove to be quick."""
+        """Of the lone writes.  The disk must first prove to be quick."""
         self.is_open = False
-        """Does the next lone entry take the short way?  Only after another one: callers that overlap share writes."""
+        """Does the next lone write take the short way?  Only after another one."""
+        self.expects_one = False
+        """It does, and the last one had one entry.  So a leader need not wait for further callers."""
         self.inline_since: float | None = None
         """The stopwatch at the start of the write that the event loop itself is making.  Any thread may read it."""
 
@@ -51,17 +53,18 @@ class QuickWrites:
         finally:
             self.inline_since = None
 
-    def note_write(self, seconds: float, *, was_lone: bool, was_slow: bool) -> None:
-        """The disk took so long for a write of entries, on either way.  ``was_slow``: for any write of late."""
+    def note_write(self, seconds: float, *, entries: int, was_lone: bool, was_slow: bool) -> None:
+        """The disk took so long for so many entries, on either way.  ``was_slow``: for any write of late."""
         self.is_open = False
         if was_lone and (self.is_inline or self._environment.start_briefly is not None):
             self._mean_seconds += SMOOTHING * (seconds - self._mean_seconds)
             self.is_open = self._mean_seconds < self._limit and not was_slow
+        self.expects_one = self.is_open and entries == 1
 
 
-def is_lone(batch: Sequence[JournalItem]) -> bool:
-    """Is it one short entry?  The commit index may come with it, in a repeated vote."""
+def is_short(batch: Sequence[JournalItem]) -> bool:
+    """Has it only a few entries?  The commit index may come with them, in a repeated vote."""
     if len(batch) > 2 or (len(batch) == 2 and not isinstance(batch[0], SaveVote)):
         return False
     last = batch[-1]
-    return isinstance(last, Append) and len(last.entries) == 1 and last.size <= SHORT_BYTES
+    return isinstance(last, Append) and last.size <= SHORT_BYTES

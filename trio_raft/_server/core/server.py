@@ -845,7 +845,14 @@ class Server:
             is_sent = leadership.send_now()
         else:
             is_sent = self.late_followers.send(leadership, now)
-        return not is_sent or self.state.log.last_index > self.state.commit_index + 1 or now < self._reads_until
+        return not is_sent or self._writes_overlap() or now < self._reads_until
+
+    def _writes_overlap(self) -> bool:
+        """Do earlier entries wait for their commit?  Without followers none does, so there a batch shows it."""
+        durable = self.journal.durable_index
+        if self.leadership is not None and not self.leadership.followers:
+            return self.state.log.last_index > durable + 1
+        return durable > self.state.commit_index
 
     def note_read(self) -> None:
         """This server takes part in a linearizable read."""
