@@ -7,11 +7,13 @@ import dataclasses
 import sys
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 
 import attrs
 import trio
 
 import trio_raft
+from tests.replicated.readers import Readers
 from tests.simulation.deploys import ALWAYS, OTHER_FAULTS, ShortFaults
 from tests.store.simulated import main
 from trio_raft import RaftError, Rejected, command, query
@@ -22,6 +24,17 @@ from trio_raft.testing._swarm.seed_run import FAULT_FUNCTIONS
 from trio_raft.testing._world.determinism import divide
 
 ACCOUNTS, FIRST_BALANCE = 4, 100
+
+TOTAL = ACCOUNTS * FIRST_BALANCE
+
+REPLACED_LEADER_SHARE = 0.25
+"""Share of the seeds with readers that end with ``pause_until_replaced``."""
+
+REPLACEMENT_SECONDS = 10
+"""Its bound.  The faults may have left too few members for an election."""
+
+MISSED_ENTRIES = 6
+"""Enough that one of them is a transfer."""
 
 
 @dataclasses.dataclass
@@ -51,6 +64,19 @@ class Bank(trio_raft.Replicated):
     def total(self) -> int:
         return sum(each.balance for each in self.by_number.values())
 
+    def summary(self):
+        """The total, and the number of receipts."""
+        total = self.total() if self.by_number else TOTAL
+        return total, sum(len(each.receipts) for each in self.by_number.values())
+
+    @query
+    def ask(self) -> tuple[int, int]:
+        return self.summary()
+
+    @query(quick=True)
+    def ask_quickly(self) -> tuple[int, int]:
+        return self.summary()
+
 
 class NewBank(Bank):
     state_version = 2
@@ -66,15 +92,33 @@ class NewBank(Bank):
         return self.entry.version
 
 
+WAYS = {"read": Bank.summary, "query": Bank.ask(), "quick query": Bank.ask_quickly()}
+
+
 @asynccontextmanager
-async def after_faults(seed, random, old, new, call, *, always=ALWAYS, trace=None, watch=bool, tune=None, back=True):
+async def after_faults(
+    seed,
+    random,
+    old,
+    new,
+    call,
+    *,
+    always=ALWAYS,
+    trace=None,
+    watch=bool,
+    tune=None,
+    back=True,
+    readers=None,
+    inline_writes=None,
+):
     """Deploy the new class under faults, while each member makes calls.  The block gets the repaired cluster.
 
     ``watch`` gets the cluster before the first fault.  ``tune`` changes the plan.
-    ``back``: a first deploy is partly rolled back.
+    ``back``: a first deploy is partly rolled back.  ``inline_writes``: None lets the seed decide.
     """
     others = [each for each in OTHER_FAULTS if each not in always]
-    plan = draw_plan(seed, Overrides(size=3, faults=(*always, *random.sample(others, 4)), snapshots=True))
+    faults = (*always, *random.sample(others, 4))
+    plan = draw_plan(seed, Overrides(size=3, faults=faults, snapshots=True, inline_writes=inline_writes))
     snapshots = attrs.evolve(plan.settings.snapshots, bytes_per_second=0)
     settings = attrs.evolve(plan.settings, limits=SIMULATION_LIMITS, snapshots=snapshots, timeouts=trio_raft.Timeouts())
     plan = attrs.evolve(plan, settings=settings, fault_pause=1.0, most_faults=1)
@@ -91,6 +135,8 @@ async def after_faults(seed, random, old, new, call, *, always=ALWAYS, trace=Non
     async with running_cluster(old, plan.settings, trace=trace) as cluster:
         watch(cluster)
         cluster.run_beside(write)
+        if readers is not None:
+            cluster.run_beside(partial(readers.run, until=done))
         nemesis = ShortFaults(cluster, plan, FAULT_FUNCTIONS, lambda what: cluster.trace.note("sim", what), bool)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(nemesis.run)
@@ -101,15 +147,37 @@ async def after_faults(seed, random, old, new, call, *, always=ALWAYS, trace=Non
             await cluster.deploy(new)
             await trio.sleep(random.uniform(2, 4))
             nemesis.stop()
+        if readers is not None and divide(seed, "replaced leader").random() < REPLACED_LEADER_SHARE:
+            await pause_until_replaced(cluster, readers)
         done.set()
         nemesis.use_typical_latencies()
         await repair_and_check(cluster)
         yield cluster
 
 
-async def simulate(seed):
+async def pause_until_replaced(cluster, readers):
+    """Short faults seldom outlast a lease.  The last read comes before the leader has heard of its successor."""
+    with trio.move_on_after(REPLACEMENT_SECONDS):
+        paused = await leader_beyond(cluster, 0)
+        cluster.pause(paused.node_id)
+        successor = await leader_beyond(cluster, paused.last_applied + MISSED_ENTRIES)
+        await readers.read(successor, "linearizable")
+        cluster.resume(paused.node_id)
+        await readers.read(paused, "lease")
+        readers.counts["leaders replaced during a pause"] += 1
+    cluster.resume()
+
+
+async def leader_beyond(cluster, index):
+    while (leader := cluster.leader()) is None or leader.last_applied <= index:  # noqa: ASYNC110
+        await trio.sleep(0.1)
+    return leader
+
+
+async def simulate(seed, inline_writes=None):
     random = divide(seed, "bank")
     counts, acknowledged = Counter(), []
+    readers = Readers(seed, WAYS, total=TOTAL, acknowledged=acknowledged.__len__, counts=counts)
 
     async def call(node, session):
         counts["calls"] += 1
@@ -121,9 +189,9 @@ async def simulate(seed):
             counts[str(refusal).partition(":")[0].partition(" ")[2]] += 1
             assert target == ACCOUNTS
         acknowledged.append(receipt)
-        assert await node.query(Bank.total()) == ACCOUNTS * FIRST_BALANCE
+        assert await node.query(Bank.total()) == TOTAL
 
-    async with after_faults(seed, random, Bank, NewBank, call) as cluster:
+    async with after_faults(seed, random, Bank, NewBank, call, readers=readers, inline_writes=inline_writes) as cluster:
         for member in required_members(cluster):
             bank = cluster.machines[member]
             receipts = [receipt for account in bank.by_name.values() for receipt in account.receipts]
@@ -133,10 +201,10 @@ async def simulate(seed):
     return counts
 
 
-def run_seed(seed):
+def run_seed(seed, inline_writes=None):
     """Raises SimulationFailed and AssertionError.  Returns how often each thing happened."""
-    return run(simulate, seed, seed=seed)
+    return run(simulate, seed, inline_writes, seed=seed)
 
 
 if __name__ == "__main__":
-    sys.exit(main(run_seed, __doc__))
+    sys.exit(main(run_seed, __doc__, takes_inline_writes=True))

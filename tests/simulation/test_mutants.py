@@ -137,6 +137,15 @@ def test_mutant_of_leases_is_caught(name: str, fault: str, monkeypatch: pytest.M
     assert any(MUTANTS[name].is_caught_by(report.check) for report in reports)
 
 
+def test_lease_read_without_a_lease_is_caught():
+    """The same seed passes without the mutant (Q2)."""
+    name, overrides = "lease-unchecked", attrs.evolve(OVERRIDES, faults=("pause",), seconds=1.0)
+    assert MUTANTS[name].is_caught_by(run_seed(0, mutant=name, overrides=overrides).check)
+    control = run_seed(0, overrides=overrides)
+    assert control.violation == ""
+    assert control.counts["lease reads on a replaced leader"] == 1
+
+
 WITH_LOCKS = {
     "new-session-unchecked": "lagging leader",
     "refusal-from-old-state": "lagging leader",

@@ -12,6 +12,9 @@ CLOSED = ACCOUNTS
 
 PENDING_SECONDS = 0.4
 
+MANY_ROWS = 2000
+"""A query that counts so far exceeds the budget of a quick one."""
+
 SCHEMA = f"""
     pragma foreign_keys = on;
     create table accounts (number integer primary key, balance integer not null check (balance >= 0));
@@ -67,6 +70,29 @@ class Bank(trio_raft.ReplicatedSQLite):
     @query
     def receipts(self) -> list[int]:
         return [receipt for (receipt,) in self.db.execute("select receipt from ledger order by rowid")]
+
+    def summary(self, detour=0):
+        """The total, and the number of receipts.  ``detour``: rows to count in between, only to take time."""
+        if not self.db.execute("select 1 from sqlite_master where name = 'ledger'").fetchall():
+            return TOTAL, 0
+        total = self.total()
+        counting = "with recursive r (n) as (select 1 union all select n + 1 from r where n < ?) select max(n) from r"
+        self.db.execute(counting, (detour,)).fetchall()
+        [(receipts,)] = self.db.execute("select count(*) from ledger")
+        return total, receipts
+
+    @query
+    def ask(self, detour: int = 0) -> tuple[int, int]:
+        return self.summary(detour)
+
+    @query(quick=True)
+    def ask_quickly(self) -> tuple[int, int]:
+        return self.summary()
+
+    @query(quick=True)
+    def ask_too_much(self) -> tuple[int, int]:
+        """A method of its own, because one that has exceeded the budget runs in threads for a while."""
+        return self.summary(MANY_ROWS)
 
     def ids_by_receipt(self):
         ids = {}

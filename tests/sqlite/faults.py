@@ -15,8 +15,9 @@ import attrs
 import trio
 
 from tests.replicated.faults import after_faults
+from tests.replicated.readers import Readers
 from tests.simulation import takeovers
-from tests.sqlite.bank import ACCOUNTS, CLOSED, FIRST_BALANCE, TOTAL, Bank, NewBank, draw_transfer
+from tests.sqlite.bank import ACCOUNTS, CLOSED, FIRST_BALANCE, MANY_ROWS, TOTAL, Bank, NewBank, draw_transfer
 from tests.sqlite.mutants import STORAGE_MUTANTS
 from tests.store.simulated import main
 from trio_raft import MethodFailed, RaftError
@@ -36,6 +37,14 @@ COUNTED = ("its power is cut", "its process is killed", "installs the snapshot",
 CHANGE_FILES = ("lost wal", "old file", "replaced file")
 
 NOTED = (*OF_STORAGE, "the successor is refused", "the file is refused", "goes on after the error")
+
+WAYS = {
+    "read": Bank.summary,
+    "query": Bank.ask(),
+    "slow query": Bank.ask(MANY_ROWS),
+    "quick query": Bank.ask_quickly(),
+    "quick query beyond its budget": Bank.ask_too_much(),
+}
 
 
 class Members(Trace):
@@ -196,7 +205,7 @@ def for_database(plan):
     return attrs.evolve(plan, settings=attrs.evolve(plan.settings, snapshots=snapshots), fault_pause=0.2)
 
 
-async def simulate(seed, faults=None):
+async def simulate(seed, faults=None, inline_writes=None, has_readers=True):
     random = divide(seed, "bank")
     members = Members()
     customers = Customers(random, members)
@@ -207,7 +216,16 @@ async def simulate(seed, faults=None):
     def tune(plan):
         return attrs.evolve(for_database(plan), faults=faults or plan.faults)
 
-    options = {"always": ALWAYS, "trace": members, "watch": members.watch, "tune": tune}
+    options = {"always": ALWAYS, "trace": members, "watch": members.watch, "tune": tune, "inline_writes": inline_writes}
+    if has_readers:
+        options["readers"] = Readers(
+            seed,
+            WAYS,
+            total=TOTAL,
+            acknowledged=lambda: counts["acknowledged"],
+            counts=counts,
+            may_fail=lambda node: node.node_id not in members.servers,
+        )
     async with after_faults(seed, random, old, new, customers.call, back=seed % 5 == 1, **options) as cluster:
         nodes = [cluster.nodes[member] for member in required_members(cluster)]
         for node in nodes:
@@ -218,17 +236,17 @@ async def simulate(seed, faults=None):
     return counts
 
 
-def run_seed(seed):
+def run_seed(seed, inline_writes=None, has_readers=True):
     """Raises SimulationFailed and AssertionError.  Returns how often each thing happened."""
-    counts = run(simulate, seed, seed=seed)
+    counts = run(simulate, seed, None, inline_writes, has_readers, seed=seed)
     return counts if seed % 3 else counts + takeovers.run_seed(seed)
 
 
-def only_with(*faults):
-    """A run for a mutant that needs a rare situation."""
-    return lambda seed: run(simulate, seed, faults, seed=seed)
+def only_with(*faults, has_readers=False):
+    """A run for a mutant that needs a rare situation, or few faults."""
+    return lambda seed: run(simulate, seed, faults, False, has_readers, seed=seed)
 
 
 if __name__ == "__main__":
     MUTANTS.update(STORAGE_MUTANTS)
-    sys.exit(main(run_seed, __doc__))
+    sys.exit(main(run_seed, __doc__, takes_inline_writes=True))

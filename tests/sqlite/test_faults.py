@@ -1,33 +1,39 @@
 import re
+from functools import partial
 
 import pytest
 
+from tests.replicated.readers import MISSED_RECEIPTS
 from tests.simulation import takeovers
 from tests.sqlite.faults import only_with, run_seed
 from tests.sqlite.mutants import STORAGE_MUTANTS
 from tests.support.extent import seeds
 from trio_raft._sqlite import writer
 from trio_raft.testing import SimulationFailed
+from trio_raft.testing._mutants import MUTANTS
 
 pytestmark = pytest.mark.slow
 
+without_readers = partial(run_seed, inline_writes=False, has_readers=False)
+"""Changes of the reads then leave a seed's faults alone."""
+
 CATCHING_SEEDS = {
-    "index-outside-savepoint": (run_seed, 24),
-    "lost-transaction-unnoticed": (only_with("host error"), 0),
+    "index-outside-savepoint": (without_readers, 24),
+    "lost-transaction-unnoticed": (only_with("host error"), 5),
     "index-before-lock": (takeovers.run_seed, 6),
     "snapshots-before-lock": (takeovers.run_seed, 9),
     "abandoned-call-unlocked": (takeovers.run_seed, 3),
     "late-call-runs": (takeovers.run_seed, 0),
-    "abandoned-machine-stays-open": (run_seed, 12),
+    "abandoned-machine-stays-open": (without_readers, 12),
     "node-closed-after-release": (takeovers.run_seed, 3),
-    "lost-wal-trusted": (run_seed, 24),
-    "old-file-trusted": (run_seed, 20),
-    "checkpoint-before-note": (run_seed, 2),
-    "checkpoints-by-sqlite": (run_seed, 2),
-    "always-rebuilt": (run_seed, 35),
-    "failed-commit-noted": (run_seed, 26),
+    "lost-wal-trusted": (without_readers, 24),
+    "old-file-trusted": (without_readers, 20),
+    "checkpoint-before-note": (without_readers, 2),
+    "checkpoints-by-sqlite": (without_readers, 2),
+    "always-rebuilt": (without_readers, 35),
+    "failed-commit-noted": (without_readers, 26),
     "replaced-file-unnoticed": (only_with("replaced file"), 0),
-    "replaced-file-read": (run_seed, 34),
+    "replaced-file-read": (without_readers, 34),
     "overwritten-file-unnoticed": (only_with("replaced file"), 0),
 }
 """For each mutant: the run, and a seed that catches it."""
@@ -55,8 +61,15 @@ def test_the_seeds_catch_a_mutant(name):
     assert not re.search("AttributeError|TypeError|NameError", str(caught.value))
 
 
+def test_the_seeds_catch_a_lease_read_without_a_lease():
+    """About one seed in four does, such as the first of these (Q2)."""
+    with MUTANTS["lease-unchecked"].applied(), pytest.raises((AssertionError, ExceptionGroup)) as caught:
+        list(map(only_with("crash", has_readers=True), range(4, 24)))
+    assert re.search(f"a lease .* {MISSED_RECEIPTS}", repr(caught.value))
+
+
 def test_a_database_that_does_not_store_its_index_fails(monkeypatch):
     """A newer snapshot hides this at a restart, so not every seed fails."""
     monkeypatch.setattr(writer, "STORE_INDEX_AND_TIME", "select ?, ?, ?, ?, ?, ?, ?")
     with pytest.raises(SimulationFailed):
-        list(map(run_seed, range(1, 6)))
+        list(map(without_readers, range(1, 6)))

@@ -277,12 +277,16 @@ def _try_seed(
     return seed, counts, time.process_time() - began, failure
 
 
-def main(run_one: Callable[[int], Counter[str]], description: str) -> int:
+def main(run_one: Callable[..., Counter[str]], description: str, *, takes_inline_writes: bool = False) -> int:
     parser = argparse.ArgumentParser(description=description.splitlines()[0])
     parser.add_argument("--seeds", default="0:20", metavar="FIRST:END", help="default: %(default)s")
     parser.add_argument("--processes", type=int, default=1, help="default: %(default)s")
     parser.add_argument("--mutant", choices=MUTANTS, metavar="NAME", help="run with this deliberate fault")
+    if takes_inline_writes:
+        parser.add_argument("--inline-writes", choices=("on", "off"), help="default: drawn from the seed")
     options = parser.parse_args()
+    if takes_inline_writes and options.inline_writes:
+        run_one = functools.partial(run_one, inline_writes=options.inline_writes == "on")
     first, _, end = options.seeds.partition(":")
     if not (first.isdigit() and end.isdigit() and int(first) < int(end)) or options.processes < 1:
         parser.error("give at least one seed, as in --seeds 0:500, and at least one process")

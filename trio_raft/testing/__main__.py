@@ -107,6 +107,9 @@ def _parser() -> argparse.ArgumentParser:
         command.add_argument(
             "--snapshots", choices=("on", "off"), help="take snapshots or not; default: drawn from the seed"
         )
+        command.add_argument(
+            "--inline-writes", choices=("on", "off"), help="the members' inline_writes; default: drawn from the seed"
+        )
         add_old_flags(command)
     # Only the other commands start this one. Without a help text it is not listed.
     commands.add_parser("work", description="Run the jobs that arrive on standard input.").set_defaults(command=_work)
@@ -156,6 +159,7 @@ def _overrides(options: argparse.Namespace, seed: int) -> Overrides:
         faults=faults,
         damaged_disks=options.damaged_disks,
         snapshots=None if options.snapshots is None else options.snapshots == "on",
+        inline_writes=None if options.inline_writes is None else options.inline_writes == "on",
     )
     try:
         draw_plan(seed, overrides)

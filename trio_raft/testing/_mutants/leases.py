@@ -33,3 +33,10 @@ def trust_the_first_promise(
     """a lease lasts for the whole leadership"""
     if seconds:
         leadership.lease_until = math.inf
+
+
+@replaces("lease-unchecked", "Q2", lease, "covers_read", also_caught_by=STALE_READ)
+def read_without_a_lease(server: Server, leadership: Leadership) -> bool:
+    """a leader serves lease reads without checking its lease"""
+    commit_index = server.state.commit_index
+    return commit_index <= server.state.last_applied and leadership.serves_reads(commit_index)

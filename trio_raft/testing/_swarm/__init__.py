@@ -4,7 +4,7 @@
 run only on the leader.  ``lock_machines`` has the state machines with optional methods, ``programs`` their clients, and
 ``lease_lengths`` their invariant.  ``outside`` has the real clients and the queries that wait, and ``wake_ups`` their
 invariant.  ``long_outage`` cuts these clients off from all leaders, and ``call_bounds`` judges how their calls end.
-``seed_run`` runs one seed.
+``replaced_leader`` tries a lease read on a leader whose lease has ended.  ``seed_run`` runs one seed.
 ``process_pool`` runs many seeds on all cores.  ``mutation_testing`` shows that the checks find deliberate faults.
 ``counters``, ``fault_coverage`` and ``summary`` report what happened.
 """

@@ -85,6 +85,9 @@ IN_THREAD_SHARE = 0.15
 LEASES_SHARE = 0.5
 """Share of the seeds with lease reads."""
 
+INLINE_WRITES_SHARE = 0.5
+"""Share of the seeds with ``Config.inline_writes``."""
+
 JOBS_SHARE = 0.3
 """Share of the seeds that run jobs on the leader."""
 
@@ -124,6 +127,7 @@ class Plan(FaultPlan):
                 f"  snapshots: {'none' if self.settings.snapshots == NO_SNAPSHOTS else self.settings.snapshots}",
                 f"  links:    {self.settings.link}",
                 f"  disks:    {self.settings.disk}, clocks drift by {self.settings.drift:.3g}",
+                f"  writes:   {'inline' if self.settings.inline_writes else 'in a thread'}",
                 f"  clients:  {self.workload}",
                 f"  outside:  {self.outside or 'none'}{'; with a long outage' if self.has_outage else ''}",
                 f"  locks:    {self.locks or 'none'}",
@@ -152,6 +156,7 @@ class Overrides:
     damaged_disks: int | None = None
     snapshots: bool | None = None
     """Whether to take snapshots."""
+    inline_writes: bool | None = None
 
     @property
     def arguments(self) -> list[str]:
@@ -169,6 +174,8 @@ class Overrides:
             words += ["--damaged-disks", str(self.damaged_disks)]
         if self.snapshots is not None:
             words += ["--snapshots", "on" if self.snapshots else "off"]
+        if self.inline_writes is not None:
+            words += ["--inline-writes", "on" if self.inline_writes else "off"]
         return words
 
 
@@ -194,6 +201,7 @@ def draw_plan(seed: int, overrides: Overrides = Overrides()) -> Plan:
     snapshots = plan.settings.snapshots
     if overrides.snapshots is not None:
         snapshots = _draw_snapshots(seed) if overrides.snapshots else NO_SNAPSHOTS
+    inline_writes = plan.settings.inline_writes if overrides.inline_writes is None else overrides.inline_writes
     damaged_disks = (
         min(plan.damaged_disks, (max(size, 1) - 1) // 2) if overrides.damaged_disks is None else overrides.damaged_disks
     )
@@ -201,7 +209,11 @@ def draw_plan(seed: int, overrides: Overrides = Overrides()) -> Plan:
         plan,
         seconds=overrides.seconds,
         settings=attrs.evolve(
-            plan.settings, size=size, snapshots=snapshots, time_limit=overrides.seconds + HEALING_SECONDS
+            plan.settings,
+            size=size,
+            snapshots=snapshots,
+            inline_writes=inline_writes,
+            time_limit=overrides.seconds + HEALING_SECONDS,
         ),
         faults=plan.faults if overrides.faults is None else overrides.faults,
         damaged_disks=damaged_disks,
@@ -235,6 +247,7 @@ def _draw_freely(seed: int) -> Plan:
         link=_draw_link(random, unit=timeouts.heartbeat_timeout),
         disk=_draw_disk(random, unit=timeouts.heartbeat_timeout),
         drift=random.choice((0.0, 0.0, 0.001, 0.02)),
+        inline_writes=divide(seed, "inline writes").random() < INLINE_WRITES_SHARE,
         heals=False,
     )
     return Plan(

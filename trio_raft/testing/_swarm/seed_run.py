@@ -5,7 +5,8 @@
 2. Check that the others serve without the dead.  Some runs then have a long outage.  Repair everything, and run
    the final check of the cluster.
 3. Check that each waiting query has got the answer that is due.
-4. Read every key once more, and check that the whole history is linearizable.
+4. In some runs with pauses, make a lease read on a leader that was replaced during one.
+5. Read every key once more, and check that the whole history is linearizable.
 
 House rule: a report is ``ok`` only after all of this.  Any other end is a failed run, also an error in the simulation
 itself.
@@ -49,6 +50,7 @@ from trio_raft.testing._swarm.lease_lengths import LeaseLengths
 from trio_raft.testing._swarm.outside import Outside
 from trio_raft.testing._swarm.plan import Overrides, Plan, draw_plan
 from trio_raft.testing._swarm.programs import Programs, RegisterModel
+from trio_raft.testing._swarm.replaced_leader import read_on_replaced_leader
 from trio_raft.testing._swarm.workload import KeyedStore, LocalReader, SlowStore, Workload, WorkloadClient, run_clients
 from trio_raft.testing._world.determinism import divide, run
 from trio_raft.testing._world.disk import PowerCut
@@ -241,6 +243,8 @@ class _Run:
             await repair_and_check(cluster)
             cluster.invariants.finish()
             self._compare_states(cluster)
+        if "pause" in plan.faults and "clock jump" not in plan.faults:
+            await read_on_replaced_leader(cluster, plan.workload, value=next(numbers), count=self.counter.add)
         reader = make_client("reader")
         for key in plan.workload.names:
             await reader.read(key, within=FINAL_READ_SECONDS)
@@ -263,6 +267,7 @@ class _Run:
             self.plan.workload,
             clock=cluster.clock,
             random=divide(self.plan.seed, "local reader", member),
+            ways=divide(self.plan.seed, "ways to read", member),
             history=cluster.history,
             count=self.counter.add,
             leases=self.plan.workload.leases and "clock jump" not in self.plan.faults,

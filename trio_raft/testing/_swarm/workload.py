@@ -8,7 +8,8 @@ House rule: a client only records its calls and their results.  ``check_lineariz
 """
 
 import itertools
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Literal, Protocol
 
 import attrs
@@ -49,6 +50,12 @@ LONG_SHARE = 0.7
 
 LOCAL_PAUSE_SECONDS = 0.5
 """Average pause between two reads of a ``LocalReader``."""
+
+STALE_SHARE = 0.3
+"""How often a stale read follows one of those."""
+
+LOCAL_READS = {"linearizable": "local reads", "lease": "lease reads", "stale": "stale reads"}
+"""The names under which they are counted."""
 
 PIECE_BYTES = 1000
 """Size of the pieces of a snapshot."""
@@ -321,6 +328,8 @@ class LocalReader:
     _workload: Workload
     clock: Clock
     random: Random
+    ways: Random
+    """Draws how it reads."""
     history: History
     count: Callable[[str], None]
     leases: bool
@@ -335,16 +344,21 @@ class LocalReader:
 
     async def _read(self, node: Node[Any], key: str) -> None:
         look = Look(key, self._workload.shape)
-        call = self.history.begin(f"beside {self._home.id}", key, look.action)
-        try:
-            with self.clock.move_on_after(self._workload.call_timeout):
-                call.complete(await node.read(look, consistency="lease" if self.leases else "linearizable"))
-                self.count("lease reads" if self.leases else "local reads")
-                return
-        except NOT_TAKEN:
-            pass
+        methods: list[Callable[..., Awaitable[object]]] = [node.read, node.query]
+        read = self.ways.choice(methods)
+        consistencies = ["lease" if self.leases else "linearizable"]
+        if self.ways.random() < STALE_SHARE:
+            consistencies.append("stale")
+        # A member's state never goes back.  So the stale read counts as a linearizable one that began with the first.
+        calls = {each: self.history.begin(f"beside {self._home.id}", key, look.action) for each in consistencies}
+        with self.clock.move_on_after(self._workload.call_timeout), suppress(*NOT_TAKEN):
+            for consistency in consistencies:
+                answer = await read(look, consistency=consistency)
+                calls.pop(consistency).complete(answer)
+                self.count(LOCAL_READS[consistency])
         # Reads have no effect, so a read without an answer can be removed from the history.
-        call.fail()
+        for call in calls.values():
+            call.fail()
 
 
 class Runs(Protocol):
