@@ -84,6 +84,7 @@ def steps_of(seed, *, short):
     swarm = f"--seeds {500 * seed}:{500 * seed + size(500, 2)} --processes {size(os.cpu_count(), 1)}"
     workers = "-n auto --maxprocesses 8 --dist loadgroup --no-loadscope-reorder"
     outage = f"--outage-seconds {size(60, 15)}"
+    threads = size("--seconds 1200", "--machine class --inline-writes on")
     return {
         "core": CoreSwarm(f"trio_raft.testing run {swarm}"),
         "store": StoreSwarm(f"tests.store.simulated {swarm}"),
@@ -105,6 +106,7 @@ def steps_of(seed, *, short):
         "releases": tests(size(f"tests/releases {workers}", "tests/releases/test_going_back.py")),
         "differential": long_test("tests/etcd/test_differential.py", f"--etcd-seeds {size(100, 1)}"),
         "store-faults": long_test("tests/processes/test_store_torture.py", f"--store-faults {size(50, 2)}"),
+        "plain-threads": Program(f"tests.processes.plain_threads --seed {seed} {threads}"),
         "web-servers": long_test("tests/processes/test_web_servers.py -k quorum", outage),
         "fastapi": long_test("tests/processes/test_fastapi_faults.py", outage),
         "queues": long_test(
