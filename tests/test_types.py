@@ -231,7 +231,7 @@ class Stock(trio_raft.Replicated):
     def clear(self) -> None:
         self.take(3)  # wrong: str
 
-    @trio_raft.query
+    @trio_raft.query(quick=True)
     def left(self, item: str) -> int:
         return self.counts[item]
 

@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import itertools
+import signal
 import sqlite3
 import threading
 from contextlib import asynccontextmanager, closing
@@ -243,6 +244,14 @@ async def test_removed_file_is_noticed_at_once(config, path):
             await node.query(Items.last(), consistency="lease")
 
 
+@pytest.mark.parametrize("sql", ["\ud800", 7, b"select 1"])
+async def test_arguments_are_checked_as_for_a_client(sql, config, path):
+    async with opened(config, path) as node:
+        with pytest.raises((TypeError, ValueError)):
+            await node.query(Items.text(sql))
+        assert places() == []
+
+
 async def test_idle_loop_holds_no_state(config, path):
     """That would keep the write-ahead log from shrinking."""
     async with opened(config, path) as node:
@@ -304,6 +313,23 @@ async def test_followers_answer_them_linearizably(tmp_path, autojump_clock):
         for count, node in enumerate(3 * list(cluster.running()), start=1):
             await leader.propose(Items.add("a"))
             assert [count] * 2 == [await node.query(Items.last(), consistency="lease") for _ in range(2)]
+
+
+def test_ctrl_c_ends_one_that_hangs(config, path):
+    class Hanging(Items):
+        @trio_raft.query(quick=True)
+        def hang(self) -> None:
+            signal.raise_signal(signal.SIGINT)
+            threading.Event().wait(PATIENCE)
+            runs.append("not interrupted")
+
+    async def main():
+        async with opened(config, path, Hanging) as node:
+            with pytest.raises(KeyboardInterrupt):
+                await node.query(Hanging.hang())
+            assert (await node.query(Items.last()), places()) == (0, ["loop"])
+
+    trio.run(main)
 
 
 def test_declaration_is_no_part_of_a_version():

@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Callable
-from functools import partial, wraps
+from functools import wraps
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
@@ -188,7 +188,10 @@ def query(method: Any = _NO_METHOD, /, *, quick: Any = False) -> Any:
     """
     if not isinstance(quick, bool):
         raise TypeError(f"quick must be True or False, not {quick!r}")
-    decorate = partial(QueryMethod, is_quick=quick)
+
+    def decorate(function: Any) -> QueryMethod[..., Any]:
+        return QueryMethod(function, is_quick=quick)
+
     return decorate if method is _NO_METHOD else decorate(method)
 
 

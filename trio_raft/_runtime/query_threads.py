@@ -142,7 +142,7 @@ class QueryThreads:
     # ------------------------------------------------------------------------------------ in a thread
 
     def _work(self, token: trio.lowlevel.TrioToken) -> None:
-        from_thread = vars(self._from_thread)
+        from_thread: dict[str, Any] = self._from_thread.__dict__
         from_thread.update(token=token, abandon_on_cancel=True)
         call = self._take()
         while call is not None:

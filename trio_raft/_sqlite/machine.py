@@ -189,7 +189,7 @@ class ReplicatedSQLite(Replicated):
     def _raft_view(self, pin: "Pin") -> Self:
         """Made for each query, so it leaves out what only commands and annotated attributes need."""
         view = object.__new__(type(self))
-        view.__dict__.update(self.__dict__, state_version=pin.version)
+        vars(view).update(vars(self), state_version=pin.version)
         for clear in _SLOT_SETTERS:
             clear(view, None)
         _set_pin(view, pin)

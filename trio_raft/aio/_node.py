@@ -285,11 +285,11 @@ class Node(Generic[MachineT_co]):
     ) -> T: ...
 
     async def query(
-        self: "Node[Answers[QuestionT, T]]",  # type: ignore[type-var]
-        question: QuestionT,
+        self: "Node[Any]",
+        question: Any,
         *,
         consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
-    ) -> T:
+    ) -> Any:
         """Return the answer of the state machine's ``query``.  Waits while that raises NotYet."""
         answer = await self.read(Asking(copy_of(question)), consistency=consistency)
         if is_large(answer):

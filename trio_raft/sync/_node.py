@@ -244,12 +244,12 @@ class Node(Generic[MachineT_co]):
     ) -> T: ...
 
     def query(
-        self: "Node[Answers[QuestionT, T]]",  # type: ignore[type-var]
-        question: QuestionT,
+        self: "Node[Any]",
+        question: Any,
         *,
         consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
         timeout: Duration | None = None,
-    ) -> T:
+    ) -> Any:
         """Return the answer of the state machine's ``query``.  Waits while that raises NotYet.  Runs as ``read``."""
         if found := self._caller.read_here(Asking(question), consistency, timeout):  # A class copies it itself.
             return for_caller(found[0])

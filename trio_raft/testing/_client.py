@@ -16,7 +16,7 @@ from typing import Any, Generic, Never, TypeVar, cast, overload
 import attrs
 import trio
 
-from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.machine_types import Answers, Asking
 from trio_raft._calls.method_results import for_caller
 from trio_raft._calls.session import Session
 from trio_raft._calls.tickets import Ticket
@@ -273,11 +273,7 @@ class Client(Generic[MachineT_co]):
         within: float = CALL_SECONDS,
     ) -> Any:
         """Return the answer of the state machine's ``query``.  Otherwise as ``read``."""
-
-        def ask(machine: Any) -> Any:
-            return for_caller(machine.query(question))
-
-        return await self.read(ask, key=key, action=action, within=within)
+        return await self.read(_AskingForCaller(question), key=key, action=action, within=within)
 
     # ------------------------------------------------------------------------------------ sessions
 
@@ -414,3 +410,10 @@ def _hashable(value: object) -> bool:
     except TypeError:
         return False
     return True
+
+
+class _AskingForCaller(Asking):
+    """The history records the decoded answer."""
+
+    def __call__(self, machine: Any) -> Any:
+        return for_caller(super().__call__(machine))
