@@ -2,16 +2,12 @@
 
 import math
 from collections import defaultdict
-from itertools import product
 
-from tests.processes.plain_threads.member import CONSISTENCIES, WAYS
 from trio_raft.testing import History, Model, check_linearizable
 
 HALF_A_COMMAND = "a read has seen half a command"
 NOT_LINEARIZABLE = "the history is not linearizable"
 BACKWARDS = "a stale read has gone backwards"
-
-IN_THE_CALLERS_THREAD = " in the caller's thread"
 
 
 def check(cluster):
@@ -88,7 +84,7 @@ def check_history(said, places):
     for moment, number in in_order_of_time(calls):
         call = calls[number]
         if moment == "began":
-            action = name_of(call) if call["event"] == "read" else places[call["receipt"]]
+            action = call["kind"] if call["event"] == "read" else places[call["receipt"]]
             running[number] = history.begin(call["process"], "receipts", action)
         else:
             running.pop(number).complete(call["count"])
@@ -109,19 +105,11 @@ def in_order_of_time(calls):
         yield moment, number
 
 
-def name_of(read):
-    return f"{read['consistency']} {read['way']}{IN_THE_CALLERS_THREAD if read['is_here'] else ''}"
-
-
 def count(cluster):
     """Has a key for all that must happen in each run."""
     said = cluster.said
     counts = cluster.faults.copy()
-    for consistency, way in product(CONSISTENCIES, WAYS):
-        counts[f"{consistency} {way}{'' if consistency == 'linearizable' else IN_THE_CALLERS_THREAD}"] = 0
-        if consistency == "lease":  # Followers cross to the node's thread.
-            counts[f"{consistency} {way}"] = 0
-    counts.update(map(name_of, said["read"]))
+    counts.update(cluster.reads)
     counts["acknowledged writes"] = len(said["acknowledged"])
     counts["installed snapshots"] = len(said["installed"])
     return counts

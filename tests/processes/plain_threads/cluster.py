@@ -36,6 +36,7 @@ class Cluster:
         """By event, oldest first.  Each message also names its ``member`` and its ``process``."""
         self.faults = Counter(dict.fromkeys(faults, 0))
         """How often each was injected."""
+        self.reads = Counter(dict.fromkeys(member.KINDS_OF_READS, 0))
         self._nursery = nursery
         self._directory = directory
         self._network = network
@@ -59,6 +60,8 @@ class Cluster:
                     await self._go_on_without(victim)
                 self.faults[name] += 1
                 await self._recover()
+        # On a busy machine, few reads find the event loop asleep.
+        await self._until(lambda: all(self.reads.values()), "a read of each kind")
         for _, channel in self._children.values():
             await channel.send({})
         await self._until(lambda: len(self.said["receipts"]) == len(IDS), "the final receipts")
@@ -124,7 +127,8 @@ class Cluster:
             while not self.said["failed"] and not condition():
                 await self._changed.park()
         assert not self.said["failed"], "{process} failed: {problem}\n".format(**self.said["failed"][0]) + self._logs()
-        assert condition(), f"waited {TIMEOUT_SECONDS:g} s for {what}, after {dict(self.faults)}\n{self._logs()}"
+        so_far = {**self.faults, **self.reads}
+        assert condition(), f"waited {TIMEOUT_SECONDS:g} s for {what}, after {so_far}\n{self._logs()}"
 
     def _logs(self):
         return "\n".join(f"{log.name}: ...{log.read_text()[-3000:]}" for log in sorted(self._directory.glob("*.log")))
@@ -149,7 +153,9 @@ class Cluster:
 
     def _note(self, message):
         self.said[message["event"]].append(message)
-        if message["event"] != "read":
+        if message["event"] == "read":
+            self.reads[message["kind"]] += 1
+        else:
             self._changed.unpark_all()
 
 

@@ -35,6 +35,14 @@ CONSISTENCIES = ("linearizable", "lease", "lease", "stale", "stale")
 
 WAYS = ("read", "query", "quick query", "slow query")
 
+HERE = " in the caller's thread"
+
+KINDS_OF_READS = [
+    *(f"{consistency} {way}" for consistency in ("linearizable", "lease") for way in WAYS),
+    *(f"{consistency} {way}{HERE}" for consistency in ("lease", "stale") for way in WAYS),
+]
+"""Those that each run must have.  A follower's lease read always crosses to the node's thread."""
+
 CALL_SECONDS = 3
 """The timeout of half of the calls.  The others have none."""
 
@@ -214,8 +222,9 @@ class Caller:
             began = time.monotonic()
             length, last, count, thread = self.look(way, consistency=consistency, timeout=timeout)
             ended = time.monotonic()
-            seen = {"length": length, "last": last, "count": count, "is_here": thread == threading.get_ident()}
-            say("read", consistency=consistency, way=way, began=began, ended=ended, **seen)
+            kind = f"{consistency} {way}{HERE if thread == threading.get_ident() else ''}"
+            seen = {"length": length, "last": last, "count": count}
+            say("read", consistency=consistency, kind=kind, began=began, ended=ended, **seen)
 
     def look(self, way, **options):
         if way == "read":
