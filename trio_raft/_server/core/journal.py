@@ -316,8 +316,8 @@ class Journal:
         try:
             return queue(*args)
         finally:
-            self._write_if_lone(owner)
             self._wakes_writer = True
+            self._write_if_lone(owner)
             if self._queue or self._unfinished or self._failure:
                 self._work_lot.unpark_all()
 
@@ -325,7 +325,7 @@ class Journal:
         try:
             if self._queue and is_short(self._queue):
                 self._unfinished = self._start_write(owner)
-        except BaseException as error:
+        except (Exception, SystemExit, KeyboardInterrupt) as error:
             # It must end the node, not only the caller.
             self._failure = error
 
