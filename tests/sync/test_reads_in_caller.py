@@ -296,6 +296,19 @@ def test_no_read_sees_half_a_restore(tmp_path, monkeypatch):
     assert seen[0] <= {(0, 0), (1, 1)}
 
 
+@pytest.mark.slow
+def test_no_read_sees_a_database_that_is_still_being_rebuilt(tmp_path):
+    """After a start, the state is never older than before (Q8)."""
+    with held_ports(1) as [port]:
+        config = config_of(tmp_path, port)
+        with sync.open_node(config, new(PairInSQL, tmp_path)) as node:
+            for ticket in [node.submit(PairInSQL.add()) for _ in range(100)]:
+                ticket.wait()
+        (tmp_path / "n1.db").unlink()
+        with sync.open_node(config, new(PairInSQL, tmp_path)) as node:
+            assert node.query(PairInSQL.both(), consistency="stale") == (100, 100)
+
+
 def test_fenced_member_serves_no_read(node):
     here(node, consistency="lease")
     server = node._inner._server

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _SIGNALS = range(1, min(signal.NSIG, 32))
-_handler_of = sys.modules.get("_signal", signal).getsignal
+_handler_of: Callable[[int], object] = sys.modules.get("_signal", signal).getsignal
 """The public one takes longer than a read to make enums of all results."""
 
 
