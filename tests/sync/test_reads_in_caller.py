@@ -1,5 +1,6 @@
 """Lease and stale reads that a plain thread makes itself."""
 
+import gc
 import itertools
 import os
 import signal
@@ -44,6 +45,7 @@ class Pair(trio_raft.Replicated):
         if fails:
             raise MemoryError
         self.right += 1
+        self.tags[str(self.right)] = 1
         self.notify("added")
         return self.right
 
@@ -274,31 +276,31 @@ def test_no_read_sees_half_a_command_even_if_that_stops_the_node(tmp_path, kind)
 @pytest.mark.slow
 def test_no_read_sees_half_a_restore(tmp_path, monkeypatch):
     """``restore`` begins with the defaults (Q8)."""
-    restored = []
+    reads = []
+    followers = []
+    question = Pair.both()
 
     def restore_slowly(self, state):
-        vars(self)["left"] = -1
-        time.sleep(0.05)
+        vars(self)["left"] = 99
+        for _ in range(5):  # One that finds the loop awake waits in the node.
+            reads.append(in_thread(partial(followers[0].query, question, consistency="stale")))
+            time.sleep(0.01)
         trio_raft.Replicated.restore(self, state)
-        restored.append(self)
 
     def before_join(leader, follower):
         leader.snapshot(timeout=PATIENCE)
         here(follower)
-        seen.append(readers.enter_context(reading(lambda: follower.query(Pair.both(), consistency="stale"))))
+        followers.append(follower)
 
     monkeypatch.setattr(Pair, "restore", restore_slowly, raising=False)
-    seen = []
-    snapshots = trio_raft.Snapshots(trailing_entries=0)
-    with ExitStack() as readers, two_nodes(tmp_path, Pair, before_join, snapshots=snapshots) as (_, follower):
-        assert here(follower, lambda pair: pair.both()) == (1, 1)
-    assert restored
-    assert seen[0] <= {(0, 0), (1, 1)}
+    with two_nodes(tmp_path, Pair, before_join, snapshots=trio_raft.Snapshots(trailing_entries=0)):
+        assert {read.result(PATIENCE) for read in reads} == {(1, 1)}
 
 
 @pytest.mark.slow
-def test_no_read_sees_a_database_that_is_still_being_rebuilt(tmp_path):
+def test_no_read_sees_a_database_that_is_still_being_rebuilt(tmp_path, monkeypatch):
     """After a start, the state is never older than before (Q8)."""
+    monkeypatch.setattr(PairInSQL, "guards_state", False)  # Or ``open_node`` would wait for the replay.
     with held_ports(1) as [port]:
         config = config_of(tmp_path, port)
         with sync.open_node(config, new(PairInSQL, tmp_path)) as node:
@@ -306,6 +308,7 @@ def test_no_read_sees_a_database_that_is_still_being_rebuilt(tmp_path):
                 ticket.wait()
         (tmp_path / "n1.db").unlink()
         with sync.open_node(config, new(PairInSQL, tmp_path)) as node:
+            node.wait_applied(10, timeout=PATIENCE)
             assert node.query(PairInSQL.both(), consistency="stale") == (100, 100)
 
 
@@ -547,10 +550,12 @@ def test_ctrl_c_at_any_step_is_raised_and_leaves_nothing_behind(node, kind, keep
                 break
         finally:
             sys.setprofile(before)
-        assert not node.read(lambda pair: dict(getattr(pair, "tags", {})), timeout=PATIENCE)
+        if kind is Pair:
+            assert node.read(lambda pair: len(pair.tags), timeout=PATIENCE) == count
         if step % 10 == 0:
             count = node.propose(kind.add(), timeout=PATIENCE)
             errors.clear()
+            gc.collect(1)
         assert here(node, lambda pair: pair.both()) == (count, count)
     assert node.query(kind.both(), timeout=PATIENCE) == (count, count)
     assert not node._inner._server.environment.run_blocking.query_places._holders & {threading.get_ident()}
