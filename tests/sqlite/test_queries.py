@@ -348,6 +348,23 @@ async def test_close_interrupts(config, words, gate):
         assert gate.ended.acquire(blocking=False)
 
 
+async def test_close_ends_the_calls_of_functions_that_hang(config, words, gate):
+    """Also of those that wait for a place."""
+
+    async def ask(node):
+        with pytest.raises(trio.ClosedResourceError):
+            await node.query(Words.count_slowly("a"))
+
+    async with opened("node", config, words) as (node, _, nursery):
+        async with trio.open_nursery() as callers:
+            for _ in range(2 * QUERIES_AT_ONCE):
+                callers.start_soon(ask, node)
+            await wait_for(gate.arrived, QUERIES_AT_ONCE)
+            nursery.start_soon(node.aclose)
+        gate.permits.release(QUERIES_AT_ONCE)
+    assert len(gate.runs) == QUERIES_AT_ONCE
+
+
 def test_asyncio_cancel_interrupts(kind, config, words, gate):
     async def main():
         async with (
