@@ -26,10 +26,10 @@ from trio_raft._sqlite.reads import CLOSED, may_precede_first_switch
 
 T = TypeVar("T")
 
-SHORT_SECONDS = 0.00025
+SHORT_SECONDS = 0.0005
 """Of CPU time.  Shorter reads take turns, because side by side they only take the GIL from each other and the node."""
 
-TURN_SECONDS = 0.003
+TURN_SECONDS = 0.01
 """A read waits for its turn so long at most, and not for one that has lasted so long."""
 
 

@@ -29,7 +29,7 @@ from trio_raft.events import LoopBlocked
 
 T = TypeVar("T")
 
-READS_BESIDE_WRITES = 32
+READS_BESIDE_WRITES = 4
 """In one sleep of the event loop, while entries are on their way.  A thread that reads without a pause holds the GIL,
 so each system call for these entries would take the whole switch interval."""
 
