@@ -1,6 +1,7 @@
 """The short ways of a lone write, with real threads."""
 
 import signal
+import sys
 import threading
 import time
 from contextlib import nullcontext
@@ -13,6 +14,7 @@ import trio_raft
 import trio_raft.sync
 from tests.support.ports import held_ports
 from trio_raft._runtime import threads
+from trio_raft._runtime.environment import Worker
 from trio_raft._server.core import quick_writes
 from trio_raft._storage.log_store import FileLogStore
 
@@ -146,3 +148,33 @@ def test_a_hang_on_the_event_loop_blames_no_command(settings, before_entry, capl
         finally:
             goes_on.set()
         assert node.propose(0) > 0
+
+
+async def test_a_brief_call_does_not_take_the_end_of_the_call_before_for_its_own():
+    """A debugger or a tracer lets a thread stop between any two lines: here, just after it has become idle."""
+    is_idle, next_began, goes_on = threading.Event(), threading.Event(), threading.Event()
+    workers = threads.WorkerThreads()
+    worker = workers._threads[Worker.JOURNAL]
+
+    def stop_when_idle(*_):
+        if worker.is_idle and not is_idle.is_set():
+            is_idle.set()
+            next_began.wait(0.1)
+        return stop_when_idle
+
+    def first():
+        goes_on.wait(PATIENCE)
+        sys.settrace(stop_when_idle)
+
+    start = worker._start
+    try:
+        rest = workers.start_briefly(first)
+        goes_on.set()
+        assert is_idle.wait(PATIENCE)
+        await rest()
+        goes_on.clear()
+        worker._start = lambda function: (start(function), next_began.set())
+        assert workers.start_briefly(partial(goes_on.wait, PATIENCE)) is not None
+    finally:
+        goes_on.set()
+        workers.close()

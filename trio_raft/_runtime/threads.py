@@ -283,8 +283,10 @@ class _WorkerThread:
         """See ``StartWrite``.  No other call may be made until this one has ended."""
         if not self.is_idle:
             raise AssertionError(f"{self._name} is busy")
-        self._loop_blocks = True
-        self._start(function)
+        # The thread may still be delivering the call before, and must not release ``_delivered`` for that one.
+        with self._close_lock:
+            self._start(function)
+            self._loop_blocks = True
         has_ended = self._delivered.acquire(timeout=BRIEF_SECONDS)
         with self._close_lock:
             self._loop_blocks = False
