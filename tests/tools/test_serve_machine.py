@@ -97,5 +97,5 @@ def test_machine_does_not_get_the_thresholds_of_a_store():
 
 
 def test_abbreviations_keep_their_meaning():
-    options = _parser().parse_args(["serve", "--data", "n1", "--ma", "5"])
-    assert (options.data_directory, options.max_clients) == ("n1", "5")
+    options = _parser().parse_args(["serve", "--data", "n1", "--ma", "5", "--in"])
+    assert (options.data_directory, options.max_clients, options.insecure) == ("n1", "5", "true")

@@ -2,6 +2,7 @@
 
 import argparse
 import re
+from collections.abc import Sequence
 
 from trio_raft._cli.arguments import Verbs, lazily
 from trio_raft._settings.variables import DEFAULT_ADDRESS, DEFAULT_CLUSTER
@@ -55,8 +56,8 @@ LISTS = ("members", "join", "etcd_hosts")
 
 _SWITCHES = ("forwarding", "inline_writes", "io_uring", "insecure", "tls.required")
 
-_ABBREVIATIONS = {"data_directory": ("--d", "--da", "--dat", "--data"), "max_clients": ("--ma",)}
-"""They had these meanings before ``--database`` and ``--machine`` made them ambiguous."""
+_ABBREVIATIONS = {"data_directory": ("--d", "--da", "--dat", "--data"), "max_clients": ("--ma",), "insecure": ("--in",)}
+"""They had these meanings before later flags made them ambiguous."""
 
 
 def flag_of(path: str) -> str:
@@ -80,10 +81,14 @@ def add_serve(verbs: Verbs) -> None:
     for path in (*_SERVE_FLAGS, *others):
         metavar, text = _SERVE_FLAGS.get(path, ("VALUE", argparse.SUPPRESS))
         flags = ["-d", flag_of(path)] if path == "data_directory" else [flag_of(path)]
-        if path in _SWITCHES:
-            parser.add_argument(*flags, dest=path, metavar=metavar, help=text, nargs="?", const="true")
-        else:
-            action = "append" if path in LISTS else "store"
-            parser.add_argument(*flags, dest=path, metavar=metavar, help=text, action=action)
+        _add_flag(parser, flags, path, metavar, text)
     for path, short_flags in _ABBREVIATIONS.items():
-        parser.add_argument(*short_flags, dest=path, help=argparse.SUPPRESS)
+        _add_flag(parser, short_flags, path, "VALUE", argparse.SUPPRESS)
+
+
+def _add_flag(parser: argparse.ArgumentParser, flags: Sequence[str], path: str, metavar: str, text: str) -> None:
+    if path in _SWITCHES:
+        parser.add_argument(*flags, dest=path, metavar=metavar, help=text, nargs="?", const="true")
+    else:
+        action = "append" if path in LISTS else "store"
+        parser.add_argument(*flags, dest=path, metavar=metavar, help=text, action=action)
