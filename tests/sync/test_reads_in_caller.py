@@ -393,7 +393,7 @@ def kept_for_ever(monkeypatch):
     monkeypatch.setattr(kept_pin, "LOOK_SECONDS", PATIENCE)
 
 
-def is_pinned(path, seconds=0):
+def is_pinned(path, seconds):
     with closing(sqlite3.connect(path, timeout=seconds)) as db:
         return bool(db.execute("pragma wal_checkpoint(restart)").fetchone()[0])
 
@@ -410,12 +410,12 @@ def test_kept_pin_is_released_when_the_reads_end(node, tmp_path, monkeypatch):
 
 @only_database
 def test_kept_pin_ends_with_a_write_and_with_the_node(node, tmp_path, kept_for_ever):
-    path = tmp_path / "n1.db"
+    """The file cannot tell: soon after the start, the node appends a mark, and pins the state for a digest."""
+    kept = node._caller._reads.kept
     here(node)
-    here(node)
-    assert is_pinned(path)
+    assert any(here(node) or kept._pin for _ in range(1000))
     node.propose(PairInSQL.add())
-    assert not is_pinned(path)
+    assert kept._pin is None
     assert here(node, lambda pair: pair.both()) == (2, 2)
     here(node, lambda _: in_thread(node.propose, PairInSQL.add()).result(PATIENCE))
     assert here(node, lambda pair: pair.both()) == (3, 3)
