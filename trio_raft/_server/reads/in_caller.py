@@ -14,13 +14,14 @@ import math
 import threading
 import traceback
 from collections.abc import Callable
+from contextvars import Context
 from functools import partial
 from types import CoroutineType
 from typing import Any, TypeVar, cast
 
 import trio
 
-from trio_raft._errors import NotYet, RaftError
+from trio_raft._errors import MethodFailed, NotYet, RaftError
 from trio_raft._runtime.pulse import Pulse
 from trio_raft._server.core.machine_thread import is_wrong_thread
 from trio_raft._server.core.server import Server
@@ -54,7 +55,8 @@ class CallerReads:
         try:
             try:
                 self.threads.add(thread)
-                value = self._call(function, consistency, thread, is_main=is_main)
+                # As in the node, the function has none of its caller's variables, such as the precision of decimals.
+                value = Context().run(self._call, function, consistency, thread, is_main=is_main)
             finally:
                 self._leave(thread)
         except (UsualWay, NotYet):
@@ -189,6 +191,8 @@ def name_of_reader(function: Any) -> str:
 
 def _needs_nodes_thread(error: Exception) -> bool:
     """Has the function called Trio, or used a connection that belongs to a thread?"""
+    if isinstance(error, MethodFailed) and isinstance(error.__cause__, Exception):
+        error = error.__cause__
     if not isinstance(error, RuntimeError):
         return is_wrong_thread(error)
     modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
