@@ -81,6 +81,10 @@ class Items(trio_raft.ReplicatedSQLite):
         return before
 
     @trio_raft.query(quick=True)
+    def cached(self, number: int) -> int:
+        return vars(self).setdefault("cache", number)
+
+    @trio_raft.query(quick=True)
     def take_seconds(self, seconds: float) -> None:
         self.last()
         if threading.current_thread() is threading.main_thread():
@@ -268,6 +272,23 @@ async def test_it_has_a_copy_of_the_callers_context(config, path):
         caller_name.set("caller")
         assert await node.query(Items.rename_caller()) == "caller"
         assert caller_name.get() == "caller"
+
+
+async def test_those_of_one_turn_share_no_attribute(config, path):
+    """Such as the cache of a descriptor."""
+    async with opened(config, path) as node:
+        assert [await node.query(Items.cached(number), consistency="lease") for number in range(9)] == [*range(9)]
+
+
+async def test_fenced_member_answers_none(config, path):
+    async with opened(config, path) as node:
+        await node.query(Items.last(), consistency="lease")
+        assert places() == ["loop"]
+        await node._server.fence.note_different(node.last_applied)
+        for consistency in "lease", "stale", "linearizable":
+            with pytest.raises(trio_raft.NoLeader):
+                await node.query(Items.last(), consistency=consistency)
+        assert places() == []
 
 
 async def test_waiting_ones_race_with_their_commands(config, path):

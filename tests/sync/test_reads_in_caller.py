@@ -1,5 +1,6 @@
 """Lease and stale reads that a plain thread makes itself."""
 
+import decimal
 import gc
 import itertools
 import os
@@ -220,6 +221,30 @@ def test_function_still_gets_the_nodes_thread_if_it_needs_that(node):
     node.read(lambda _: db.close())
 
 
+def test_query_still_gets_a_thread_of_the_node_if_it_needs_that(tmp_path, kind):
+    class WithTrio(kind):
+        @trio_raft.query
+        def call_trio(self) -> None:
+            trio.current_time() if kind is Pair else trio.from_thread.check_cancelled()
+
+    with plain_node(tmp_path, WithTrio() if kind is Pair else WithTrio(tmp_path / "n1.db")) as node:
+        node.propose(kind.add())
+        for _ in range(5):
+            here(node)
+            assert node.query(WithTrio.call_trio(), consistency="stale") is None
+
+
+def test_function_neither_sees_nor_changes_its_callers_context(node):
+    def divide(_):
+        third = decimal.Decimal(1) / 3
+        decimal.getcontext().prec = 5
+        return third
+
+    with decimal.localcontext(prec=2):
+        assert here(node, divide) == here(node, divide) == node.read(divide)
+        assert decimal.getcontext().prec == 2
+
+
 def test_function_must_not_wait_for_the_node(node, kind):
     for call in node.close, node.barrier, lambda: node.read(id, consistency="stale"):
         with pytest.raises(RuntimeError, match="would wait for the node"):
@@ -431,6 +456,13 @@ def test_kept_pin_hides_no_removed_file_and_serves_no_late_statement(node, tmp_p
     os.rename(tmp_path / "n1.db", tmp_path / "moved")
     with pytest.raises(OSError, match=r"n1\.db"):
         here(node)
+
+
+@only_database
+def test_reads_that_share_a_pin_share_no_attribute(node, kept_for_ever):
+    """Such as the cache of a descriptor."""
+    for number in range(3):
+        assert here(node, lambda pair, number=number: vars(pair).setdefault("cached", number)) == number
 
 
 @only_database

@@ -51,7 +51,6 @@ class KeptPin:
         self._is_in_use = False
         self._is_watched = False
         self._pin: Pin | None = None
-        self._machine: object = None
         self._index = 0
         """The pin has at least this entry."""
         self._pinned_at = 0.0
@@ -72,7 +71,7 @@ class KeptPin:
             pin.db.begin_method(self._time + now - self._pinned_at)
             pin.db.steps.begin(has_budget=False)
             try:
-                value = function(self._machine)
+                value = function(self._view(pin))
             finally:
                 pin.db.finish_method()
                 pin.require_current()
@@ -106,7 +105,6 @@ class KeptPin:
         self._pinned_at = now
         self._time = self._log_time()
         pin = self._pin = Pin(self._readers)
-        self._machine = self._view(pin)
         if self._server.closed:  # ``close`` may have found nothing to interrupt.
             raise UsualWay
         return pin
@@ -116,7 +114,6 @@ class KeptPin:
         self._is_in_use = True
         pin = self._pin
         self._pin = None
-        self._machine = None
         if was_interrupted:
             self._readers.shut_all()
         elif pin is not None:

@@ -64,8 +64,6 @@ class LoopReads:
         """Seconds, in this turn of the loop."""
         self._spent_lot = trio.lowlevel.ParkingLot()
         self._pin: Pin | None = None
-        self._machine: object = None
-        """The read-only one of that pin."""
 
     @property
     def must_yield(self) -> bool:
@@ -101,11 +99,10 @@ class LoopReads:
         if pin is None or pin.applied < self._readers.file.newest_index:
             self.release()
             pin = self._pin = Pin(self._readers)
-            self._machine = self._view(pin)
         pin.db.begin_method(time)
         pin.db.steps.begin(has_budget=True)
         try:
-            return _call_apart(function, self._machine)
+            return _call_apart(function, self._view(pin))
         finally:
             pin.db.finish_method()
             pin.require_current()
