@@ -9,6 +9,7 @@ from functools import partial
 
 import pytest
 import trio
+import trio.testing
 
 import trio_raft
 import trio_raft.sync
@@ -80,6 +81,27 @@ async def test_by_default_the_event_loop_outlives_a_hang(settings, before_entry)
         goes_on.set()
         assert [await ticket.wait(), await node.propose(1)] == [4, 5]
     assert outcomes == [True]
+
+
+async def test_the_event_loop_blocks_only_while_no_other_task_has_work(monkeypatch):
+    """Beside such a task, each write ends only after the event loop has gone on."""
+    monkeypatch.setattr(threads, "BRIEF_SECONDS", PATIENCE)
+    workers = threads.WorkerThreads()
+    try:
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                goes_on = threading.Event()
+                nursery.start_soon(trio.lowlevel.checkpoint)
+                rest = workers.start_briefly(partial(goes_on.wait, PATIENCE))
+                goes_on.set()
+                await rest()
+        await trio.testing.wait_all_tasks_blocked()
+        for _ in range(threads.POLITE_WRITES):
+            if rest := workers.start_briefly(bool):
+                await rest()
+        assert workers.start_briefly(partial(time.sleep, 0.01)) is None
+    finally:
+        workers.close()
 
 
 async def test_a_brief_call_gets_its_own_outcome_whenever_it_ends():
@@ -174,7 +196,7 @@ async def test_a_brief_call_does_not_take_the_end_of_the_call_before_for_its_own
         await rest()
         goes_on.clear()
         worker._start = lambda function: (start(function), next_began.set())
-        assert workers.start_briefly(partial(goes_on.wait, PATIENCE)) is not None
+        assert worker.start_briefly(partial(goes_on.wait, PATIENCE), 0.01) is not None
     finally:
         goes_on.set()
         workers.close()

@@ -194,7 +194,7 @@ class Environment:
     observe: Callable[[Any], None] = lambda _: None
     """Called with each new ``Server`` before it runs; a simulation attaches its invariant checks here."""
     start_briefly: StartWrite | None = None
-    """In the journal's thread, while the event loop blocks for up to ``BRIEF_SECONDS``.  None without threads."""
+    """In the journal's thread, while an idle event loop blocks for up to ``BRIEF_SECONDS``.  None without threads."""
     start_inline: StartWrite = _write_here
     """On the event loop.  Nothing else runs until the write has ended."""
 

@@ -51,12 +51,21 @@ QUICK_SECONDS = 0.0005
 
 Other machines may need the loop meanwhile, for ``trio.from_thread``."""
 
+POLITE_WRITES = 8
+"""After other tasks were ready to run at the start of a write, the event loop blocks for none of so many.
+
+One look is not enough: it misses the tasks that wait for a socket, and those of the present turn."""
+
 USER_CODE = frozenset({Worker.SNAPSHOT, Worker.MACHINE, Worker.RESTORE, Worker.QUERY, Worker.DECODE})
 """Workers that run code of the state machine."""
 
 _FROM_THREAD: Any = getattr(sys.modules.get("trio._threads"), "PARENT_TASK_DATA", threading.local())
 """Where ``trio.from_thread`` finds a thread's run and cancellation.  Trio has no public way to set them for each call.
 If it drops this name, the thread stays with its first run, and sees no caller's cancellation."""
+
+_RUN_CONTEXT: Any = getattr(sys.modules.get("trio._core._run"), "GLOBAL_RUN_CONTEXT", None)
+"""Has the tasks that are ready to run.  ``current_statistics`` counts them, too, but visits every socket for that.  If
+Trio drops these names, no task seems ready."""
 
 
 class WorkerThreads:
@@ -73,6 +82,8 @@ class WorkerThreads:
         self._limiters[Worker.DECODE].total_tokens = QUERIES_AT_ONCE
         self.query_places = QueryPlaces()
         self._queries = QueryThreads(self.query_places, _FROM_THREAD)
+        self._polite_writes = 0
+        """How many are left."""
         self._threads: dict[Worker, _WorkerThread] = {}
         try:
             for worker in Worker:
@@ -100,7 +111,8 @@ class WorkerThreads:
 
     def start_briefly(self, write: Callable[[], None]) -> Rest | None:
         """See ``Environment``."""
-        return self._threads[Worker.JOURNAL].start_briefly(write)
+        self._polite_writes = POLITE_WRITES if _are_tasks_ready() else max(0, self._polite_writes - 1)
+        return self._threads[Worker.JOURNAL].start_briefly(write, 0 if self._polite_writes else BRIEF_SECONDS)
 
     def _is_idle(self, worker: Worker) -> bool:
         """Is it certain that no call of this worker runs or waits?"""
@@ -114,6 +126,11 @@ class WorkerThreads:
         """End the threads; a busy one ends after its call.  Only the machine's takes further calls.  Idempotent."""
         for thread in self._threads.values():
             thread.close()
+
+
+def _are_tasks_ready() -> bool:
+    runner = getattr(_RUN_CONTEXT, "runner", None)
+    return bool(getattr(runner, "runq", None))
 
 
 class _PinnedThread:
@@ -279,7 +296,7 @@ class _WorkerThread:
             self._is_taken = bool(self._next_lot and self._next_lot.unpark())
 
     @trio.lowlevel.enable_ki_protection
-    def start_briefly(self, function: Callable[[], None]) -> Rest | None:
+    def start_briefly(self, function: Callable[[], None], seconds: float) -> Rest | None:
         """See ``StartWrite``.  No other call may be made until this one has ended."""
         if not self.is_idle:
             raise AssertionError(f"{self._name} is busy")
@@ -287,7 +304,7 @@ class _WorkerThread:
         with self._close_lock:
             self._start(function)
             self._loop_blocks = True
-        has_ended = self._delivered.acquire(timeout=BRIEF_SECONDS)
+        has_ended = self._delivered.acquire(timeout=seconds)
         with self._close_lock:
             self._loop_blocks = False
             has_ended = has_ended or self._delivered.acquire(blocking=False)
