@@ -80,6 +80,17 @@ async def test_a_silent_follower_costs_one_write_a_moment(autojump_clock, size, 
         assert max(others) < USUAL
 
 
+@pytest.mark.parametrize("slow", [0, 1])
+async def test_the_slower_follower_is_the_late_one(autojump_clock, slow):
+    """Also if it answers before the caller's next write."""
+    async with streaming_cluster() as (cluster, leader, followers):
+        cluster.network.set_delay(followers[slow], leader.node_id, 0.001)
+        await trio.sleep(0.01)
+        for _ in range(20):
+            assert max(await stream(cluster, leader, 1)) < USUAL
+            await trio.sleep(0.0015)
+
+
 async def test_writes_with_pauses_go_to_all(autojump_clock):
     """Then a silent follower costs nothing."""
     async with streaming_cluster() as (cluster, leader, followers):

@@ -47,11 +47,11 @@ class LateFollowers:
         return self._send_to_majority(leadership, index)
 
     def _send_to_majority(self, leadership: Leadership, index: LogIndex) -> bool:
-        """It is made of followers that have acknowledged the entry before."""
+        """It is made of the followers that were the first to acknowledge the entry before."""
         is_quorum = self._state.configuration.is_quorum
         majority = [self._node_id]
         late = list(leadership.idle_senders)
-        for sender in leadership.idle_senders:
+        for sender in sorted(late, key=lambda sender: sender.answered_at):
             progress = sender.follower.progress
             if progress.match_index == index - 1 and progress.counts_for_quorum and not is_quorum(majority):
                 majority.append(sender.follower.id)

@@ -33,6 +33,11 @@ class Sender(Protocol):
     @property
     def follower(self) -> Follower: ...
 
+    @property
+    def answered_at(self) -> float:
+        """When the last reply came."""
+        ...
+
     def send_at(self, deadline: float) -> None:
         """Call ``Leadership.send_now`` at this time, in place of the time that was given before."""
 

@@ -46,6 +46,10 @@ class Pipeline:
     def follower(self) -> Follower:
         return self._follower
 
+    @property
+    def answered_at(self) -> float:
+        return self._exchange.answered_at
+
     async def run(self) -> None:
         """Keep several requests in flight.  The sender and the decoder end each other."""
         follower = self._follower
