@@ -549,6 +549,29 @@ def test_ctrl_c_ends_long_sql(node):
     assert here(node, lambda pair: pair.both()) == (1, 1)
 
 
+@only_database
+@pytest.mark.parametrize("callback", ["_authorize", "_call_date_function"])
+def test_ctrl_c_in_a_callback_of_sqlite_is_raised(node, callback):
+    """``sqlite3`` drops it, and the function may catch the error of its statement."""
+
+    def press(frame, event, argument):
+        if frame.f_code.co_name == callback:
+            sys.setprofile(None)
+            signal.raise_signal(signal.SIGINT)
+
+    def ask(pair):
+        sys.setprofile(press)
+        with suppress(sqlite3.Error):
+            pair.db.execute("select date(one) from pair").fetchall()
+        sys.setprofile(None)
+
+    with pytest.raises(KeyboardInterrupt):
+        here(node, ask)
+    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    assert here(node, lambda pair: pair.both()) == (1, 1)
+    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "keep_seconds"), [(Pair, 0), (PairInSQL, 0), (PairInSQL, PATIENCE)])
 def test_ctrl_c_at_any_step_is_raised_and_leaves_nothing_behind(node, kind, keep_seconds, monkeypatch):

@@ -7,8 +7,8 @@ The thread that has the turn reads through ``kept_pin.py``.  Any other takes a c
 main thread: Ctrl-C may leave that in any condition.
 """
 
-import sqlite3
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar, cast
 
 import trio
@@ -19,7 +19,7 @@ from trio_raft._runtime.pulse import Pulse
 from trio_raft._runtime.threads import WorkerThreads
 from trio_raft._server.core.server import Server
 from trio_raft._server.reads.in_caller import CallerReads, UsualWay, release_if_owned
-from trio_raft._sqlite.connection import code_of
+from trio_raft._sqlite.ctrl_c import keeping_ctrl_c
 from trio_raft._sqlite.kept_pin import KeptPin
 from trio_raft._sqlite.readers import Pin, QueryRun, Readers
 from trio_raft._sqlite.reads import CLOSED, may_precede_first_switch
@@ -64,6 +64,8 @@ class DatabaseCallerReads(CallerReads):
         if not self._places.take(thread) or may_precede_first_switch(self._server) or (is_main and not has_turn):
             raise UsualWay
         call = self.kept.call if has_turn else self._begin_beside(thread).run
+        if is_main:
+            call = partial(keeping_ctrl_c, call)
         self._require_readable(consistency)
         try:
             return call(function) if len(self.threads) == 1 else self._call_timed(call, function)
@@ -72,8 +74,6 @@ class DatabaseCallerReads(CallerReads):
                 raise trio.ClosedResourceError(CLOSED) from None
             if isinstance(error, OSError) and error.errno in DESCRIPTOR_ADVICE:
                 raise UsualWay from None
-            if is_main and isinstance(error, OSError) and code_of(error.__cause__ or error) == sqlite3.SQLITE_INTERRUPT:
-                raise KeyboardInterrupt from None  # It came in the progress handler, where Python drops it.
             raise
 
     def _wait_for_turn(self) -> bool:
