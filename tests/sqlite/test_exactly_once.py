@@ -409,6 +409,59 @@ async def test_a_checkpoint_of_another_program_stops_nothing(one_node, path):
             assert await node.query(Ledger.balance()) == count
 
 
+async def checkpoint_in_part(node, path, reader):
+    """With a deposit, which the main file gets without its index.  The copy from before has the same index."""
+    await trio.run_process(["cp", path, f"{path}.old"])
+    await node.propose(Ledger.deposit())
+    reader.execute("begin")
+    reader.execute("select * from balance")
+    await fill(node, deposits=0)
+
+
+async def test_a_file_from_before_a_partial_checkpoint_is_noticed(one_node, path):
+    assert await balance_after_start(one_node, path) == 0
+    with pytest.raises(trio_raft.StorageError):
+        async with one_node(Ledger(path)) as node:
+            with closing(sqlite3.connect(path)) as reader:
+                await checkpoint_in_part(node, path, reader)
+            await trio.run_process(["cp", f"{path}.old", path])
+            with pytest.raises(OSError, match="removed or replaced"):
+                await node.query(Ledger.balance())
+            node.submit_nowait(Ledger.scan())
+            await trio.sleep_forever()
+    assert await balance_after_start(one_node, path) == 1
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_start_notices_such_a_file_while_a_reader_keeps_the_shm(one_node, path, is_replaced, caplog):
+    """Without one, SQLite forgets what it has copied, and reads all of the WAL again."""
+    assert await balance_after_start(one_node, path) == 0
+    with closing(sqlite3.connect(path)) as reader:
+        async with one_node(Ledger(path)) as node:
+            await checkpoint_in_part(node, path, reader)
+        reader.rollback()
+        if is_replaced:
+            await trio.run_process(["cp", f"{path}.old", path])
+        assert await balance_after_start(one_node, path) == 1
+    assert (REBUILT in caplog.text) == is_replaced
+
+
+async def test_touching_and_checkpoints_stop_nothing_after_a_partial_checkpoint(one_node, path):
+    async with one_node(Ledger(path)) as node:
+        with closing(sqlite3.connect(path)) as reader:
+            await checkpoint_in_part(node, path, reader)
+            await trio.run_process(["touch", path])
+            assert await node.query(Ledger.balance()) == 1
+            await node.propose(Ledger.deposit())
+            reader.rollback()
+            reader.execute("begin")
+            reader.execute("select * from balance")
+            await node.propose(Ledger.scan())
+            [(_, frames, copied)] = plain_rows(path, "pragma wal_checkpoint(passive)")
+            assert 0 < copied < frames
+            assert await node.query(Ledger.balance()) == 2
+
+
 async def test_the_file_may_be_behind_a_link(one_node, path, tmp_path):
     (link := tmp_path / "link.db").symlink_to(path)
     path.touch()

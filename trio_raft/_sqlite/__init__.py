@@ -4,7 +4,7 @@
 * ``host.py``: what a node does for it.
 * ``database.py``: opens and closes one member's file.
 * ``own_tables.py``: what that file says about itself, and whether a node may use it.
-* ``owned_file.py``: its lock, its checkpoints, and the proof that it is whole.
+* ``owned_file.py``: its lock, its checkpoints, and the proof that it is whole.  ``backfill.py`` compares its pages.
 * ``writer.py``: commands as savepoints in a shared transaction.
 * ``results.py`` and ``result_codec.py``: a result must fit its annotation.
 * ``changes.py``: the checksum of the rows that a command changes.

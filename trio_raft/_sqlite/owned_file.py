@@ -28,6 +28,7 @@ from trio_raft._errors import DirectoryInUse, StorageError, StorageFull
 from trio_raft._runtime.forks import close_descriptor, open_descriptor
 from trio_raft._runtime.platform import lock_nowait
 from trio_raft._server.core.notes import Notes
+from trio_raft._sqlite.backfill import lacks_copied_pages
 from trio_raft._sqlite.connection import BUSY_SECONDS, Connection, host_error
 from trio_raft._sqlite.descriptors import lacks_descriptors
 from trio_raft._sqlite.own_tables import PAGE_BYTES, READ_INDEX, Label
@@ -88,7 +89,7 @@ class OwnedFile:
     # ------------------------------------------------------------------------------------ at the start
 
     def is_whole(self, label: Label) -> bool:
-        """Call this before the first write.  Reads only a few pages.  Raises LogCorrupt, too."""
+        """Call this before the first write.  Reads a few pages, and at most the WAL.  Raises LogCorrupt, too."""
         whole = self._stage(label.applied)
         self._incarnation = label.incarnation
         main = self._stage_of_main()
@@ -98,7 +99,7 @@ class OwnedFile:
         if not noted:  # It is new, or an earlier release has written it.
             return True
         low, high = map(Stage._make, noted)
-        if main is None:
+        if main is None or lacks_copied_pages(self._db.path, self._lock):
             return False
         if main != whole or self._has_wal():
             self._low = low
@@ -183,9 +184,11 @@ class OwnedFile:
             return False  # Our own does that.
         try:
             main = self._stage_of_main()
+            fits = main is not None and _is_between(main, self._low, self._latest)
+            is_overwritten = not fits or lacks_copied_pages(self._db.path, self._lock)
             self._main = found
             self._is_past_note = True
-            return main is None or not _is_between(main, self._low, self._latest)
+            return is_overwritten
         finally:
             self._changing_main.release()
 
