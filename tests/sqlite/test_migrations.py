@@ -232,6 +232,16 @@ async def test_commands_of_a_new_cluster_wait_for_a_missing_member(raft_cluster,
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("consistency", ["linearizable", "stale"])
+async def test_a_query_without_tables_says_that_the_cluster_has_not_formed(raft_cluster, consistency):
+    async with raft_cluster(with_migrations(FIRST)) as cluster:
+        leader = await without_a_founder(cluster)
+        assert await leader.query(Sql.rows("select 1"), consistency=consistency) == [(1,)]
+        with pytest.raises(trio_raft.MethodFailed, match=r"(?s)no such table.*has not formed"):
+            await leader.query(Sql.rows("select * from t"), consistency=consistency)
+
+
+@pytest.mark.slow
 async def test_a_missing_member_holds_no_command_of_a_database_in_use(raft_cluster):
     """Commands have made its tables, and now it gets its first migration."""
     async with raft_cluster(Sql) as cluster:

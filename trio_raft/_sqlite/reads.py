@@ -6,6 +6,7 @@ if commands were applied meanwhile, the query runs once more, and this time a wa
 House rule: a read whose caller is gone is interrupted.  It counts for ``Worker.QUERY`` until its thread returns.
 """
 
+import sqlite3
 from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
@@ -13,7 +14,7 @@ from typing import Any, TypeVar
 import trio
 
 from trio_raft._calls.versions import FIRST_VERSION
-from trio_raft._errors import DESCRIPTOR_ADVICE, NotYet
+from trio_raft._errors import DESCRIPTOR_ADVICE, MethodFailed, NotYet
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.waiters import Waiter
@@ -28,6 +29,8 @@ DESCRIPTOR_PAUSES = (0.05, 0.1, 0.25, 0.5, 1.0, 1.0, 1.0, 1.0)
 """Seconds between the attempts of a read that lacks file descriptors.  After the last, its caller gets the OSError."""
 
 CLOSED = "the node was closed before the database answered"
+
+NOT_FORMED = "The cluster has not formed yet: its first migration needs a leader and all members. Try again later."
 
 
 class DatabaseReads:
@@ -59,6 +62,8 @@ class DatabaseReads:
         """
         if may_precede_first_switch(self._server):
             await _wait_for_first_switch(self._server)
+            if may_precede_first_switch(self._server):
+                function = partial(_call_without_tables, function)
         on_loop = self._on_loop
         if (method := on_loop.methods.get(type(question).__name__)) is not None:
             if on_loop.must_yield:
@@ -140,6 +145,15 @@ async def _wait_for_first_switch(server: Server) -> None:
     with server.environment.clock.move_on_after(2 * server.config.timeouts.heartbeat_timeout):
         while may_precede_first_switch(server) and not server.closed:
             await server.change_lot.park()
+
+
+def _call_without_tables(function: Callable[[Any], T], machine: object) -> T:
+    """The error keeps its type and its text, because programs may test for them."""
+    try:
+        return function(machine)
+    except (MethodFailed, sqlite3.OperationalError) as error:
+        error.add_note(NOT_FORMED)
+        raise
 
 
 def may_precede_first_switch(server: Server) -> bool:
