@@ -554,7 +554,7 @@ class LogStore(abc.ABC, Generic[PlanT, ReadPlanT, UpkeepT]):
     def write_notes(self, name: str, data: bytes, *, append: bool, sync: bool) -> None:
         """Append bytes to those under this name, or replace them atomically.  With ``sync``, make all of them durable.
 
-        Optional: ``docs/machine-guarantees.md`` says what a restart loses without notes.  A crash may tear an append.
+        Optional: ``docs/class-guarantees.md`` says what a restart loses without notes.  A crash may tear an append.
         Called in any thread, beside other calls, but one at a time for each name.  Raises StorageFull, StorageError.
         """
 

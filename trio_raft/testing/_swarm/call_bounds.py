@@ -1,6 +1,6 @@
 """Each call ends within its bound, also in an outage that is longer than every timeout (X6).
 
-The swarms of the core and of the store both use this.  ``docs/machine-guarantees.md`` states the bounds.
+The swarms of the core and of the store both use this.  ``docs/node-guarantees.md`` states the bounds.
 
 House rule: no call here has a time limit of its caller, because a caller that gives up hides a call that hangs.
 """
