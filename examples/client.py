@@ -12,16 +12,16 @@ import argparse
 import trio
 
 import trio_raft
-from counter import NODES, Add, Counter, Value
+from counter import NODES, Counter
 
 
 async def main(amount: int, port: int) -> None:
     """Add one, several times, and print what the counter says."""
     members = {node: f"127.0.0.1:{port + place}" for place, node in enumerate(NODES)}
     async with trio_raft.open_client(members, "counter", Counter) as client:
-        print("the counter was", await client.query(Value()), flush=True)
+        print("the counter was", await client.query(Counter.get()), flush=True)
         for _ in range(amount):
-            print("added 1: the counter is", await client.propose(Add(1)), flush=True)
+            print("added 1: the counter is", await client.propose(Counter.add(1)), flush=True)
             await trio.sleep(0.5)
 
 

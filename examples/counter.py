@@ -25,7 +25,6 @@ import tempfile
 from pathlib import Path
 
 try:
-    import attrs
     import trio
 
     import trio_raft
@@ -36,50 +35,30 @@ except (ImportError, AttributeError) as error:  # missing, or too old
 NODES = ("n1", "n2", "n3")
 
 
-@attrs.frozen
-class Add:
-    """The only command. The log stores it."""
-
-    amount: int
-
-
-@attrs.frozen
-class Value:
-    """The only question of programs outside the cluster: what is the value? It may wait for a high one."""
-
-    at_least: int | None = None
-
-
-class Counter(trio_raft.StateMachine[Add, int]):
+class Counter(trio_raft.Replicated):
     """Every node applies the same commands in the same order, so every node has the same value."""
 
-    def __init__(self) -> None:
-        self.value = 0
+    value: int = 0
 
-    def apply(self, entry: trio_raft.Committed[Add]) -> int:
-        self.value += entry.command.amount
-        self.notify("value")
+    @trio_raft.command
+    def add(self, amount: int) -> int:
+        self.value += amount
+        self.notify("value")  # wakes the queries that wait
         return self.value
 
-    # Only for programs outside the cluster: see client.py.
-    def query(self, question: Value) -> int:
-        if question.at_least is not None and self.value < question.at_least:
+    @trio_raft.query
+    def get(self, at_least: int | None = None) -> int:
+        """The value, as soon as it is high enough."""
+        if at_least is not None and self.value < at_least:
             raise trio_raft.NotYet("value")
         return self.value
-
-    # With these two methods a node takes snapshots. Then the log stays short, and a restart is fast.
-    def snapshot(self) -> list[bytes]:
-        return [str(self.value).encode()]
-
-    def restore(self, state: trio_raft.SavedState) -> None:
-        self.value = int(b"".join(state))
 
 
 async def count(node: trio_raft.Node[Counter]) -> None:
     """Add one every second. Every node may do that, whichever is the leader."""
     while True:
         try:
-            total = await node.propose(Add(1))
+            total = await node.propose(Counter.add(1))
             print(f"{node.node_id} added 1: the counter is {total}; {node.leader} leads term {node.term}", flush=True)
         except trio_raft.RaftError as error:
             print(f"{node.node_id}: {error}", flush=True)

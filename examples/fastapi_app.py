@@ -22,7 +22,7 @@ from fastapi import Depends, FastAPI, HTTPException, Query, Request
 from fastapi.responses import JSONResponse
 
 import trio_raft.aio
-from counter import Add, Counter, Value
+from counter import Counter
 
 MEMBERS = os.environ.get("COUNTER_MEMBERS", "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103").split(",")
 
@@ -47,7 +47,7 @@ app = FastAPI(lifespan=lifespan)
 @app.post("/add/{amount}")
 async def add(amount: int, client: Client) -> int:
     """Add exactly once, also if a node fails meanwhile."""
-    return await client.propose(Add(amount))
+    return await client.propose(Counter.add(amount))
 
 
 @app.get("/value")
@@ -57,7 +57,7 @@ async def value(
     """The value, as soon as it is high enough. The cluster wakes the query; nothing polls."""
     try:
         async with asyncio.timeout(seconds):
-            return await client.query(Value(at_least))
+            return await client.query(Counter.get(at_least))
     except TimeoutError:
         raise HTTPException(504, client.why_not_connected or "the counter is still lower") from None
 

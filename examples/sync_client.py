@@ -8,15 +8,15 @@ Start the three nodes first, as counter.py says. Then::
 import argparse
 
 import trio_raft
-from counter import NODES, Add, Counter, Value
+from counter import NODES, Counter
 
 
 def main(amount: int, port: int) -> None:
     """Add to the counter, and print what it says."""
     members = {node: f"127.0.0.1:{port + place}" for place, node in enumerate(NODES)}
     with trio_raft.SyncClient(members, "counter", Counter) as client:
-        print("the counter was", client.query(Value()))
-        print(f"added {amount}: the counter is", client.propose(Add(amount)))
+        print("the counter was", client.query(Counter.get()))
+        print(f"added {amount}: the counter is", client.propose(Counter.add(amount)))
 
 
 if __name__ == "__main__":
