@@ -1,4 +1,4 @@
-"""The programs, commands and manifest of docs/namespace-operations.md work as printed."""
+"""The programs, commands and manifest of docs/namespaces.md work as printed."""
 
 import shutil
 
@@ -15,7 +15,7 @@ from trio_raft import TLS, Config, PermissionDenied, Timeouts, open_client, open
 
 
 def test_shown_block_is_listed_and_lifted(raft_store, capsys):
-    [program] = blocks("namespace-operations", "Block a namespace")
+    [program] = blocks("namespaces", "Block a namespace")
     exec(program, {})
     assert ("'web'" in capsys.readouterr().out, list(raft_store.blocked_namespaces())) == (True, [])
 
@@ -26,7 +26,7 @@ def mounted(directory, issuer, secret):
 
 
 async def from_cert_manager(directory, issuer):
-    [manifest] = blocks("namespace-operations", "Limit a certificate", "yaml")
+    [manifest] = blocks("namespaces", "Limit a certificate", "yaml")
     issuer.issue(spec := yaml.safe_load(manifest)["spec"])
     return mounted(directory, issuer, spec["secretName"])
 
@@ -36,14 +36,14 @@ async def from_openssl(directory, issuer):
         pytest.skip("needs the command openssl")
     authority = issuer.secrets["store-authority"]
     project(directory, {"authority.pem": authority["tls.crt"], "authority.key": authority["tls.key"]})
-    commands = section("namespace-operations", "Limit a certificate").partition("**openssl**")[2].split("\n\n")[1]
+    commands = section("namespaces", "Limit a certificate").partition("**openssl**")[2].split("\n\n")[1]
     await trio.run_process(["sh", "-ec", commands], cwd=directory)
     return TLS.from_directory(directory)
 
 
 @pytest.mark.parametrize("issue", [from_openssl, from_cert_manager])
 async def test_shown_certificate_is_limited_by_the_shown_machine(tmp_path, issue):
-    [program] = blocks("namespace-operations", "Your own machine")
+    [program] = blocks("namespaces", "Your own machine")
     exec(program, names := {"__name__": "program"})
     counters, issuer, timeouts = names["Counters"], CertManager(), Timeouts(**TIMEOUTS)
     tls = await issue(tmp_path / "shop", issuer)
@@ -63,8 +63,9 @@ async def test_shown_certificate_is_limited_by_the_shown_machine(tmp_path, issue
             open_node(config, counters()),
             open_client(members, "counters", counters, tls=tls, timeouts=timeouts) as client,
         ):
-            assert (await client.propose("shop/ann"), await client.query("shop/ann")) == (1, 1)
+            assert await client.propose(counters.add("shop/ann")) == 1
+            assert await client.query(counters.count("shop/ann")) == 1
             with pytest.raises(PermissionDenied, match="limited to the namespace 'shop'"):
-                await client.propose("shop2/ann")
+                await client.propose(counters.add("shop2/ann"))
             with pytest.raises(PermissionDenied):
-                await client.query("shop2/ann")
+                await client.query(counters.count("shop2/ann"))

@@ -1,21 +1,26 @@
-"""The pages of recipes print the files in examples/.  processes/test_recipes.py and test_job_recipes.py run them."""
+"""The page of recipes quotes the files in examples/.  processes/test_recipes.py and test_job_recipes.py run them."""
 
 import re
 
-from tests.support.manual import DOCS
+from tests.support.manual import DOCS, blocks, section
 
 EXAMPLES = DOCS.parent / "examples"
+PAGE = (DOCS / "recipes.md").read_text(encoding="utf-8")
 
 
-def test_the_page_prints_each_file_without_its_docstring():
-    page = "".join((DOCS / name).read_text(encoding="utf-8") for name in ("recipes.md", "job-recipes.md"))
-    shown = re.findall(r"\(\.\./examples/(\S+)\):\n\n```python\n(.*?)```", page, flags=re.DOTALL)
-    only_linked = {EXAMPLES / "recipes" / "shop" / name for name in ("settings.py", "tests.py")}
-    files = {EXAMPLES / "fastapi_store.py", *EXAMPLES.glob("recipes/**/[!_]*.py")} - only_linked
-    assert len(shown) == page.count("```python")
-    assert {EXAMPLES / name: code for name, code in shown} == {
-        file: file.read_text(encoding="utf-8").split('"""\n\n', 1)[1] for file in files
-    }
+def linked_files(text):
+    return {EXAMPLES / name for name in re.findall(r"\(\.\./examples/(\S+\.py)\)", text)}
+
+
+def test_the_page_links_each_file():
+    assert linked_files(PAGE) >= {EXAMPLES / "fastapi_store.py", *EXAMPLES.glob("recipes/**/[!_]*.py")}
+
+
+def test_each_excerpt_is_part_of_a_file_that_its_recipe_links():
+    shown = [(title, code) for title in re.findall(r"\n## (.*)", PAGE) for code in blocks("recipes", title)]
+    assert len(shown) == PAGE.count("```python") > 0
+    for title, code in shown:
+        assert any(code in file.read_text(encoding="utf-8") for file in linked_files(section("recipes", title))), title
 
 
 def test_django_needs_few_lines_that_are_not_the_applications_own():

@@ -28,7 +28,7 @@ http {
 
 def haproxy_of_the_manual(cluster):
     """The manual's configuration, with this cluster's addresses and files."""
-    [text] = blocks("etcd-deployments", "Load balancers", "text")
+    [text] = blocks("etcd", "Load balancers", "text")
     for number, member in enumerate(cluster.members, start=1):
         text = text.replace(f"db{number}.example.org:2379", f"127.0.0.1:{member.port}")
     assert "example.org" not in text

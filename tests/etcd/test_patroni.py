@@ -26,7 +26,7 @@ def etcd3_section(cluster):
     """The manual's, with this cluster's addresses and files."""
     import yaml
 
-    [text] = blocks("etcd-deployments", "Patroni", "yaml")
+    [text] = blocks("etcd", "Patroni", "yaml")
     shown = yaml.safe_load(text.replace("/etc/patroni/client", str(cluster.client_files)))["etcd3"]
     return shown | {"hosts": [f"127.0.0.1:{member.port}" for member in cluster.members]}
 
@@ -227,7 +227,7 @@ def test_patroni_moves_from_etcd_and_outlives_its_store(tmp_path):
 
 def move_as_the_manual_says(primary, replica, store, orders):
     """Neither PostgreSQL restarts, and the primary takes writes throughout."""
-    steps = section("etcd-deployments", "Move Patroni from etcd")
+    steps = section("etcd", "Move Patroni from etcd")
     pause, show, resume = re.findall(r"`(patronictl (?!restart)[^`]+)`", steps)
     nodes = primary, replica
     started = [node.sql(STARTED) for node in nodes]

@@ -4,6 +4,7 @@ import fcntl
 import json
 import re
 import shlex
+import shutil
 import signal
 import socket
 
@@ -11,7 +12,7 @@ import pytest
 
 from tests.processes.programs import TIMEOUT_SECONDS
 from tests.processes.terminals import open_terminals, until
-from tests.support.manual import blocks, section
+from tests.support.manual import DOCS, blocks, section
 from trio_raft import recovery
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
@@ -24,9 +25,9 @@ def terminals(tmp_path):
 
 
 def save(terminals, title):
-    """Save the files of a recipe, and return its commands."""
-    for name, code in re.findall(r"/(\w+\.py)\):\n\n```python\n(.*?)```", section("recipes", title), flags=re.DOTALL):
-        (terminals.directory / name).write_text(code)
+    """Copy the files of a recipe, and return its commands."""
+    for file in re.findall(r"\((\.\./examples/\S+\.py)\)", section("recipes", title)):
+        shutil.copy(DOCS / file, terminals.directory)
     return [line for line in "".join(blocks("recipes", title, "sh")).splitlines() if not line.startswith("pip ")]
 
 

@@ -125,7 +125,9 @@ def test_values(run):
 
 
 def test_namespaces(raft_store, run):
-    assert run(*programs("namespaces")) == ["None", "hello"]
+    """test_namespaces_page.py runs the operator's programs."""
+    apart, together, _block, _own_machine = programs("namespaces")
+    assert run(apart, together) == ["None", "hello"]
     assert [queue.name for queue in raft_store.list_queues().items] == ["shop/mail"]
 
 

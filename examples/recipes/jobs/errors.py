@@ -1,4 +1,4 @@
-"""Errors in Sentry: docs/job-recipes.md."""
+"""Errors in Sentry: docs/recipes.md."""
 
 import logging
 

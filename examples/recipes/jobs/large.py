@@ -1,4 +1,4 @@
-"""A large payload: docs/job-recipes.md."""
+"""A large payload: docs/recipes.md."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""Failing without a retry: docs/job-recipes.md."""
+"""Failing without a retry: docs/recipes.md."""
 
 import logging
 

@@ -1,4 +1,4 @@
-"""A job that is queued only once: docs/job-recipes.md."""
+"""A job that is queued only once: docs/recipes.md."""
 
 import logging
 

@@ -1,4 +1,4 @@
-"""Waiting for a job's result or failure: docs/job-recipes.md."""
+"""Waiting for a job's result or failure: docs/recipes.md."""
 
 import time
 
