@@ -29,6 +29,24 @@ LONG = {
 }
 """``python -m tests.search`` runs these."""
 
+STATES = {
+    "three-terms": 20_176,
+    "elections": 116_242,
+    "two-voters": 49_864,
+    "one-voter": 19_699,
+    "whole-change": 15_563,
+    "readmission": 26_431,
+    "fourth-voter": 127_231,
+    "four-voters": 88_775,
+    "fourth-voter-long": 259_396,
+    "wipe-and-change": 179_640,
+    "two-changes": 134_486,
+    "two-learners": 518_171,
+    "every-fault": 1_607_137,
+    "rival-changes": 1_921_976,
+}
+"""How many each search reaches."""
+
 
 class Counterexample(AssertionError):
     """An execution that breaks a property, or in which a rule raises an error."""

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.search.__main__ import main
-from tests.search.search import LONG, QUICK, Counterexample, search
+from tests.search.search import LONG, QUICK, STATES, Counterexample, search
 from tests.support.extent import extent
 from trio_raft._rules.state import State
 from trio_raft._types.configuration import Configuration
@@ -15,12 +15,6 @@ from trio_raft.testing._mutants import MUTANTS
 pytestmark = pytest.mark.slow
 
 MANUAL = Path(__file__).parents[2] / "docs" / "rules.md"
-
-
-def row_in_manual(name):
-    """The numbers in this search's row of the table: its bounds, and how many states it reaches."""
-    (row,) = re.findall(rf"^\| `{name}` \|(.*)\|$", MANUAL.read_text(encoding="utf-8"), flags=re.MULTILINE)
-    return [int(cell.replace(",", "")) for cell in row.split("|")]
 
 
 def counterexample(name):
@@ -35,12 +29,17 @@ def test_properties_hold(name):
 
     A search returns only when no state is left.  The number of states shows that no kind of step has been lost.
     """
-    assert [*QUICK[name], search(QUICK[name])] == row_in_manual(name)
+    assert search(QUICK[name]) == STATES[name]
 
 
-@pytest.mark.parametrize("name", LONG)
-def test_manual_has_the_long_bounds(name):
-    assert [*LONG[name]] == row_in_manual(name)[:-1]
+def test_manual_has_the_largest_bounds():
+    searches = QUICK | LONG
+    stated = re.search(
+        r"up to (\d+) members, (\d+) terms and (\d+) entries", " ".join(MANUAL.read_text("utf-8").split())
+    )
+    bounds = [(each.voters + each.learners, each.terms, each.entries) for each in searches.values()]
+    assert [*map(int, stated.groups())] == [*map(max, *bounds)]
+    assert STATES.keys() == searches.keys()
 
 
 def test_learner_that_never_campaigns():
