@@ -23,7 +23,7 @@ PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
 CODE_SPAN = re.compile(r"`([^`]+)`")
 FILE = re.compile(r"[\w./-]+(/|\.(py|md|toml))")
 NAME = re.compile(r"[A-Za-z_]\w*(\.\w+)*")
-FILE_WITH_NAMES = re.compile(r"`([\w./]+\.py)`:((,?\s`[^`]+`)+)")
+FILE_WITH_NAMES = re.compile(r"`([\w./]+\.py)`:((,?\s+`[^`]+`)+)")
 
 
 class Counter(trio_raft.StateMachine[int, int]):
@@ -39,9 +39,7 @@ class Counter(trio_raft.StateMachine[int, int]):
 @pytest.mark.slow
 async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster) -> None:
     """Commands on the leader, on a follower, of a client, a store and the gateway pass through the routes."""
-    route = re.findall(
-        r"^\| \d+ \| `([^`]+)`: `([^`]+)` \|", ARCHITECTURE.read_text(encoding="utf-8"), flags=re.MULTILINE
-    )
+    route = re.findall(r"`([\w/]+\.py)`:\s+`([^`]+)`", ARCHITECTURE.read_text(encoding="utf-8"))
     called: set[tuple[str, str]] = set()
 
     def note_call(frame: FrameType, event: str, _: object) -> None:

@@ -6,6 +6,14 @@ The engine calls the public methods of ``StateMachine`` itself.  For all else it
 
 The simulator and ``check_machine`` make a new host for each call, without a node, to treat a machine as a node does.
 
+To add a kind of machine:
+
+1. Derive its class from ``StateMachine`` and ``MachineKind`` (``_calls/machine_kinds.py``), in a package above
+   ``_server/``.  List that package in ``pyproject.toml``, in the layers and in "The engine knows no kind of machine".
+2. Derive a host from ``MachineHost``, and return a new one from the machine's ``_raft_host``.  Keep the state in the
+   machine.
+3. If the engine lacks a hook, add one with a default.  Never test for the kind there.
+
 House rule: clients load this module with their machine's class, so of the server it imports only ``hooks.py``.
 """
 
