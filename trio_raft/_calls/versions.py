@@ -1,7 +1,8 @@
 """The version of the program's state machine that is in force at each entry of the log (C7).
 
-It is 1 until the first *switch*: a no-op entry whose data names a higher one.  The leader appends it
+It is 1 until the first *switch*: a no-op entry whose data is ``version N``.  The leader appends it
 (``_server/version_switch.py``), and the apply task carries it out.  To earlier releases it is an ordinary no-op entry.
+The switch of a class or a database to its second format has a longer text, and may name the version in force.
 
 A server finds the switches in its log when it applies them.  A snapshot has the version in force at its last entry.
 Notes keep the switches, too, so that older code is refused at its start, and readers of the log know earlier versions.

@@ -4,7 +4,9 @@
 * The default of a parameter or a field that was added later is what the older calls and records mean.
 * The names of an enum's members are what their stored values mean (``enums.py``).
 
-So a node keeps an *outline* of the class that last opened its directory (``host.py``).
+So a node keeps an *outline* of the class that last opened its directory (``host.py``).  It has the types, the first
+state, and each command's parameters, with the defaults of those added later.  The group ``(enums)`` has each enum's
+names and values, and ``(defaults)`` the defaults that the first format cannot hold.
 """
 
 from contextlib import suppress

@@ -91,10 +91,13 @@ def _word(value: object) -> str:
 
 
 class Draws:
-    """The random numbers of one entry.  Stored data relies on them, so they must never change."""
+    """The random numbers of one entry.  Stored data relies on them, so they must never change.
+
+    Each is the SHAKE-256 of ``PURPOSE INDEX TIME COUNT``, with the time as ``float.hex()``, and the count from 1.
+    """
 
     def __init__(self, index: int, time: float, purpose: str) -> None:
-        """``purpose`` tells apart the calls for one entry: a command, an expiry and a migration."""
+        """``purpose`` tells apart the calls for one entry: ``command``, ``expiry`` and ``migration``."""
         self._index = index
         self._time = time
         self._purpose = purpose

@@ -40,7 +40,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _MIGRATIONS = b"migrations "
-"""In a no-op entry.  A version follows, and the hash of the migrations that the leader has run up to it."""
+"""In a no-op entry.  A version follows, and the hash of the migrations that the leader has run up to it.
+
+The hash is the SHA-256 of the JSON list of those scripts, as ``_trio_raft_migrations`` has them."""
 
 
 class DatabaseHost(ClassHost):

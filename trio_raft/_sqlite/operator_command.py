@@ -1,5 +1,7 @@
 """The command of ``trio-raft sql --write``, which every database has beside those of its class.
 
+Its parameter is a list of texts, and its result a text of JSON.  Only the second format has it.
+
 House rules:
 
 * Logs hold its name and its parameter, so they must never change.

@@ -1,6 +1,8 @@
-"""What a database says about itself (``docs/stored-layouts.md``), and whether a node may use it.
+"""What a database says about itself, and whether a node may use it.
 
-``_trio_raft`` has one row, which differs between members.  ``_trio_raft_migrations`` is replicated like any table.
+``_trio_raft`` has one row, which differs between members.  ``_trio_raft_migrations`` is replicated like any table.  For
+each migration that has run, it has the number, the script, and whether foreign keys are on after it.  In the second
+format, a script has line feeds, and no byte order marks.
 
 House rule: a file that is refused is left as it is.
 """
@@ -14,7 +16,9 @@ from trio_raft._sqlite.connection import Connection, code_of
 
 FIRST_FORMAT = 1
 SECOND_FORMAT = 2
-"""It has the column ``time``, and other rules for outcomes.  A switch brings it (``_calls/versions.py``)."""
+"""It has other rules for outcomes, and the column ``time``: the log time of the last method that was not rolled back.
+
+A switch brings it (``_calls/versions.py``), so all members have the same format."""
 
 PAGE_BYTES = 4096
 """The same on all members, because a restore cannot change it."""

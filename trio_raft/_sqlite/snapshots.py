@@ -1,5 +1,7 @@
 """A snapshot is one line of JSON, with ``NAME``, the format and the migrations that have run; then a copy of the file.
 
+The line is ``[[NAME, format], scripts]``.  A restore replaces the row of ``_trio_raft``, except for ``time``.
+
 Both directions go through a temporary file beside the database, and SQLite's backup.  So they take little memory, and
 queries go on.  The database itself must not be read as a plain file: closing that would release SQLite's locks.
 If much of the copy is free pages, it is compacted (``compaction.py``).

@@ -1,4 +1,4 @@
-"""The stored form of a state: numbered objects, in *blocks* of one class (``docs/stored-layouts.md``).
+"""The stored form of a state: numbered objects, in *blocks* of one class.
 
 Numbers, short texts, short bytes and None stand in place.  Every other value is an object, and its number stands for
 it.  Object 0 has the attributes.  The bytes are ``HEADER``, and then *frames*: msgpack values, each packed as bytes.
@@ -7,6 +7,9 @@ it.  Object 0 has the attributes.  The bytes are ``HEADER``, and then *frames*: 
     [KIND, label, form, names, fields, rebuilt]                     the next ``Kind``; they count from 0
     [BLOCK, kind, numbers, lengths, at_default, fields, content]    a ``Block``; a column is [values, mask]
     [MORE, content]                                                 continues the content of the last block
+
+The first block has only object 0.  A field that an instance does not hold itself is stored by its value, and its
+``__dict__`` under further names (``layouts.py``).
 
 House rule: nothing is allocated for a count.  Counts are only compared with what has arrived.
 """

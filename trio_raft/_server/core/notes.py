@@ -1,7 +1,24 @@
 """Notes: what a server has learnt by applying entries, and could not learn again from its log after a restart.
 
 The log store keeps them by name (``LogStore.write_notes``).  They are not replicated, and earlier releases ignore them.
-Each note is a msgpack value behind its size and checksum.  The first one names the format and the log.
+Each note is a msgpack value behind its size and checksum.  The first one names the format and the log.  Among them::
+
+    NAME.notes              has
+    versions                the switches of the version (``_calls/versions.py``)
+    applied                 appended pairs of the last applied index and term
+    rejected                one note, with the index and term of each marked entry, and whether it has been reached
+    closing-1, closing-2    a header, and a snapshot's chunks (``snapshots/closing.py``)
+    replay                  appended checksums of changes, and digests (``machine/record.py``)
+    fence                   the index of the difference, whether the operator has lifted the fence, and whether the
+                            state is set aside
+    fenced-state            no notes, but the snapshot file of that state
+    class                   the outline of the last class (``_classes/evolution.py``)
+    database                two pairs of an index and a ``schema_version``, which are equal once a checkpoint is
+                            finished (``_sqlite/owned_file.py``)
+    failed-switch           the index, the hash of the migrations and the error of the last failed trial
+    runtimes                which SQLite and Python have applied which entries (``_sqlite/runtimes.py``)
+    commands                each command's first version (``_sqlite/new_commands.py``)
+    failures                the statements that have failed (``_sqlite/old_failures.py``)
 
 House rule: a note is a fact about committed entries, so it stays true.  But it may be missing.
 """

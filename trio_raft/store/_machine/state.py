@@ -1,7 +1,10 @@
 """The store's replicated state, and its snapshots.
 
 A snapshot is a stream of msgpack arrays ``[kind, name, items]``.  A section may have several.  Later formats extend
-format 2 by new sections, and by fields with defaults at the end of an item.
+format 2 by new sections, and by fields with defaults at the end of an item.  Both 3 and 4 add fields to jobs and
+leases.  Format 3 adds the sections ``time`` and ``schedules``; format 4 adds ``namespaces``, ``blocks``,
+``lock groups``, ``lines``, ``calendar``, ``run histories`` and ``told starts``.  The snapshot's ``state_version`` is
+the store format.
 
 House rule: ``capture`` runs on the event loop, so it makes only shallow copies, each in one call.  Items never change.
 """
