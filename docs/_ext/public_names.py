@@ -42,7 +42,7 @@ KNOWN_ATTRIBUTES = ("Config", "Limits", "Snapshots", "StateMachine", "Timeouts")
 
 STORE_PAGES = (
     *("quickstart", "keys", "locks", "jobs", "schedules", "values", "namespaces", "outages", "store-testing"),
-    *("guarantees", "namespaces"),
+    "guarantees",
 )
 SUBJECTS = {
     **dict.fromkeys(STORE_PAGES, ("trio_raft.store.Store", "trio_raft.store")),

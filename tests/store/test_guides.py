@@ -187,17 +187,13 @@ def entered(block):
     ("row", "use", "beyond"),
     [
         (r"name of a lock or queue \| (\d+) KiB", lambda store, size: store.put("k" * int(size * 1024), 1), 1 / 1024),
-        (r"name has at most ([\d,]+) bytes", lambda store, size: entered(store.singleton("s" * size, id)), 1),
+        (r"name of a singleton \| ([\d,]+) bytes", lambda store, size: entered(store.singleton("s" * size, id)), 1),
         (r"commit \| ([\d,]+) changes", lambda store, count: store.commit([Delete("key")] * count), 1),
         (r"page of a list \| ([\d,]+)", lambda store, count: store.list(limit=count), 1),
-        (r"at most ([\d,]+) holders", lambda store, count: entered(store.lock("lock", limit=count)), 1),
-        (
-            r"`concurrency` is at most ([\d,]+)",
-            lambda store, count: entered(store.worker("q", id, concurrency=count)),
-            1,
-        ),
-        (r"`attempts` 1 to ([\d,]+)", lambda store, count: entered(store.worker("q", id, attempts=count)), 1),
-        (r"shortest `ttl` \| It is (\d+) s", lambda store, seconds: entered(store.lease(seconds)), -0.1),
+        (r"lock \| ([\d,]+) holders", lambda store, count: entered(store.lock("lock", limit=count)), 1),
+        (r"`concurrency` \| ([\d,]+)", lambda store, count: entered(store.worker("q", id, concurrency=count)), 1),
+        (r"`attempts` \| ([\d,]+)", lambda store, count: entered(store.worker("q", id, attempts=count)), 1),
+        (r"`ttl` of a lease.* \| at least (\d+) s", lambda store, seconds: entered(store.lease(seconds)), -0.1),
     ],
 )
 def test_a_shown_limit_is_the_last_value_that_works(raft_store, row, use, beyond):
