@@ -1,4 +1,10 @@
-"""Errors in Sentry: docs/recipes.md."""
+"""Errors in Sentry: docs/recipes.md.
+
+Run it with::
+
+    trio-raft worker errors:send --queue mail
+    trio-raft worker errors:report --queue mail/failed
+"""
 
 import logging
 

@@ -1,4 +1,9 @@
-"""A large payload: docs/recipes.md."""
+"""A large payload: docs/recipes.md.
+
+Run it with::
+
+    PAYLOADS=/mnt/payloads trio-raft worker large:load --queue import
+"""
 
 import os
 import time

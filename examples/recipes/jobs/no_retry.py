@@ -1,4 +1,9 @@
-"""Failing without a retry: docs/recipes.md."""
+"""Failing without a retry: docs/recipes.md.
+
+Run it with::
+
+    trio-raft worker no_retry:send --queue mail
+"""
 
 import logging
 

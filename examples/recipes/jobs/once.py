@@ -1,4 +1,10 @@
-"""A job that is queued only once: docs/recipes.md."""
+"""A job that is queued only once: docs/recipes.md.
+
+Run it with::
+
+    trio-raft worker once:export --queue export
+    trio-raft worker once:give_up --queue export/failed
+"""
 
 import logging
 

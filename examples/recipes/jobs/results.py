@@ -1,4 +1,9 @@
-"""Waiting for a job's result or failure: docs/recipes.md."""
+"""Waiting for a job's result or failure: docs/recipes.md.
+
+Run it with::
+
+    trio-raft worker results:average --queue average
+"""
 
 import time
 
