@@ -1,4 +1,4 @@
-"""Leases that end on every server at the same moment, without a clock in the program.
+"""Leases that end on every node at the same moment, without a clock in the program.
 
 Run it::
 
@@ -7,7 +7,7 @@ Run it::
 It runs a cluster of three nodes in one process. A worker takes a lease of two seconds and never comes back. When the
 lease ends, all three nodes remove it at the same entry of the log, and the next worker gets it.
 
-This example shows expiry in your own state machine. ``trio_raft.store`` has ready-made leases.
+This example shows expiry in your own replicated class. ``trio_raft.store`` has ready-made leases.
 """
 
 import argparse
@@ -27,18 +27,6 @@ except (ImportError, AttributeError) as error:  # missing, or too old
 
 
 @attrs.frozen
-class Take:
-    """Take or renew a lease. Returns the log time at which it ends.
-
-    The worker may rely on it for ``0.9 * seconds - 0.5``, counted from before it sends this command.
-    """
-
-    name: str
-    worker: str
-    seconds: float
-
-
-@attrs.frozen
 class Held(trio_raft.Rejected):
     """Another worker has the lease."""
 
@@ -49,23 +37,26 @@ class Held(trio_raft.Rejected):
 class Lease:
     worker: str
     ends: float
-    """Log time: seconds since 1970, the same on every server."""
+    """Log time: seconds since 1970, the same on every node."""
 
 
-class Leases(trio_raft.StateMachine[Take, float]):
+class Leases(trio_raft.Replicated):
     """The leases by name."""
 
-    def __init__(self) -> None:
-        self.leases: dict[str, Lease] = {}
+    leases: dict[str, Lease] = {}
 
-    def apply(self, entry: trio_raft.Committed[Take]) -> float:
-        take = entry.command
-        held = self.leases.get(take.name)
-        if held is not None and held.worker != take.worker:
+    @trio_raft.command
+    def take(self, name: str, worker: str, seconds: float) -> float:
+        """Take or renew a lease. Returns the log time at which it ends.
+
+        The worker may rely on it for ``0.9 * seconds - 0.5``, counted from before it sends this command.
+        """
+        held = self.leases.get(name)
+        if held is not None and held.worker != worker:
             raise Held(held.worker)
-        # ``entry.time`` is the only clock that every server reads in the same way.
-        self.leases[take.name] = Lease(take.worker, ends=entry.time + take.seconds)
-        return self.leases[take.name].ends
+        # ``self.entry.time`` is the only clock that every node reads in the same way.
+        self.leases[name] = Lease(worker, ends=self.entry.time + seconds)
+        return self.leases[name].ends
 
     def next_expiry(self) -> float:
         return min((lease.ends for lease in self.leases.values()), default=math.inf)
@@ -115,11 +106,11 @@ async def main(port: int, directory: str) -> None:
         async with trio.open_nursery() as nursery:
             for node in nodes:
                 nursery.start_soon(show, node)
-            await any_node.propose(Take("printer", "worker 1", seconds=2))
+            await any_node.propose(Leases.take("printer", "worker 1", seconds=2))
             await wait_for_all(nodes, "worker 1")
             while True:
                 try:
-                    await any_node.propose(Take("printer", "worker 2", seconds=2))
+                    await any_node.propose(Leases.take("printer", "worker 2", seconds=2))
                     break
                 except Held:
                     await wait_for_all(nodes, None)

@@ -1,4 +1,4 @@
-"""A lock service: a complete web application on three servers.
+"""A lock service: a complete web application on three nodes.
 
 Install it with ``pip install '.[demo]'``, and run it in three terminals::
 
@@ -6,7 +6,7 @@ Install it with ``pip install '.[demo]'``, and run it in three terminals::
     python examples/lock_service.py n2
     python examples/lock_service.py n3
 
-Send each request to any server::
+Send each request to any node::
 
     curl localhost:8001/acquire -d '{"name": "printer", "owner": "alice", "seconds": 60}'
     curl localhost:8002/acquire -d '{"name": "printer", "owner": "bob", "seconds": 60}'
@@ -14,16 +14,15 @@ Send each request to any server::
     curl localhost:8003/release -d '{"name": "printer", "token": [1, 3]}'
 
 Alice gets the lock and its token, and Bob is told who has it. A lock ends when it is released with its token, or after
-its seconds, unless its owner acquires it again. Stop any server: the other two continue.
+its seconds, unless its owner acquires it again. Stop any node: the other two continue.
 
 The token protects what the lock is for. A client may be paused and still believe that it has the lock. So it sends the
 token with each request to the printer, and the printer refuses a token that is lower than one it has seen.
 
-This example shows how to write a state machine. For locks in a Python program, ``trio_raft.store`` is ready-made.
+This example shows how to write a replicated class. For locks in a Python program, ``trio_raft.store`` is ready-made.
 """
 
 import argparse
-import json
 import math
 import signal
 import sys
@@ -55,23 +54,6 @@ NODES = ("n1", "n2", "n3")
 
 
 @attrs.frozen
-class Acquire:
-    """Take a lock, or keep it for longer. A client that got no answer may repeat this at another server."""
-
-    name: str
-    owner: str
-    seconds: float = attrs.field(validator=[attrs.validators.gt(0), attrs.validators.le(3600)])
-
-
-@attrs.frozen
-class Release:
-    """Give a lock back. The token says which time: a late copy of this request must not end a later lock."""
-
-    name: str
-    token: list[int]
-
-
-@attrs.frozen
 class Lock:
     owner: str
     token: list[int]
@@ -80,31 +62,43 @@ class Lock:
     """In seconds since 1970."""
 
 
-class Locks(trio_raft.StateMachine[Acquire | Release, Lock]):
+class Locks(trio_raft.Replicated):
     """The locks by name."""
 
-    def __init__(self) -> None:
-        self.locks: dict[str, Lock] = {}
+    locks: dict[str, Lock] = {}
 
-    def check(self, command: Acquire | Release) -> None:
+    @trio_raft.command
+    def acquire(self, name: str, owner: str, seconds: float) -> Lock:
+        """Take a lock, or keep it for longer. A client that got no answer may repeat this at another node."""
+        self.refuse_if_taken(name, owner)  # Again, because commands may have changed the state since ``check``.
+        ends = self.entry.time + seconds
+        lock = self.locks.get(name, Lock(owner, list(self.entry.token), ends))
+        self.locks[name] = attrs.evolve(lock, ends=max(lock.ends, ends))
+        return self.locks[name]
+
+    @trio_raft.command
+    def release(self, name: str, token: list[int]) -> Lock:
+        """Give a lock back. The token says which time: a late copy of this request must not end a later lock."""
+        lock = self.locks.get(name)
+        if lock is None or lock.token != token:
+            raise trio_raft.Rejected(f"no lock on {name} has the token {token}")
+        return self.locks.pop(name)
+
+    @trio_raft.query
+    def held(self) -> dict[str, Lock]:
+        return self.locks
+
+    def check(self, command: Any) -> None:
         """Refuse a command before it is in the log. So clients that ask again and again cost no disk writes."""
-        lock = self.locks.get(command.name)
-        if isinstance(command, Acquire) and lock is not None and lock.owner != command.owner:
-            raise trio_raft.Rejected(f"{lock.owner} has the lock on {command.name}")
+        if isinstance(command, Locks.acquire):
+            if not 0 < command.seconds <= 3600:
+                raise ValueError("seconds must be above 0, and at most 3600")
+            self.refuse_if_taken(command.name, command.owner)
 
-    def apply(self, entry: trio_raft.Committed[Acquire | Release]) -> Lock:
-        command = entry.command
-        self.check(command)  # Again, because commands before this one may have changed the state.
-        lock = self.locks.get(command.name)
-        if isinstance(command, Release):
-            if lock is None or lock.token != command.token:
-                raise trio_raft.Rejected(f"no lock on {command.name} has the token {command.token}")
-            return self.locks.pop(command.name)
-        ends = entry.time + command.seconds
-        if lock is None:
-            lock = Lock(command.owner, list(entry.token), ends)
-        self.locks[command.name] = attrs.evolve(lock, ends=max(lock.ends, ends))
-        return self.locks[command.name]
+    def refuse_if_taken(self, name: str, owner: str) -> None:
+        lock = self.locks.get(name)
+        if lock is not None and lock.owner != owner:
+            raise trio_raft.Rejected(f"{lock.owner} has the lock on {name}")
 
     def next_expiry(self) -> float:
         return min((lock.ends for lock in self.locks.values()), default=math.inf)
@@ -112,30 +106,22 @@ class Locks(trio_raft.StateMachine[Acquire | Release, Lock]):
     def expire(self, time: float) -> None:
         self.locks = {name: lock for name, lock in self.locks.items() if lock.ends > time}
 
-    def as_json(self) -> dict[str, dict[str, object]]:
-        return {name: attrs.asdict(lock) for name, lock in self.locks.items()}
-
-    def snapshot(self) -> list[bytes]:
-        return [json.dumps(self.as_json()).encode()]
-
-    def restore(self, state: trio_raft.SavedState) -> None:
-        self.locks = {name: Lock(**lock) for name, lock in json.loads(b"".join(state)).items()}
-
 
 # ---------------------------------------------------------------------------------------- the web application
 
 
 def web_application(node: trio_raft.Node[Locks]) -> Starlette:
-    """The same on every server. The node passes to the leader what only the leader can do."""
+    """The same on every node. A follower forwards to the leader what only the leader can do."""
 
     async def acquire(request: Request) -> Response:
-        return JSONResponse(attrs.asdict(await node.propose(Acquire(**await request.json()))))
+        return JSONResponse(attrs.asdict(await node.propose(Locks.acquire(**await request.json()))))
 
     async def release(request: Request) -> Response:
-        return JSONResponse(attrs.asdict(await node.propose(Release(**await request.json()))))
+        return JSONResponse(attrs.asdict(await node.propose(Locks.release(**await request.json()))))
 
     async def locks(_request: Request) -> Response:
-        return JSONResponse(await node.read(Locks.as_json))
+        held = await node.query(Locks.held())
+        return JSONResponse({name: attrs.asdict(lock) for name, lock in held.items()})
 
     async def report(leadership: trio_raft.LeadershipScope) -> None:
         """A job that only the leader does: write into the common log which locks there are.
@@ -144,7 +130,7 @@ def web_application(node: trio_raft.Node[Locks]) -> Starlette:
         than one before.
         """
         while True:
-            names = await node.read(lambda machine: sorted(machine.locks))
+            names = sorted(await node.query(Locks.held()))
             leadership.check()
             print(f"{node.node_id} leads with token {leadership.token}; locks: {', '.join(names)}", flush=True)
             await trio.sleep(1)
@@ -198,7 +184,7 @@ async def serve(config: trio_raft.Config, web: hypercorn.Config) -> None:
 
 
 def main() -> None:
-    """Read the arguments and run one server."""
+    """Read the arguments and run one node."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("node_id", metavar="NODE", choices=NODES, help=f"one of {', '.join(NODES)}")
     parser.add_argument(
@@ -208,7 +194,7 @@ def main() -> None:
         "--directory",
         type=Path,
         default=Path(tempfile.gettempdir()) / "trio_raft-locks",
-        help="the data of all servers (default: %(default)s)",
+        help="the data of all nodes (default: %(default)s)",
     )
     arguments = parser.parse_args()
     arguments.directory.mkdir(parents=True, exist_ok=True)
