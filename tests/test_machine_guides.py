@@ -1,12 +1,13 @@
-"""The guides for authors of state machines: each opening program, and each example after it, runs as printed."""
+"""The guides to classes and state machines: each opening program, and each example after it, runs as printed."""
 
 import inspect
+import math
 import re
+import runpy
 import sqlite3
 from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
 from decimal import Decimal
 from functools import partial
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -44,7 +45,8 @@ class Guide:
 def in_memory(monkeypatch):
     """`open_node` and `open_client` use a simulated network, log and clock."""
     network = MemoryNetwork()
-    node = {"log_store": trio_raft.MemoryLogStore(), "transport": network.transport("n1")}
+    stores = {"log_store": trio_raft.MemoryLogStore(), "snapshot_store": trio_raft.MemorySnapshotStore()}
+    node = {**stores, "transport": network.transport("n1")}
     client = {"transport": network.transport("client")}
     for number, (name, parts) in enumerate([("open_node", node), ("open_client", client)]):
         opener = partial(getattr(trio_raft, name), environment=test_environment(number), **parts)
@@ -72,30 +74,27 @@ async def test_seats_are_restored():
     assert reader.guests == {"A7": "ada"}
 
 
-async def test_seats_are_checked_compared_and_followed(raft_cluster, capsys):
+async def test_seats_are_compared(raft_cluster):
     guide = Guide("state-machines")
-    for title in ("Refusing early with `check`", "Comparing replicas"):
-        await guide.run(title)
-
-    class Both(guide.CheckedSeats, guide.ComparedSeats):
-        pass
-
-    async with raft_cluster(Both) as cluster:
+    await guide.run("Comparing replicas")
+    async with raft_cluster(guide.ComparedSeats) as cluster:
         node = await cluster.wait_leader()
-        with pytest.raises(trio_raft.Rejected, match="needs a name"):
-            await node.propose(guide.Book("A7", ""))
         await node.propose(guide.Book("A7", "ada"))
-        with trio.move_on_after(1):
-            await guide.run("Following changes", node=node)
-        await guide.run("Comparing replicas", 1)
-    assert re.fullmatch(r"\d+ Book\(seat='A7', guest='ada'\)\n", capsys.readouterr().out)
+        with pytest.raises(trio_raft.Rejected, match="A7 is taken"):
+            await node.propose(guide.Book("A7", "bob"))
+        report = await node.verify()
+        assert not report.diverged
+        assert not report.missing
 
 
 @pytest.mark.slow
 async def test_seats_in_a_thread(raft_cluster):
     guide = Guide("state-machines")
-    await guide.run("Machines in a thread")
-    async with raft_cluster(guide.SlowSeats) as cluster:
+
+    class SlowSeats(guide.Seats):
+        runs_in_thread = True
+
+    async with raft_cluster(SlowSeats) as cluster:
         assert await cluster.client().propose(guide.Book("A7", "ada")) == "ada has A7"
 
 
@@ -124,16 +123,16 @@ async def test_seats_beside_the_store(tmp_path, monkeypatch, capsys):
     assert capsys.readouterr().out == "ada\n"
 
 
-async def test_traps_of_commands(raft_cluster):
+async def test_withdrawals_are_checked(raft_cluster):
     guide = Guide("commands")
-    await guide.run("Traps", 1)
-    await guide.run("Traps", 2)
+    await guide.run("Refusing early with `check`")
     async with raft_cluster(guide.CheckedAccount) as cluster:
         node = await cluster.wait_leader()
         with pytest.raises(TypeError):
-            await guide.run("Traps", 0, node=node)
+            await node.propose(guide.Account.withdraw(9.5))
         with pytest.raises(trio_raft.Rejected, match="positive"):
-            await node.propose(guide.Withdraw(Decimal(-1)))
+            await node.propose(guide.Account.withdraw(Decimal(-1)))
+        assert await node.propose(guide.Account.withdraw(Decimal(9))) == Decimal("0.50")
 
 
 @pytest.mark.slow
@@ -170,14 +169,20 @@ async def test_calls_of_nodes_sessions_and_clients(in_memory, autojump_clock, ca
         assert guide.totals[-1] == guide.latest == guide.local == 1000
         await guide.run("Sessions")
         assert guide.total == 1005
-        await guide.run("Clients")
-        assert guide.total == 1010
-        async with node.session() as session:
-            await guide.run("Traps", 0, client=session)
-        await guide.run("Traps", 1)
-        assert node.machine.value == 1012
-    await guide.run("Traps", 1)
+        await guide.run("Traps")
+        assert node.machine.value == 1006
+    await guide.run("Traps")
     assert capsys.readouterr().out == "not applied\n"
+
+
+async def test_changes_are_followed(raft_cluster, capsys):
+    guide = Guide("clients")
+    async with raft_cluster(guide.Counter) as cluster:
+        node = await cluster.wait_leader()
+        await node.propose(guide.Counter.add(7))
+        with trio.move_on_after(1):
+            await guide.run("Following changes", node=node)
+    assert re.fullmatch(r"\d+ .*add\(amount=7\)\n", capsys.readouterr().out)
 
 
 @pytest.mark.slow
@@ -192,12 +197,12 @@ async def test_query_waits_and_key_adds_once(raft_cluster):
         stored = {}
         for _ in range(2):
             await guide.add_despite_crashes(client, stored)
-        assert (stored["result"], await client.query(0)) == ("1", 1)
+        assert (stored["result"], await client.query(guide.Counter.get())) == ("1", 1)
         with pytest.raises(trio.TooSlowError), trio.fail_after(5):
-            await client.query(10)
+            await client.query(guide.WatchedCounter.reach(10))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(client.propose, 11)
-            assert await client.query(10) == 12
+            nursery.start_soon(client.propose, guide.Counter.add(11))
+            assert await client.query(guide.WatchedCounter.reach(10)) == 12
 
 
 async def test_job_follows_a_transfer(raft_cluster, capsys):
@@ -252,12 +257,13 @@ async def test_holder_stops_in_time_and_is_fenced(raft_cluster):
         spooler.accept(first)
 
 
-async def test_many_leases_expire():
-    guide, machine = Guide("leases"), SimpleNamespace(ends={"a": 1.0, "b": 2.0})
-    await guide.run("Expiry")
-    for time, following in [(1.0, 2.0), (2.0, None)]:
-        guide.expire(machine, time)
-        assert guide.next_expiry(machine) == following
+def test_many_leases_expire():
+    machine = runpy.run_path(str(DOCS.parent / "examples" / "leases.py"))["Leases"]()
+    machine.take("a", "ada", seconds=1.0)
+    machine.take("b", "bob", seconds=2.0)
+    for time, following in [(1.0, 2.0), (2.0, math.inf)]:
+        machine.expire(time)
+        assert machine.next_expiry() == following
 
 
 @pytest.mark.slow
