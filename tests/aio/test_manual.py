@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
 
 import pytest
 
@@ -28,26 +27,22 @@ def test_program_prints_what_the_page_shows(program, capsys):
 @on_asyncio
 async def test_calls_run(program, capsys):
     names = {"__name__": "manual"}
-    exec(program.removesuffix("asyncio.run(main())\n") + blocks("without-trio", "Forks")[0], names)
-    read, write = blocks("without-trio", "asyncio")
-    config = trio_raft.Config(
-        node_id="n1", cluster_id="counter", members=names["MEMBERS"], data_directory="n1", max_clients=1
-    )
-    async with trio_raft.aio.open_node(config, names["Counter"]()) as names["node"]:
-        with names["client"]:
+    exec(program.removesuffix("asyncio.run(main())\n"), names)
+    counter = names["Counter"]
+    async with trio_raft.aio.open_node(names["CONFIG"], counter()) as node:
+        with trio_raft.SyncClient(names["MEMBERS"], "counter", counter) as names["client"]:
             await asyncio.to_thread(exec, blocks("without-trio", "Plain Python")[0], names)
-        await eval(compile(write + read, "manual", "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
-    assert (names["value"], capsys.readouterr().out) == (2, "")
+        assert await node.read(lambda counter: counter.value) == 1
+    assert capsys.readouterr().out == ""
 
 
 def test_node_in_plain_python(program):
     names = {"__name__": "manual", "threading": threading}
     exec(program.removesuffix("asyncio.run(main())\n"), names)
-    names["config"] = trio_raft.Config(
-        node_id="n1", cluster_id="counter", members=names["MEMBERS"], data_directory="n1"
-    )
     exec(blocks("without-trio", "A node in plain Python")[0], names)
-    assert names["value"] == 2
-    with trio_raft.sync.open_node(names["config"], names["Counter"]()) as names["node"]:
+    assert names["value"] == 1
+    with trio_raft.sync.open_node(names["CONFIG"], names["Counter"]()) as names["node"]:
         exec(blocks("without-trio", "Leader jobs in threads")[0], names)
-        names["node"].wait_for(lambda node: node.machine.value == 3, timeout=PATIENCE)
+        names["node"].wait_for(lambda node: node.machine.value == 2, timeout=PATIENCE)
+        exec(blocks("without-trio", "Busy threads")[0], names)
+    assert names["value"] == 2
