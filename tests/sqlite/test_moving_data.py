@@ -311,7 +311,8 @@ async def test_the_manual_s_import_runs(monkeypatch, one_node):
     assert main(shlex.split(line)[1:]) == 0
     async with one_node(blog.Blog("n1.db")) as node:
         await node.wait_for(lambda node: node.machine.state_version == 3 and node.last_applied > 2)
-        assert await node.query(blog.Blog.posts()) == [("Hello", 0)]
+        rows = await node.read(lambda blog: blog.db.execute("select title, likes from posts").fetchall())
+        assert rows == [("Hello", 0)]
 
 
 # ------------------------------------------------------------------------------------ export
