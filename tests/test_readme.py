@@ -1,19 +1,19 @@
-"""The README's state machine runs, and its sketch of replication agrees with the tasks of a running leader.
+"""The README's classes run, and its sketch of replication agrees with the tasks of a running leader.
 
-tests/processes/test_examples.py runs its first program.
+tests/processes/test_examples.py runs its first program and its store.
 """
 
 import re
 
 import trio
 
-from tests.support.manual import blocks
+import trio_raft
+from tests.support.manual import blocks, opening
 
 
 def counter():
     names = {"__name__": "readme"}
-    [source] = blocks("../README", "Your own state machine")
-    exec(source, names)
+    exec(opening("../README").removesuffix("trio.run(main)\n"), names)
     return names["Counter"]
 
 
@@ -27,6 +27,15 @@ async def test_counter_counts_on_every_server(raft_cluster):
             await node.wait_leader()
             totals.append(await node.propose(machine.add(1)))
         assert totals == [1, 2, 3]
+
+
+async def test_notes_are_added(raft_cluster):
+    names = {"__name__": "readme", "trio_raft": trio_raft}
+    exec(*blocks("../README", "SQLite"), names)
+    async with raft_cluster(names["Notes"], size=1) as cluster:
+        node = await cluster.wait_leader()
+        await node.propose(names["Notes"].add("hello"))
+        assert await node.read(lambda notes: notes.db.execute("select * from notes").fetchall()) == [("hello",)]
 
 
 async def test_sketch_has_the_real_tasks(raft_cluster):

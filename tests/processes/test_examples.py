@@ -4,6 +4,7 @@ import re
 import shlex
 import signal
 import sys
+from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -22,7 +23,7 @@ from tests.processes.programs import (
     run_program,
     start_program,
 )
-from tests.support.manual import blocks, counter_of_three
+from tests.support.manual import blocks, counter_of_three, opening
 from tests.support.namespaces import hosts, inside
 from tests.support.ports import held_ports
 
@@ -95,14 +96,20 @@ def saved(source, directory, port):
     return program
 
 
-async def test_readme_program_continues(tmp_path):
+async def test_readme_program_continues(tmp_path, port):
     """The README's program counts on at its second run."""
-    [source] = blocks("../README", "A first program")
-    (tmp_path / "report.py").write_text(source)
-    command = [sys.executable, "report.py"]
+    command = [sys.executable, saved(opening("../README"), tmp_path, port)]
     for count in (1, 2):
         ended = await trio.run_process(command, cwd=tmp_path, env=environment(), capture_stdout=True)
-        assert ended.stdout.decode() == f"this is report {count}\n"
+        assert ended.stdout.decode() == f"{count}\n"
+
+
+async def test_readme_store_continues(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    [source] = blocks("../README", "The store")
+    for count in (1, 2):
+        await eval(compile(source, "README", "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT), {})
+        assert capsys.readouterr().out == f"{count}\n"
 
 
 async def test_tutorial_with_one_node(tmp_path, port):
