@@ -1,11 +1,11 @@
-"""Raft consensus for Trio programs: state that several servers agree on, durable and linearizable by default.
+"""Raft consensus for Trio programs: replicate a Python class or an SQLite database, durably and linearizably.
 
-For keys, watches, leases, locks and queues, use the ready-made ``trio_raft.store``.  For other state, derive a class
-from ``Replicated``: its annotated attributes are the state, and its commands change it.  Every server of the cluster
-has its own copy and runs the same commands in the same order.  A write returns only when a majority of the servers has
+Derive a class from ``Replicated``: its annotated attributes are the state, and its commands change it.  Every node has
+its own copy and runs the same commands in the same order.  A write returns only when a majority of the members has
 synced it.  A read reflects every write that completed before it began.  The cluster serves while a majority is up.
+For keys, watches, leases, locks and queues, use the ready-made ``trio_raft.store``.
 
-This complete program runs a cluster of one server.  Run it twice, and the counter continues::
+This complete program runs a cluster of one node.  Run it twice, and the counter continues::
 
     import trio
     import trio_raft
@@ -38,22 +38,22 @@ The calls on a node (``help(trio_raft.Node)`` describes each)::
     await node.submit(command)            pipeline a command; returns a Ticket, so thousands can be in flight
     node.submit_nowait(command)           the same, but raises trio.WouldBlock under backpressure
     async with node.session() as session  session.propose(command): applied exactly once, even if the leader fails
-    await node.read(function)             function(machine), linearizable; consistency="stale" reads this server's state
+    await node.read(function)             function(machine), linearizable; consistency="stale" reads this node's state
     await node.query(query)               the answer to a query, linearizable; waits while it raises NotYet
     await node.wait_leader()              wait until a leader is known; returns its id
-    await node.wait_applied(index)        wait until this server has applied the entry at an index
+    await node.wait_applied(index)        wait until this node has applied the entry at an index
     await node.wait_for(predicate)        wait until predicate(node) is true
     async for entry in node.changes()     follow the committed commands
-    await node.add_member(id, address)    add a server; also remove_member, replace_member, change_members
-    await node.snapshot()                 take a snapshot of this server's state, and compact the log
-    await node.run_while_leading(job)     run job(leadership) whenever this server leads; node.leadership() does it once
-    await node.transfer_leadership(to)    let another server lead; node.step_down() needs no successor
+    await node.add_member(id, address)    add a member; also remove_member, replace_member, change_members
+    await node.snapshot()                 take a snapshot of this node's state, and compact the log
+    await node.run_while_leading(job)     run job(leadership) whenever this node leads; node.leadership() does it once
+    await node.transfer_leadership(to)    let another member lead; node.step_down() needs no successor
     with node.events() as events          subscribe to typed events
     node.role, node.leader, node.term     the current state; node.statistics() has the details
     await node.status()                   all members and their problems; node.verify() compares their states
     await node.aclose()                   close the node before the block ends
 
-Every call works on every server: a follower forwards it to the leader.  Every error of the cluster is a ``RaftError``
+Every call works on every node: a follower forwards it to the leader.  Every error of the cluster is a ``RaftError``
 and says what to do next.  A command that cannot be encoded raises ``TypeError`` or ``ValueError``.  Calls have no
 timeout parameter: use ``trio.fail_after``.
 

@@ -2,7 +2,7 @@
 
 Begin with the state machine alone.  This finds the classic mistakes, and names the first command that goes wrong::
 
-    check_machine(Counter, [1, 5, -2, 0])
+    check_machine(Counter, [Counter.add(n) for n in (1, 5, -2, 0)])
 
 The simulation runs real ``trio_raft`` nodes: the same rules, log files and wire format as in production.  Only the
 network, the disks and the clocks are simulated.  All nodes run in one Trio run on virtual time, so a test that waits
@@ -12,20 +12,21 @@ A test (``pip install pytest-trio``, no configuration)::
 
     import trio_raft
 
-    class Counter(trio_raft.StateMachine[int, int]):
-        total = 0
+    class Counter(trio_raft.Replicated):
+        total: int = 0
 
-        def apply(self, entry):
-            self.total += entry.command
+        @trio_raft.command
+        def add(self, amount: int) -> int:
+            self.total += amount
             return self.total
 
     async def test_counter(raft_cluster):
         async with raft_cluster(Counter, size=3) as cluster:
             client = cluster.client()
-            assert await client.propose(1) == 1
+            assert await client.propose(Counter.add(1)) == 1
             leader = await cluster.wait_leader()
             await cluster.crash(leader.node_id)
-            assert await client.propose(1) == 2
+            assert await client.propose(Counter.add(1)) == 2
             assert await client.read(lambda counter: counter.total) == 2
 
 ``raft_cluster`` is a pytest fixture.  Its seed is 0, or the value of ``pytest --raft-seed``, or of a parametrized
@@ -58,9 +59,9 @@ that stores its state itself keeps it over crashes: pass a class that takes a pa
 Programs outside the cluster run the real ``trio_raft.Client``, each on a simulated host that faults can hit::
 
     async with raft_cluster(Counter, ClusterSettings(max_clients=10)) as cluster, cluster.open_client("app") as client:
-        assert await client.propose(1) == 1
+        assert await client.propose(Counter.add(1)) == 1
         cluster.partition(["app"], [(await cluster.wait_leader()).node_id])
-        assert await client.propose(1) == 2
+        assert await client.propose(Counter.add(1)) == 2
 
 What every run checks:
 
