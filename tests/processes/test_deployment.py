@@ -1,4 +1,4 @@
-"""The systemd unit, the Compose file and the Dockerfile of examples/deploy."""
+"""The systemd units, the Compose file and the Dockerfile of examples/deploy."""
 
 import configparser
 import json
@@ -17,10 +17,12 @@ import yaml
 
 from tests.processes.deployed import DEPLOY, Hosts, ended, until
 from tests.processes.programs import COMMAND_POLL_SECONDS, ROOT, TIMEOUT_SECONDS
+from tests.support.manual import counter_of_three, section
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
 UNIT = DEPLOY / "systemd" / "trio-raft.service"
+COUNTER_UNIT = DEPLOY / "systemd" / "counter@.service"
 COMPOSE = DEPLOY / "compose.yaml"
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
 MEMBERS = ("n1", "n2", "n3")
@@ -35,12 +37,13 @@ def check_with(program, *arguments):
     return done
 
 
-def test_systemd_accepts_the_unit(tmp_path):
+@pytest.mark.parametrize("source", [UNIT, COUNTER_UNIT], ids=lambda source: source.stem)
+def test_systemd_accepts_the_unit(tmp_path, source):
     """It demands that the program exists."""
-    unit = tmp_path / UNIT.name
-    unit.write_text(UNIT.read_text().replace("/opt/trio-raft/bin/trio-raft", sys.executable))
+    unit = tmp_path / source.name.replace("@", "@n1")
+    unit.write_text(re.sub(r"/opt/trio-raft/bin/[\w-]+", sys.executable, source.read_text()))
     # It also reports on the machine's own units.
-    assert UNIT.name not in check_with("systemd-analyze", "verify", unit).stderr
+    assert unit.name not in check_with("systemd-analyze", "verify", unit).stderr
 
 
 def test_compose_accepts_the_file():
@@ -99,6 +102,36 @@ async def test_unit_runs_a_cluster(tmp_path):
         assert str(refused.returncode) not in ["0", *service.get("RestartPreventExitStatus", "").split()]
         assert (service["Restart"], unit["Unit"]["StartLimitIntervalSec"]) == ("on-failure", "0")
         assert int(service["RestartSec"]) >= 10
+
+
+async def test_unit_runs_the_program_of_the_tutorial(tmp_path):
+    """The program has the argument that deployment.md adds.  Its three nodes share one working directory here."""
+    unit = configparser.ConfigParser(interpolation=None)
+    unit.read(COUNTER_UNIT)
+    service, page = unit["Service"], section("deployment", "systemd")
+    state = f"/var/lib/{service['StateDirectory']}"
+    assert service["WorkingDirectory"] == state
+    assert f"-t {state}/tls/n1 " in page
+    [tls], [status] = re.findall(r"`(tls=.*?)`", page), re.findall(rf"\S+ status -d {state}\S*", page)
+    program = counter_of_three().replace("members=MEMBERS,", f"members=MEMBERS, {tls},")
+    mounts = {state: tmp_path, "/opt/trio-raft": tmp_path}
+    with Hosts(tmp_path) as hosts:
+        hosts.names |= {f"10.0.0.{name[1]}": name for name in MEMBERS}
+        members = [f"{name}={address}" for address, name in hosts.names.items()]
+        assert (await hosts.run("", ["trio-raft", "certificates", "tls", *members], {}, {})).returncode == 0
+        program = re.sub(r"127.0.0.1:710(\d)", lambda found: hosts.address(f"n{found[1]}", 7101), program)
+        (tmp_path / "counter.py").write_text(program)
+        commands = {name: shlex.split(service["ExecStart"].replace("%i", name)) for name in MEMBERS}
+        processes = [hosts.start(name, command, {}, mounts) for name, command in commands.items()]
+
+        async def is_healthy():
+            done = await hosts.run("n1", [*status.split(), "--json"], {}, mounts)
+            return done.returncode == 0 and json.loads(done.stdout)
+
+        assert [each["id"] for each in (await until(is_healthy, COMMAND_POLL_SECONDS))["members"]] == list(MEMBERS)
+        for process in processes:
+            process.send_signal(signal.SIGTERM)
+            assert await ended(process) == 0
 
 
 async def test_image_serves_by_default(tmp_path):
