@@ -16,7 +16,6 @@ import signal
 import sys
 import tempfile
 from pathlib import Path
-from typing import Any
 
 import trio
 
@@ -26,7 +25,7 @@ import trio_raft
 
 NODES = ("n1", "n2", "n3")
 
-VERSIONS: dict[int, type[trio_raft.StateMachine[Any, Any]]] = {1: points_v1.Points, 2: points_v2.Points}
+VERSIONS: dict[int, type[trio_raft.Replicated]] = {1: points_v1.Points, 2: points_v2.Points}
 
 
 async def serve(config: trio_raft.Config, version: int) -> None:
@@ -41,8 +40,8 @@ async def earn(members: dict[str, str]) -> None:
     """Earn points for one euro, five times a second. This client is never upgraded."""
     async with trio_raft.open_client(members, "points", points_v1.Points) as client:
         while True:
-            balance = await client.propose(points_v1.Earn(euros=1))
-            print(balance.points, "points", flush=True)
+            points = await client.propose(points_v1.Points.earn(euros=1))
+            print(points, "points", flush=True)
             await trio.sleep(0.2)
 
 
@@ -50,7 +49,7 @@ def main() -> None:
     """Read the arguments, and run a node or the client. An error is printed as one line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("name", choices=(*NODES, "client"))
-    parser.add_argument("--version", type=int, choices=VERSIONS, default=1, help="of a node's machine (default: 1)")
+    parser.add_argument("--version", type=int, choices=VERSIONS, default=1, help="of a node's class (default: 1)")
     parser.add_argument(
         "--port", type=int, default=7101, help="the port of n1; n2 and n3 use the next two (default: 7101)"
     )

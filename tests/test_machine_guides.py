@@ -13,7 +13,6 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-import points_v1
 import trio_raft
 from tests.replicated.conftest import use_one_hash_seed
 from tests.simulation.test_fixtures import run_pytest
@@ -133,31 +132,6 @@ async def test_withdrawals_are_checked(raft_cluster):
         with pytest.raises(trio_raft.Rejected, match="positive"):
             await node.propose(guide.Account.withdraw(Decimal(-1)))
         assert await node.propose(guide.Account.withdraw(Decimal(9))) == Decimal("0.50")
-
-
-@pytest.mark.slow
-async def test_the_upgrade_of_the_points(raft_cluster):
-    shown = opening("deploying-versions")
-    assert (DOCS.parent / "examples" / "points_v2.py").read_text(encoding="utf-8").endswith(f'"""\n\n{shown}')
-    guide = Guide("deploying-versions")
-    await guide.run("Testing the upgrade")
-    await guide.test_the_upgrade(raft_cluster)
-
-
-@pytest.mark.slow
-async def test_points_skip_a_version_and_are_not_spent_before_the_switch(raft_cluster):
-    guide = Guide("deploying-versions")
-    await guide.run("Traps")
-    async with raft_cluster(points_v1.Points) as cluster:
-        await cluster.client().propose(points_v1.Earn(5))
-        await cluster.deploy(guide.Points3, "n1", "n2")
-        await cluster.kill("n1")
-        await cluster.deploy(guide.Points3, "n3")
-        with pytest.raises(trio_raft.Rejected, match="needs version 2"):
-            await cluster.client().propose(guide.Spend(1))
-        await cluster.start("n1")
-        await trio.sleep(3)
-        assert await cluster.client().propose(guide.Spend(1)) == guide.Balance(49, 1)
 
 
 async def test_calls_of_nodes_sessions_and_clients(in_memory, autojump_clock, capsys):

@@ -1,14 +1,18 @@
 """The example of docs/deploying-versions.md goes through its upgrade on real processes."""
 
 import signal
+import sys
 from contextlib import AsyncExitStack
+from functools import partial
 from itertools import pairwise
 
 import pytest
+import trio
 
 import points_v2
 import trio_raft
-from tests.processes.programs import ROOT, run_program, start_program
+from tests.processes.deployed import until
+from tests.processes.programs import COMMAND_POLL_SECONDS, ROOT, environment, run_program, start_program
 from tests.support.ports import held_ports
 
 POINTS = ROOT / "examples" / "points.py"
@@ -38,6 +42,10 @@ async def test_upgrade_under_the_writes_of_an_old_client(tmp_path):
         await start(name, version)
         await write()
 
+    async def succeeds(verb):
+        command = [sys.executable, "-m", "trio_raft", verb, "-d", tmp_path / "n1"]
+        return (await trio.run_process(command, env=environment(), check=False)).returncode == 0
+
     async with AsyncExitStack() as stack:
         ports = stack.enter_context(held_ports(3))
         options = (f"--directory={tmp_path}", f"--port={ports[0]}")
@@ -46,6 +54,8 @@ async def test_upgrade_under_the_writes_of_an_old_client(tmp_path):
         client = await stack.enter_async_context(start_program(POINTS, "client", *options))
         await write()
         await deploy("n1", 2)
+        await until(partial(succeeds, "status"), COMMAND_POLL_SECONDS)
+        assert await succeeds("verify")
         await deploy("n2", 2, signal.SIGKILL)
         await deploy("n1", 1)
         await deploy("n3", 2)
@@ -54,7 +64,7 @@ async def test_upgrade_under_the_writes_of_an_old_client(tmp_path):
 
         members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, start=1)}
         async with trio_raft.open_client({"n2": members["n2"]}, "points", points_v2.Points) as new:
-            assert (await new.propose(points_v2.Spend(0))).spent == 0
+            assert await new.propose(points_v2.Points.spend(0)) >= 10
         await nodes["n2"].end_with(signal.SIGTERM)
         refused = await run_program(POINTS, "n2", "--version=1", *options)
         assert (refused.status, "version 2" in refused.errors) == (1, True)

@@ -1,10 +1,12 @@
-"""docs/replicated-classes.md: each example runs as printed."""
+"""docs/replicated-classes.md and docs/deploying-versions.md: each example runs as printed."""
 
 import pytest
 import trio
 
+import points_v1
+import points_v2
 import trio_raft
-from tests.support.manual import blocks, opening
+from tests.support.manual import DOCS, blocks, opening
 from tests.support.ports import held_ports
 from trio_raft.testing import ClusterSettings
 
@@ -52,20 +54,48 @@ def test_unit_test_passes():
 
 
 @pytest.mark.slow
-async def test_second_version_is_deployed(raft_cluster):
-    old, new = defined()["Stock"], defined("A second version")["Stock"]
+async def test_the_upgrade_of_the_points(raft_cluster):
+    shown = opening("deploying-versions")
+    assert (DOCS.parent / "examples" / "points_v2.py").read_text(encoding="utf-8").endswith(f'"""\n\n{shown}')
+    names = {}
+    exec(*blocks("deploying-versions", "Testing the upgrade"), names)
+    await names["test_the_upgrade"](raft_cluster)
+
+
+@pytest.mark.slow
+async def test_old_client_goes_through_the_deploy(raft_cluster):
+    old, new = points_v1.Points, points_v2.Points
     async with raft_cluster(old, ClusterSettings(max_clients=1)) as cluster, cluster.open_client() as client:
-        await client.propose(old.add("tea", 3))
-        for left, node_id in [(2, "n1"), (1, "n2")]:
+        for points, node_id in [(1, "n1"), (2, "n2")]:
             await cluster.deploy(new, node_id)
-            assert await client.propose(old.take("tea")) == left
+            assert await client.propose(old.earn(1)) == points
+        with pytest.raises((ValueError, trio_raft.Rejected), match="spend"):
+            await cluster.nodes["n1"].propose(new.spend(1))
         await cluster.deploy(new, "n3")
         await trio.sleep(3)
-        with pytest.raises(trio_raft.Rejected, match="sold out"):
-            await client.propose(old.take("tea"))
-        await client.propose(old.add("tea", 2))
-        assert await client.propose(old.take("tea", 2)) == 1
-        assert await cluster.client().query(new.sales()) == 2
+        assert await client.propose(old.earn(1)) == 30
+        with pytest.raises(trio_raft.Rejected, match="too few"):
+            await cluster.client().propose(new.spend(31))
+        assert await cluster.client().propose(new.spend(2)) == 28
+        assert await cluster.client().read(lambda machine: machine.spent) == 2
+
+
+class ThirdPoints(points_v2.Points):
+    state_version = 3
+
+
+@pytest.mark.slow
+async def test_points_skip_a_version_and_are_not_spent_before_the_switch(raft_cluster):
+    async with raft_cluster(points_v1.Points) as cluster:
+        await cluster.client().propose(points_v1.Points.earn(5))
+        await cluster.deploy(ThirdPoints, "n1", "n2")
+        await cluster.kill("n1")
+        await cluster.deploy(ThirdPoints, "n3")
+        with pytest.raises(trio_raft.Rejected, match="needs version 2"):
+            await cluster.client().propose(ThirdPoints.spend(1))
+        await cluster.start("n1")
+        await trio.sleep(3)
+        assert await cluster.client().propose(ThirdPoints.spend(1)) == 49
 
 
 async def test_class_that_cannot_read_the_data_is_refused(one_node):

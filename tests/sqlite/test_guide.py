@@ -68,6 +68,15 @@ async def test_migration_runs_after_the_last_restart(raft_cluster):
         assert rows == [("ada", "ada@example.org")]
 
 
+def test_quick_query_is_read_with_a_lease(program):
+    exec(*blocks(PAGE, "Fast reads"), program)
+    bank = program["FastBank"]
+    with trio_raft.sync.open_node(program["config"], bank("bank.db")) as node:
+        node.wait_leader()
+        assert node.query(bank.accounts_named("ada")) == 1
+        assert node.query(bank.accounts_named("eve"), consistency="lease") == 0
+
+
 @pytest.mark.slow
 def test_tests_pass(tmp_path):
     source = "\n\n".join([opening(PAGE), *blocks(PAGE, "Migrations"), *blocks(PAGE, "Tests")])
