@@ -55,30 +55,30 @@ def test_serve_has_its_defaults():
     assert (default.config.tls, default.http) == (None, None)
 
 
-@pytest.mark.parametrize(
-    ("title", "module", "base"),
-    [
-        ("Errors", trio_raft, trio_raft.RaftError),
-        ("Errors of the store", store, trio_raft.RaftError),
-        ("Events", events, events.Event),
-    ],
-)
-def test_no_error_or_event_is_missing(title, module, base):
-    """The tables name exactly the public errors and events."""
-    names = {name for name in module.__all__ if base in getattr(getattr(module, name), "__mro__", ())[1:]}
+@pytest.mark.parametrize(("title", "module"), [("Errors", trio_raft), ("Errors of the store", store)])
+def test_no_error_is_missing(title, module):
+    """The tables name exactly the public errors."""
+    names = _public_subclasses(module, trio_raft.RaftError)
     assert _first_column("errors-and-events", title) == names - set(trio_raft.__all__ if module is store else ())
 
 
 def test_events_have_their_logger_and_level():
-    """Each event has the level and the logger of its row."""
-    rows = re.findall(
-        r"^\| (`[^|]+`) \| (\w+) \| (\S+) \|$", section("errors-and-events", "Events"), flags=re.MULTILINE
-    )
-    shown = {name: (level.upper(), logger) for names, level, logger in rows for name in re.findall(r"\w+", names)}
-    assert shown.keys() == _first_column("errors-and-events", "Events")
+    """The list names exactly the public events, each with its logger and level."""
+    text = section("errors-and-events", "Events")
+    shown = {
+        name: (level.upper(), logger)
+        for logger, item in re.findall(r"^- \*\*(\S+)\*\*(.*(?:\n  .*)*)", text, re.MULTILINE)
+        for level, names in re.findall(r"\*(\w+):\*([^*]+)", item)
+        for name in re.findall(r"\w+", names)
+    }
+    assert shown.keys() == _public_subclasses(events, events.Event)
     for name, level_and_logger in shown.items():
         event = getattr(events, name)
         assert (logging.getLevelName(event.level), event.logger) == level_and_logger, name
+
+
+def _public_subclasses(module, base):
+    return {name for name in module.__all__ if base in getattr(getattr(module, name), "__mro__", ())[1:]}
 
 
 def _first_column(page, title):
