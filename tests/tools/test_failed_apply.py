@@ -2,17 +2,15 @@
 
 import re
 import sys
-import textwrap
 from pathlib import Path
 from typing import Any, cast
 
-import attrs
 import pytest
 import trio
 from trio.testing import MockClock
 
 import trio_raft
-from trio_raft import Config, Rejected, StateMachine, StateMachineError, open_node
+from trio_raft import Config, Rejected, StateMachineError, open_node
 from trio_raft.testing import check_machine
 from trio_raft.testing._world.environment import test_environment as make_environment
 from trio_raft.testing._world.network import MemoryNetwork
@@ -22,28 +20,25 @@ SECTION = MANUAL.partition("### Correct the code instead")[2].partition("\n## ")
 MEMBERS = {name: f"{name}:1" for name in ("n1", "n2", "n3")}
 
 
-@attrs.frozen
-class Split:
-    people: int
+def costs(error: type[Exception]) -> Any:
+    """A class whose command raises this error.  Only the error differs, as in the manual's correction."""
+
+    class Costs(trio_raft.Replicated):
+        total: int = 1200
+
+        @trio_raft.command
+        def split(self, people: int) -> int:
+            if people <= 0:
+                raise error("there is nobody to pay")
+            return self.total // people
+
+    return Costs
 
 
-def shown_class(*, corrected: bool) -> type[StateMachine[Split, int]]:
-    """The class in the manual, or the same without the correction."""
-    [shown] = re.findall(r"```python\n(.*?)```", SECTION, flags=re.DOTALL)
-    code = textwrap.dedent(shown)
-    if not corrected:
-        code, removed = re.subn(r"\n *if .*\n *raise .*", "", code)
-        assert removed == 1
-    names: dict[str, Any] = {"trio_raft": trio_raft, "Split": Split, "__name__": __name__}
-    exec(compile(code, "runbook.md", "exec"), names)
-    found: type[StateMachine[Split, int]] = names["Costs"]
-    return found
-
-
-async def run_cluster(directory: Path, machine: type[StateMachine[Split, int]], people: list[int]) -> list[object]:
+async def run_cluster(directory: Path, machine: Any, people: list[int]) -> list[object]:
     """Run three nodes, and let the leader propose these commands.  Returns the results, and the errors of the nodes."""
     network, outcomes = MemoryNetwork(), list[object]()
-    nodes = dict[str, trio_raft.Node[StateMachine[Split, int]]]()
+    nodes = dict[str, trio_raft.Node[Any]]()
 
     async def run(name: str) -> None:
         config = Config(node_id=name, cluster_id="c", members=MEMBERS, data_directory=directory / name)
@@ -64,7 +59,7 @@ async def run_cluster(directory: Path, machine: type[StateMachine[Split, int]], 
             for each in people:
                 leader = nodes[await nodes["n1"].wait_leader()]
                 try:
-                    outcomes.append(await leader.propose(Split(each)))
+                    outcomes.append(await leader.propose(machine.split(each)))
                 except (Rejected, StateMachineError) as error:
                     outcomes.append(type(error))
             # The third node cannot learn that the command is committed, because no majority is left.
@@ -78,21 +73,21 @@ async def run_cluster(directory: Path, machine: type[StateMachine[Split, int]], 
 @pytest.mark.usefixtures("warm_starts")
 async def test_steps_of_the_manual(tmp_path: Path, autojump_clock: MockClock) -> None:
     """The nodes stop at the command; with the corrected program they refuse it, and the cluster goes on (X4)."""
-    stopped = await run_cluster(tmp_path, shown_class(corrected=False), [0])
+    stopped = await run_cluster(tmp_path, costs(MemoryError), [0])
     assert stopped[0] is StateMachineError
     (first, *entry), (second, *same) = cast("list[tuple[str, int, int]]", stopped[1:])
     assert first != second
     assert entry == same
 
-    [command] = re.findall(r"^ +trio-raft (.*) n1$", SECTION, flags=re.MULTILINE)
-    arguments = command.replace("2:2", f"{entry[0]}:{entry[0]}").split()
+    [command] = re.findall(r"^ +trio-raft (.*) /var/lib/trio-raft$", SECTION, flags=re.MULTILINE)
+    arguments = command.replace("42:42", f"{entry[0]}:{entry[0]}").split()
     run = await trio.run_process(
         [sys.executable, "-m", "trio_raft", *arguments, str(tmp_path / "n1")], capture_stdout=True
     )
-    assert "Split" in run.stdout.decode()
+    assert "split" in run.stdout.decode()
 
-    corrected = shown_class(corrected=True)
+    corrected = costs(Rejected)
     with pytest.warns(UserWarning, match="did not check other hash seeds"):
-        # Other processes cannot import a class from the manual.
-        check_machine(corrected, [Split(3), Split(0), Split(2)])
+        # Other processes cannot import a local class.
+        check_machine(corrected, [corrected.split(people) for people in (3, 0, 2)])
     assert await run_cluster(tmp_path, corrected, [0, 3]) == [Rejected, 400]

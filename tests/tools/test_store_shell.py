@@ -271,7 +271,12 @@ def test_runbook_finds_and_deletes_a_job_that_hangs(store, tool, empty):
         until(lambda: jobs)
         shown = tool("queue", "show", job_id, "--json").json
         assert shown == {"ok": True, **attrs.asdict(store.get_job(job_id))}
-        assert f"process {os.getpid()} on {socket.gethostname()}" in follow(tool, "A job hangs")
+        assert re.search(
+            r'^queue     mail\nstate     running\nvalue     {"to": "ann"}\nattempts  0\ndue       \S+Z\n'
+            rf"holder    process {os.getpid()} on {re.escape(socket.gethostname())}\nsince     \S+Z\nerror     -$",
+            follow(tool, "A job hangs"),
+            re.MULTILINE,
+        )
         assert jobs[0].lost.wait(TIMEOUT_SECONDS)
     gone = tool("queue", "show", job_id, "--json")
     assert (gone.status, gone.json["error"]["type"]) == (3, "NotFound")
