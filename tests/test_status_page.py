@@ -18,11 +18,12 @@ def problems_in_the_code():
                 yield call.args[0].value, "notice" if "degrades=False" in ast.unparse(call) else "degrades"
 
 
-def test_table_has_each_problem():
-    tables = section("status", "Problems").split("| only a notice |")
+def test_page_has_each_problem():
+    lists = section("status", "Problems").split("These are only notices:")
     listed = [
         (code, effect)
-        for effect, table in zip(("degrades", "notice"), tables, strict=True)
-        for code in re.findall(r"^\| `(\w+)` \|", table, flags=re.MULTILINE)
+        for effect, text in zip(("degrades", "notice"), lists, strict=True)
+        for codes in re.findall(r"^- ([^:]*):", text, flags=re.MULTILINE)
+        for code in re.findall(r"`(\w+)`", codes)
     ]
     assert sorted(listed) == sorted({*problems_in_the_code()} - {("joiner_waits", "degrades")})

@@ -15,6 +15,7 @@ import trio_raft
 from tests.aio import support as with_asyncio
 from tests.monitoring.support import Notes, client_of, needs_prometheus, samples_of, web_of
 from tests.replicated.deploys import DEARER, OLD
+from tests.support.manual import section
 from trio_raft import monitoring
 from trio_raft.monitoring import _access
 from trio_raft.store import StoreMachine, use_store
@@ -204,10 +205,17 @@ async def test_manual_and_files_name_the_metrics(raft_cluster):
                 await trio.sleep(1)
         text = generate_latest(registry_of(leader)).decode()
     metrics = re.findall(r"^# HELP trio_raft_(\w+) (.*)\n# TYPE \w+ (\w+)$", text, re.MULTILINE)
-    table = re.findall(r"^\| `(\w+)` \| (gauge|counter|histogram) \| (.*) \|$", MANUAL.read_text(), re.MULTILINE)
-    assert table == [(name, kind, meaning) for name, meaning, kind in metrics if not name.startswith("store_")]
-    of_store = re.findall(r"(?:^\||`,) `(store_\w+)(?=`)", MANUAL.read_text(), re.MULTILINE)
-    assert of_store == [name for name, _, _ in metrics if name.startswith("store_")]
+    assert all(meaning for _, meaning, _ in metrics)
+    general, figures = section("monitoring", "Metrics").split("### Figures")
+    table = [
+        (name, kind)
+        for row in re.findall(r"^\| \w+ \|(.*)\|$", general, re.MULTILINE)
+        for kind, cell in zip(("gauge", "counter", "histogram"), row.split("|"), strict=True)
+        for name in re.findall(r"`(\w+)`", cell)
+    ]
+    assert sorted(table) == sorted((name, kind) for name, _, kind in metrics if not name.startswith("store_"))
+    of_store = re.findall(r"`(store_\w+)`", figures)
+    assert sorted(of_store) == sorted(name for name, _, _ in metrics if name.startswith("store_"))
     for file in ("alerts.yml", "dashboard.json"):
         used = set(re.findall(r"(?<!name: )trio_raft_(\w+?)(?:_bucket|_sum)?\b", (PACKAGE / file).read_text()))
         assert set() < used <= {name for name, _, _ in metrics}

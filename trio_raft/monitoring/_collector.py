@@ -20,7 +20,7 @@ Samples = Iterable[tuple[Mapping[str, str], Value]]
 
 @attrs.frozen
 class Family:
-    """One metric.  docs/monitoring.md has a table of them, which a test compares."""
+    """One metric.  docs/monitoring.md lists them, which a test compares."""
 
     name: str
     kind: Literal["gauge", "counter", "histogram"]
