@@ -11,6 +11,7 @@ import pydantic
 import pytest
 import trio
 
+import trio_raft.testing
 from tests.support.extent import seeds
 from tests.support.generated_types import draw_record
 from trio_raft import Timeouts
@@ -90,6 +91,30 @@ async def test_later_changes_never_show(case, autojump_clock, monkeypatch):
         assert bool(encoded) == (case == "not copied")
         change(command[7])
         command.pop()
+
+
+@pytest.mark.slow
+async def test_large_calls_of_a_class_are_encoded_in_their_turns(raft_cluster):
+    """Otherwise concurrent calls are encoded in one turn of the loop, and heartbeats wait for them all."""
+
+    class Sums(trio_raft.Replicated):
+        @trio_raft.command
+        def add(self, items: list[Mutable], *, more: int = 1) -> int:
+            return more + sum(sum(item.part) for item in items)
+
+    async def propose(node, items):
+        assert await node.propose(Sums.add(items)) == 4001
+
+    items = [Mutable([1]) for _ in range(4000)]
+    [copy] = bulk_copy(Sums.add(items), MOST_STEPS)
+    assert copy == Sums.add(items)
+    settings = trio_raft.testing.ClusterSettings(limits=trio_raft.Limits())
+    async with raft_cluster(Sums, settings, size=1) as cluster:
+        leader = await cluster.wait_leader()
+        async with trio.open_nursery() as nursery, leader._encoder._turns._lock:
+            nursery.start_soon(propose, leader, items)
+            await trio.sleep(1)
+            items[7].part.clear()
 
 
 @pytest.mark.parametrize("seed", seeds(15, 100))

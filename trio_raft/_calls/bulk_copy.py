@@ -18,7 +18,7 @@ from operator import is_
 from typing import Any, cast
 
 from trio_raft._calls.arguments import CONSTANTS
-from trio_raft._values.classes import declared_fields, is_named_tuple, is_record, type_of
+from trio_raft._values.classes import field_names, is_named_tuple, is_record, type_of
 from trio_raft._values.library import library_shape
 from trio_raft._values.plain import BULK, SCALARS, Budget
 
@@ -94,7 +94,7 @@ def _descriptors(kind: Any) -> list[Any]:
         name: each for name, each in members.items() if type(each) is types.MemberDescriptorType or name == "__dict__"
     }
     others = {name for name, each in members.items() if hasattr(type_of(each), "__set__") and name not in state}
-    if not is_record(kind) or any(field.name in others for field in declared_fields(kind)):
+    if not is_record(kind) or others & field_names(kind):
         raise TypeError(kind)
     object.__new__(kind)  # Raises for a class that derives from a built-in value.
     return list(state.values())
