@@ -703,6 +703,11 @@ def error_text(error: BaseException) -> str:
 _TOO_DEEP = "maximum recursion depth exceeded"
 
 
+def is_wrong_thread(error: Exception) -> bool:
+    """Was a ``sqlite3`` connection used outside its thread?"""
+    return "SQLite objects created in a thread" in error_text(error)
+
+
 def text_of(value: object) -> str:
     """The text of an object of the program, whose ``__str__`` may have a mistake."""
     try:

@@ -12,7 +12,6 @@ from typing import TypeVar, TypeVarTuple
 
 import trio
 
-from trio_raft._errors import error_text
 from trio_raft._runtime.environment import RunBlocking, Worker
 from trio_raft._server.core.machine_calls import READ, MachineCall, MachineCalls
 from trio_raft._server.core.tenancy import Tenancy
@@ -71,8 +70,3 @@ class MachineThread:
         """The node is closed: end the calls from outside."""
         for scope in self._callers:
             scope.cancel()
-
-
-def is_wrong_thread(error: Exception) -> bool:
-    """Was a ``sqlite3`` connection used outside its thread?"""
-    return "SQLite objects created in a thread" in error_text(error)

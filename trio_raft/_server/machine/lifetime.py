@@ -7,10 +7,9 @@ from typing import Any
 import attrs
 
 from trio_raft._calls.versions import Code
-from trio_raft._errors import ConfigurationError, StateMachineError, error_text
+from trio_raft._errors import ConfigurationError, StateMachineError, error_text, is_wrong_thread
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
-from trio_raft._server.core.machine_thread import is_wrong_thread
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._types.entry import LogIndex

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
+from trio_raft._errors import is_wrong_thread
 from trio_raft._runtime.environment import Environment, Worker
-from trio_raft._server.core.machine_thread import is_wrong_thread
 from trio_raft._server.core.tenancy import Tenancy
 from trio_raft._server.machine.claims import release_machine
 from trio_raft._server.machine.hooks import hooks_of

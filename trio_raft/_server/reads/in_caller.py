@@ -21,9 +21,8 @@ from typing import Any, TypeVar, cast
 
 import trio
 
-from trio_raft._errors import MethodFailed, NotYet, RaftError
+from trio_raft._errors import MethodFailed, NotYet, RaftError, is_wrong_thread
 from trio_raft._runtime.pulse import Pulse
-from trio_raft._server.core.machine_thread import is_wrong_thread
 from trio_raft._server.core.server import Server
 from trio_raft._server.reads import lease
 from trio_raft.events import LoopBlocked

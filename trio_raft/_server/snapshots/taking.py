@@ -26,10 +26,10 @@ from typing import Any
 import attrs
 import trio
 
-from trio_raft._errors import RaftError, RaftInternalError, SnapshotUnavailable
+from trio_raft._errors import RaftError, RaftInternalError, SnapshotUnavailable, is_wrong_thread
 from trio_raft._log_text import log_text
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.machine_thread import MachineThread, is_wrong_thread
+from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import failure_reason
 from trio_raft._server.machine.copying import Capture, let_commands_pass, machines_turn, report_unsaveable
