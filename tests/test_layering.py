@@ -65,7 +65,7 @@ USE_PUBLIC_NAMES = ("__main__.py", "_cli/", "_etcd/", "aio/", "monitoring/", "st
 # msgpack and sqlite3 have no class for two of their errors.  The swarm's own queries have no names that could mislead.
 # A used-up budget of steps is an interrupt like that of a program's own handler.
 READ_ERROR_TEXTS = (
-    *("_values/unpacking.py", "_server/core/machine_thread.py", "testing/_swarm/outside.py"),
+    *("_values/unpacking.py", "_errors.py", "testing/_swarm/outside.py"),
     "testing/_machine_check/stops.py",
 )
 
