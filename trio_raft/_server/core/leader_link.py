@@ -82,9 +82,14 @@ class LeaderLink:
         features: MemberFeatures | None = None,
         max_frame_body: int = 0,
         check: Callable[[ServerId, bytes, EntryKind], None] | None = None,
+        awaits_snapshot: Callable[[], bool] = lambda: False,
     ) -> None:
-        """``max_frame_body``: that of the leader; by default, this server's.  ``check`` may refuse a command."""
+        """``max_frame_body``: that of the leader; by default, this server's.  ``check`` may refuse a command.
+
+        While this server ``awaits_snapshot``, there is no room for a command without a session.
+        """
         self._check = check
+        self._awaits_snapshot = awaits_snapshot
         self._max_frame_body = max_frame_body or limits.max_frame_body
         self._features = features
         self._error_chunks = bytearray()
@@ -168,6 +173,8 @@ class LeaderLink:
                 and self._unanswered_bytes < 2 * self._limits.pipeline_bytes
                 and len(self._unanswered) < MOST_UNANSWERED + MAX_FORWARDED_COMMANDS
             )
+        if kind is EntryKind.COMMAND and self._awaits_snapshot():
+            return False
         return (
             self.pending_bytes < self._limits.pending_bytes
             and self._unanswered_bytes < self._limits.pipeline_bytes

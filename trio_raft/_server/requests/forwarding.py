@@ -17,6 +17,7 @@ House rule: after every await, look again who leads.
 
 import itertools
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, TypeVar
 
 import trio
@@ -309,12 +310,32 @@ async def connect_to_leaders(server: Server) -> None:
             if links.is_stopped or not server.follows(leader, term):
                 await channel.drop()
                 continue
-            check = server.proposals.check_leader_decodes if server.vocabularies.is_used else None
-            pace = Pace(server.environment.clock, server.config, PERIOD_OF_LINK)
-            link = LeaderLink(leader, server.config.limits, pace, server.features, channel.max_frame_body, check)
-            links.add(link)
+            link = links.add(_new_link(server, leader, channel))
             nursery.start_soon(_Tasks(server, link, channel).run, name=f"calls[{leader}]")
             server.change_lot.unpark_all()
+
+
+def _new_link(server: Server, leader: ServerId, channel: Channel) -> LeaderLink:
+    clock = server.environment.clock
+    return LeaderLink(
+        leader,
+        server.config.limits,
+        Pace(clock, server.config, PERIOD_OF_LINK),
+        server.features,
+        channel.max_frame_body,
+        server.proposals.check_leader_decodes if server.vocabularies.is_used else None,
+        partial(_awaits_snapshot, server, clock.now() + server.config.timeouts.request_timeout),
+    )
+
+
+def _awaits_snapshot(server: Server, until: float) -> bool:
+    """May the leader be about to take a snapshot for this new member (V2)?
+
+    That would cover the commands that are sent now, and this server would never compute their results.  A large one
+    arrives after ``until``, but covers only what came before its beginning.
+    """
+    is_empty = not server.state.log.last_index
+    return is_empty and server.host.guards_state and server.environment.clock.now() < until
 
 
 async def _connect(server: Server, leader: ServerId, backoff: Backoff) -> Channel | None:
