@@ -34,21 +34,13 @@ TURN_SECONDS = 0.01
 
 
 class DatabaseCallerReads(CallerReads):
-    def __init__(
-        self,
-        server: Server,
-        pulse: Pulse,
-        readers: Readers,
-        log_time: Callable[[], float],
-        view: Callable[[Pin], object],
-    ) -> None:
+    def __init__(self, server: Server, pulse: Pulse, readers: Readers, view: Callable[[Pin], object]) -> None:
         """``view`` makes the read-only machine."""
         super().__init__(server)
         self._places = cast("WorkerThreads", server.environment.run_blocking).query_places
         self._readers = readers
-        self._log_time = log_time
         self._view = view
-        self.kept = KeptPin(server, pulse, readers.for_plain_threads(), log_time, view)
+        self.kept = KeptPin(server, pulse, readers.for_plain_threads(), view)
         self._runs: dict[int, QueryRun] = {}
         """Of the threads without the turn."""
         self._are_short = True
@@ -82,7 +74,7 @@ class DatabaseCallerReads(CallerReads):
 
     def _begin_beside(self, thread: int) -> QueryRun:
         """Before the checks, so that they or ``close`` notice the other."""
-        run = self._runs[thread] = QueryRun(self._readers, self._log_time(), self._view)
+        run = self._runs[thread] = QueryRun(self._readers, self._server.log_clock.estimate(), self._view)
         return run
 
     def _call_timed(self, call: Callable[[Callable[[Any], T]], T], function: Callable[[Any], T]) -> T:

@@ -218,9 +218,7 @@ class DatabaseHost(ClassHost):
         machine = self._machine
         database = machine._raft_database
         if database is not None:  # The node may have failed already.
-            self._caller_reads = DatabaseCallerReads(
-                server, pulse, database.readers, self._reads.log_time, machine._raft_view
-            )
+            self._caller_reads = DatabaseCallerReads(server, pulse, database.readers, machine._raft_view)
         return self._caller_reads
 
     # ------------------------------------------------------------------------------------ the operator's SQL
@@ -231,9 +229,7 @@ class DatabaseHost(ClassHost):
         machine = self._machine
         if not machine.allows_operator_sql:
             raise ValueError(f"{type(machine).__name__}.allows_operator_sql is False. Use the methods of the class")
-        requests = OperatorRequests(
-            self._server, lambda: machine._raft_open().writer, self._reads.log_time, super().during, self._try_expiry
-        )
+        requests = OperatorRequests(self._server, lambda: machine._raft_open().writer, super().during, self._try_expiry)
         return await requests.answer(node, request)
 
     def _try_expiry(self, entry: Committed[None]) -> None:

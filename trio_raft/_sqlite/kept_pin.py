@@ -31,19 +31,11 @@ LOOK_SECONDS = 0.05
 class KeptPin:
     """Of one server."""
 
-    def __init__(
-        self,
-        server: Server,
-        pulse: Pulse,
-        readers: Readers,
-        log_time: Callable[[], float],
-        view: Callable[[Pin], object],
-    ) -> None:
+    def __init__(self, server: Server, pulse: Pulse, readers: Readers, view: Callable[[Pin], object]) -> None:
         """``readers`` are for this alone.  ``view`` makes the read-only machine."""
         self._server = server
         self._pulse = pulse
         self._readers = readers
-        self._log_time = log_time
         self._view = view
         self.turn = threading.RLock()
         self.began = -math.inf
@@ -103,7 +95,7 @@ class KeptPin:
     def _pin_anew(self, now: float) -> Pin:
         self._index = self._server.state.last_applied
         self._pinned_at = now
-        self._time = self._log_time()
+        self._time = self._server.log_clock.estimate()
         pin = self._pin = Pin(self._readers)
         if self._server.closed:  # ``close`` may have found nothing to interrupt.
             raise UsualWay

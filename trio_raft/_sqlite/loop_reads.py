@@ -64,6 +64,8 @@ class LoopReads:
         """Seconds, in this turn of the loop."""
         self._spent_lot = trio.lowlevel.ParkingLot()
         self._pin: Pin | None = None
+        self._time_offset = 0.0
+        """From the stopwatch to the log time, when the pin was made."""
 
     @property
     def must_yield(self) -> bool:
@@ -71,13 +73,13 @@ class LoopReads:
 
     # Protected: SQLite drops an exception of its progress handler, and with it a Ctrl-C.
     @trio.lowlevel.enable_ki_protection
-    def call(self, method: QuickMethod, function: Callable[[Any], T], time: float) -> T:
-        """``time``: the present log time.  Raises what the function raises, and NeedsThread."""
+    def call(self, method: QuickMethod, function: Callable[[Any], T]) -> T:
+        """Raises what the function raises, and NeedsThread."""
         began = self._server.stalls.begin()
         if began < method.rests_until or self._spent >= TURN_SECONDS:
             raise NeedsThread
         try:
-            return self._run(function, time)
+            return self._run(function, began)
         except OSError:  # It may be a lock.  If not, the thread gets it too.
             self.release()
             raise NeedsThread from None
@@ -94,12 +96,13 @@ class LoopReads:
             if seconds > self._threshold:
                 self._note_blocked(method, seconds)
 
-    def _run(self, function: Callable[[Any], T], time: float) -> T:
+    def _run(self, function: Callable[[Any], T], now: float) -> T:
         pin = self._pin
         if pin is None or pin.applied < self._readers.file.newest_index:
             self.release()
+            self._time_offset = self._server.log_clock.estimate() - now
             pin = self._pin = Pin(self._readers)
-        pin.db.begin_method(time)
+        pin.db.begin_method(now + self._time_offset)
         pin.db.steps.begin(has_budget=True)
         try:
             return _call_apart(function, self._view(pin))

@@ -45,7 +45,6 @@ class OperatorRequests:
 
     _server: Server
     _writer: Callable[[], Writer]
-    _log_time: Callable[[], float]
     _during: Callable[[Committed[None]], AbstractContextManager[None]]
     """In its block, the machine has this entry."""
     _try_expiry: Callable[[Committed[None]], None]
@@ -98,7 +97,9 @@ class OperatorRequests:
         thread = cast("MachineThread", server.machine_thread)
         index = LogIndex(server.state.last_applied + 1)
         version = server.versions.at(server.state.last_applied)
-        entry = Committed(index, server.state.current_term, None, self._log_time(), version, server.host.seed)
+        entry = Committed(
+            index, server.state.current_term, None, server.log_clock.estimate(), version, server.host.seed
+        )
         statements = Statements(request.statements)
         with _reporting(statements, request.lines):
             return await thread.call(self._try_in_thread, statements, entry, request.mode == "dry run")

@@ -80,7 +80,7 @@ class OwnedFile:
         db.run("pragma wal_autocheckpoint = 0")
         db.run(f"pragma journal_size_limit = {self._usual_wal_bytes}")  # So the WAL's size says when one is due.
         self._lock = _locked(self._wal, db.path)
-        self._locked_wal = os.fstat(self._lock)
+        self._inodes = _inodes_of(self._main, os.fstat(self._lock))
 
     def release(self) -> None:
         """After the last write.  Call this once."""
@@ -157,7 +157,7 @@ class OwnedFile:
         except FileNotFoundError:
             self._is_replaced = True
         else:
-            is_same = self._are_same(main, wal)
+            is_same = _inodes_of(main, wal) == self._inodes
             if not is_same or (main.st_mtime_ns != self._main.st_mtime_ns and self._is_overwritten(main)):
                 self._is_replaced = True
             if not self._is_replaced:
@@ -173,10 +173,7 @@ class OwnedFile:
         """Would ``require_in_place`` pass without opening the file?  Raises OSError.  For any thread."""
         main, wal = map(os.stat, self._names)
         is_unchanged = main.st_mtime_ns == self._main.st_mtime_ns or self._changing_main.locked()
-        return is_unchanged and not self._is_replaced and self._are_same(main, wal)
-
-    def _are_same(self, main: os.stat_result, wal: os.stat_result) -> bool:
-        return os.path.samestat(main, self._main) and os.path.samestat(wal, self._locked_wal)
+        return is_unchanged and not self._is_replaced and _inodes_of(main, wal) == self._inodes
 
     def _is_overwritten(self, found: os.stat_result) -> bool:
         """The main file has changed.  A checkpoint of another program does no harm."""
@@ -298,6 +295,10 @@ def keeping_wal(path: Path) -> Iterator[None]:
                 last = afterwards.enter_context(closing(sqlite3.Connection(f"{path.as_uri()}?mode=ro", uri=True)))
                 last.execute("pragma schema_version").fetchall()
         yield
+
+
+def _inodes_of(main: os.stat_result, wal: os.stat_result) -> tuple[int, ...]:
+    return main.st_dev, main.st_ino, wal.st_dev, wal.st_ino
 
 
 def _is_between(stage: Stage, low: Stage, high: Stage) -> bool:

@@ -21,7 +21,6 @@ from trio_raft._server.core.waiters import Waiter
 from trio_raft._sqlite.loop_reads import LoopReads
 from trio_raft._sqlite.quick import NeedsThread
 from trio_raft._sqlite.readers import QueryRun
-from trio_raft._types.entry import seconds_of
 
 T = TypeVar("T")
 
@@ -70,7 +69,7 @@ class DatabaseReads:
                 await trio.lowlevel.cancel_shielded_checkpoint()
             self._require_readable()
             try:
-                return on_loop.call(method, function, self.log_time())
+                return on_loop.call(method, function)
             except NeedsThread:
                 function = partial(on_loop.call_in_thread, function)
         return await self._call_in_thread(function)
@@ -106,7 +105,7 @@ class DatabaseReads:
 
     async def _call_once(self, function: Callable[[Any], T]) -> T:
         self._require_readable()
-        read = self._begin(self.log_time())
+        read = self._begin(self._log_clock.estimate())
         scope = trio.CancelScope()
         self._callers[scope] = None
         with scope:
@@ -123,11 +122,6 @@ class DatabaseReads:
         if self._is_closed:
             raise trio.ClosedResourceError(CLOSED)
         self._server.fence.require_none()
-
-    def log_time(self) -> float:
-        """In seconds since 1970.  A follower's estimate may be behind the entries that it has applied."""
-        estimate = sum(self._log_clock.last_known()) or self._environment.clock.wall_time()
-        return max(estimate, seconds_of(self._log_clock.newest))
 
     def close(self) -> None:
         """The node is closed: end all reads."""

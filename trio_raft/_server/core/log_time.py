@@ -84,6 +84,10 @@ class LogClock:
         """A log time in seconds since 1970, and how many seconds ago that was.  Both are 0 after a start."""
         return self._seconds, self._seconds and self._clock.now_for_leases() - self._set_at
 
+    def estimate(self) -> float:
+        """The present log time, in seconds since 1970.  Never earlier than an entry.  Any thread may ask."""
+        return max(sum(self.last_known()) or self._clock.wall_time(), seconds_of(self.newest))
+
     def read(self, configuration: Configuration) -> LogTime | None:
         """The log time of the leader's next entries; None until more dates have arrived.
 
