@@ -199,6 +199,7 @@ async def test_read_or_wait_cancelled_everywhere(autojump_clock: MockClock) -> N
                 assert await leader.read(lambda machine: list(machine.commands)) == [b"before"], name
             for lot in (
                 leader._server.require_leadership().read_lot,
+                *leader._server.require_leadership().confirmations.lots.values(),
                 leader._server.change_lot,
                 leader._server.require_leadership().waiting,
             ):

@@ -1,5 +1,6 @@
 """What a leader keeps for confirming reads.  ``reads/confirming.py`` uses it."""
 
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
@@ -46,6 +47,8 @@ class Confirmations:
     chosen: list[Confirmer] | None = None
     """Those that were asked last.  None after news, which may change the choice."""
     waiting: deque[WaitingRead] = attrs.field(factory=deque[WaitingRead])
+    lots: dict[int, trio.lowlevel.ParkingLot] = attrs.field(factory=dict[int, trio.lowlevel.ParkingLot])
+    """Where tasks wait for a round.  Each has its own, so that an answer wakes none that must wait for the next."""
     watch_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where the task that watches for a silent follower waits while there are no reads."""
 
@@ -57,7 +60,19 @@ class Confirmations:
         else:
             self.confirmers[follower] = confirmer
 
+    def lot_of(self, number: int) -> trio.lowlevel.ParkingLot:
+        """Its tasks are woken when this round is confirmed, or the leadership has ended."""
+        if number not in self.lots:
+            self.lots[number] = trio.lowlevel.ParkingLot()
+        return self.lots[number]
+
+    def wake(self, last: float) -> None:
+        """Let the reads of all rounds up to this one go on."""
+        for number in [each for each in self.lots if each <= last]:
+            self.lots.pop(number).unpark_all()
+        while self.waiting and self.waiting[0].round <= last:
+            self.waiting.popleft().go_on()
+
     def end(self) -> None:
         """The leadership has ended."""
-        while self.waiting:
-            self.waiting.popleft().go_on()
+        self.wake(math.inf)

@@ -148,7 +148,7 @@ class Leadership:
     heartbeat_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where heartbeat tasks wait between two heartbeats.  ``begin_round`` wakes them."""
     read_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
-    """Where reads wait for their round, and until their index is applied."""
+    """Where reads wait until their index is applied, and other callers for their round."""
     waiting: WaitingCommands = attrs.field(factory=WaitingCommands)
     """Commands that wait for room, for the log time, or until a refusal is confirmed."""
     queued_bytes: int = 0
@@ -197,7 +197,7 @@ class Leadership:
     @property
     def has_callers(self) -> bool:
         """Does any caller wait for a command or a read?"""
-        return bool(self.tickets) or bool(self.read_lot) or bool(self.waiting)
+        return any((self.tickets, self.read_lot, self.waiting, *self.confirmations.lots.values()))
 
     async def wait_for_room(
         self, data: bytes, kind: EntryKind = EntryKind.COMMAND, *, urgent: bool = False

@@ -85,8 +85,7 @@ def _look_at_rounds(server: Server, leadership: Leadership) -> None:
         leadership.reads.sent()
     # First, so that the follower answers the next round while the reads of this one are answered.
     send_round(server, leadership)
-    while state.waiting and state.waiting[0].round <= state.confirmed:
-        state.waiting.popleft().go_on()
+    state.wake(state.confirmed)
 
 
 async def watch_rounds(server: Server, leadership: Leadership) -> None:

@@ -112,13 +112,9 @@ async def _confirm_round(server: Server, leadership: Leadership) -> None:
             if server.leadership is leadership:
                 send_round(server, leadership)
         _require_same(server, leadership)
-    elif _is_confirmed(server, leadership, number):  # By the only voter.
-        await trio.lowlevel.checkpoint()
+    if confirmations.confirmed < number:
+        await confirmations.lot_of(number).park()
         _require_same(server, leadership)
-    else:
-        await _park(server, leadership)
-    while not _is_confirmed(server, leadership, number):
-        await _park(server, leadership)
 
 
 async def _confirm_by_heartbeats(server: Server, leadership: Leadership) -> None:
