@@ -12,8 +12,6 @@ from typing import Any, TypeVar, cast
 
 import attrs
 
-from trio_raft._values.method_calls import Query
-
 T = TypeVar("T")
 
 CONSTANTS = frozenset({str, bytes, int, float, bool, type(None)})
@@ -34,8 +32,6 @@ def copy_of(value: T) -> T:
 
     So are objects that only equal themselves, such as sentinels and locks, and those that refuse to be copied.
     """
-    if isinstance(value, Query) and CONSTANTS.issuperset(map(type, value.__dict__.values())):
-        return value  # It is frozen.  Most reads of a class have such a call.
     try:
         return cast("T", _copy(value))
     except Exception:  # For example, it contains itself.
