@@ -11,25 +11,21 @@ House rules:
   alive.  A cursor that the method has dropped would go on locking its table, on this member alone.
 """
 
-import gc
 import inspect
 import sys
 import threading
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from itertools import dropwhile
 from types import FrameType
 from typing import Any, cast
 
 import attrs
 
-from trio_raft._runtime.forks import without_fork
+from trio_raft._runtime.frames import reading_frames
 from trio_raft.abc import Committed, StateMachine
 
 _IS_ASYNC = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 _HOOKS = frozenset(vars(StateMachine)) - {"query"}
-_collector_lock = threading.RLock()
-"""Each node has a watchdog.  None may turn the collector on while another reads."""
 
 
 @attrs.frozen
@@ -48,29 +44,10 @@ class SeenCall:
 
 def stacks() -> dict[int, list[FrameType]]:
     """For each other thread, the outermost frame first.  Of an event loop, only what its present task has called."""
-    with _without_collections():
+    with reading_frames():
         innermost = sys._current_frames()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
         del innermost[threading.get_ident()]  # This frame would keep itself, and so all others.
         return {thread: _stack_of(frame) for thread, frame in innermost.items()}
-
-
-@contextmanager
-def _without_collections() -> Iterator[None]:
-    """Python 3.11 may collect garbage whenever it allocates, also for ``f_back`` and ``f_locals``.
-
-    If a finalizer then lets the other thread return, Python uses a frame that is gone.  ``_current_frames`` deadlocks.
-    """
-    if sys.version_info >= (3, 12):
-        yield
-        return
-    with without_fork(), _collector_lock:
-        was_enabled = gc.isenabled()
-        try:
-            gc.disable()
-            yield
-        finally:
-            if was_enabled:
-                gc.enable()
 
 
 def _stack_of(frame: FrameType | None) -> list[FrameType]:
@@ -126,7 +103,7 @@ def _entry_in(arguments: dict[FrameType, dict[str, Any]]) -> tuple[int | None, i
 
 def _arguments_of(frame: FrameType) -> dict[str, Any]:
     code = frame.f_code
-    with _without_collections():
+    with reading_frames():
         values = frame.f_locals
     return {name: values.get(name) for name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]}
 

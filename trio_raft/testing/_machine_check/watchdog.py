@@ -26,6 +26,7 @@ from typing import Any, TypeVar
 
 import attrs
 
+from trio_raft._runtime.frames import reading_frames
 from trio_raft.testing._checks.sqlite_rows import connections_of
 from trio_raft.testing._machine_check.stops import MachineCall, Stop, is_of_program, package_of, stop_for_hang
 
@@ -124,11 +125,12 @@ class Watchdog:
             watched = self._watched
             if watched is None:
                 continue
-            frame = sys._current_frames().get(watched.thread)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
-            stuck = self._if_overdue(watched, frame)
-            if stuck is None:
-                continue
-            _interrupt_sql(watched.machine, frame)
+            with reading_frames():
+                frame = sys._current_frames().get(watched.thread)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+                stuck = self._if_overdue(watched, frame)
+                if stuck is None:
+                    continue
+                _interrupt_sql(watched.machine, frame)
             if watched.thread == self._signalled_thread:
                 signal.pthread_kill(watched.thread, signal.SIGVTALRM)
             elif watched is self._watched:
