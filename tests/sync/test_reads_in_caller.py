@@ -20,6 +20,7 @@ import trio
 import trio_raft
 from tests.aio.support import PATIENCE, Board, config_of
 from tests.processes.programs import STEADY_SECONDS
+from tests.sqlite.test_queries import has_settled
 from tests.support.ports import held_ports
 from tests.sync.support import in_thread, plain_node
 from trio_raft import sync
@@ -90,6 +91,8 @@ def kind(request):
 @pytest.fixture
 def node(tmp_path, kind):
     with plain_node(tmp_path, new(kind, tmp_path)) as node:
+        if kind is PairInSQL:  # Afterwards only the test writes to the file.
+            node.wait_for(lambda _: has_settled(node._inner), timeout=PATIENCE)
         node.propose(kind.add())
         node.barrier()
         yield node
