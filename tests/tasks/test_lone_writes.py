@@ -14,9 +14,11 @@ import trio.testing
 import trio_raft
 import trio_raft.sync
 from tests.support.ports import held_ports
+from tests.sync.support import in_thread
 from trio_raft._runtime import threads
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core import quick_writes
+from trio_raft._server.machine.watchdog import Watchdog
 from trio_raft._storage.log_store import FileLogStore
 
 PATIENCE = 30
@@ -144,23 +146,35 @@ def test_ctrl_c_during_a_write_reaches_the_program(settings, before_entry, inlin
 
 
 @pytest.mark.slow
-def test_a_hang_on_the_event_loop_blames_no_command(settings, before_entry, caplog):
+def test_a_hang_on_the_event_loop_blames_no_command(settings, before_entry, caplog, monkeypatch):
     """A plain thread's timeout ends, the log names the disk, and no note tells the operator to reject an entry."""
     timeouts = trio_raft.Timeouts(disk_stall_timeout=0.2, request_timeout=0.2, replication_stall_timeout=0.2)
-    goes_on, node_threads = threading.Event(), []
+    hangs, goes_on, node_threads, watching = threading.Event(), threading.Event(), [], Watchdog.watching
+
+    def watching_impatiently(watchdog):
+        """With these timeouts in its config, the leader would step down for a late write in the thread."""
+        watchdog._timeouts = timeouts
+        return watching(watchdog)
 
     def hang_if_inline():
         if threading.current_thread() in node_threads:
+            hangs.set()
             goes_on.wait(PATIENCE)
 
-    config = trio_raft.Config(**settings, inline_writes=True, timeouts=timeouts)
+    def write_until_hang():
+        while not hangs.is_set():
+            node.propose(1)
+
+    monkeypatch.setattr(Watchdog, "watching", watching_impatiently)
+    config = trio_raft.Config(**settings, inline_writes=True)
     with trio_raft.sync.open_node(config, Counter()) as node:
         node_threads.append(node.read(lambda _: threading.current_thread()))
         before_entry += [hang_if_inline] * 100
+        writer = in_thread(write_until_hang)
         try:
+            assert hangs.wait(PATIENCE)
             with pytest.raises(TimeoutError, match="inline_writes"):
-                for _ in range(100):
-                    node.propose(1, timeout=0.5)
+                node.propose(1, timeout=0.5)
             ends = time.monotonic() + PATIENCE
             while trio_raft.DiskStalled not in (logged := [type(getattr(r, "event", None)) for r in caplog.records]):
                 assert time.monotonic() < ends
@@ -169,6 +183,7 @@ def test_a_hang_on_the_event_loop_blames_no_command(settings, before_entry, capl
             assert not (config.data_directory / "trio-raft.stalled").exists()
         finally:
             goes_on.set()
+        writer.result(PATIENCE)
         assert node.propose(0) > 0
 
 
