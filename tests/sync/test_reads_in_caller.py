@@ -522,7 +522,7 @@ def test_hung_function_of_a_class_is_named_and_ends_no_other_wait_later(tmp_path
     with held_ports(1) as [port]:
         config = config_of(tmp_path, None, members={"n1": f"127.0.0.1:{port}"}, timeouts=timeouts)
         with sync.open_node(config, Pair()) as node:
-            node.propose(Pair.add(), timeout=PATIENCE)
+            node.wait_leader(timeout=PATIENCE)
             read = in_thread(here, node, hang)
             assert has_begun.wait(PATIENCE)
             with pytest.raises(TimeoutError, match=r"here.*hang"):
