@@ -401,6 +401,36 @@ async def test_a_file_that_is_replaced_answers_nothing_and_loses_nothing(one_nod
     assert await balance_after_start(one_node, path) == 2
 
 
+async def test_no_query_passes_while_another_one_checks_an_overwritten_file(one_node, path, monkeypatch):
+    has_begun, goes_on, stage_of_main = threading.Event(), threading.Event(), OwnedFile._stage_of_main
+
+    def slowly(file):
+        has_begun.set()
+        goes_on.wait(30)
+        return stage_of_main(file)
+
+    async def require_refusal():
+        with pytest.raises(OSError, match="removed or replaced"):
+            await node.query(Ledger.balance())
+
+    async with one_node(Ledger(path)) as node:
+        await fill(node)
+    shutil.copy(path, f"{path}.old")
+    with pytest.raises(trio_raft.StorageError):
+        async with one_node(Ledger(path)) as node:
+            await fill(node)
+            await trio.run_process(["cp", f"{path}.old", path])
+            monkeypatch.setattr(OwnedFile, "_stage_of_main", slowly)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(require_refusal)
+                await trio.to_thread.run_sync(has_begun.wait, 30)
+                nursery.start_soon(require_refusal)
+                await trio.sleep(0.1)  # Enough for the second one to pass, if it did not wait.
+                goes_on.set()
+            node.submit_nowait(Ledger.scan())
+            await trio.sleep_forever()
+
+
 async def test_a_checkpoint_of_another_program_stops_nothing(one_node, path):
     async with one_node(Ledger(path)) as node:
         for count in (1, 2):

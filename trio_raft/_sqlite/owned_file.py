@@ -73,6 +73,8 @@ class OwnedFile:
         self._is_past_note = False
         """Another program has run a checkpoint.  Until our next one, a start would not believe the main file."""
         self._changing_main = threading.Lock()
+        """Held by our checkpoint, and by a check of the main file."""
+        self._checking_main = threading.Lock()
         [(pages,)] = db.run("pragma wal_autocheckpoint")  # The program may have tuned it.
         self._usual_wal_bytes = min(pages * _FRAME_BYTES or LONG_WAL_BYTES, LONG_WAL_BYTES)
         self._tried_wal_bytes = 0
@@ -172,22 +174,25 @@ class OwnedFile:
     def is_untouched(self) -> bool:
         """Would ``require_in_place`` pass without opening the file?  Raises OSError.  For any thread."""
         main, wal = map(os.stat, self._names)
-        is_unchanged = main.st_mtime_ns == self._main.st_mtime_ns or self._changing_main.locked()
+        is_in_checkpoint = self._changing_main.locked() and not self._checking_main.locked()
+        is_unchanged = main.st_mtime_ns == self._main.st_mtime_ns or is_in_checkpoint
         return is_unchanged and not self._is_replaced and _inodes_of(main, wal) == self._inodes
 
     def _is_overwritten(self, found: os.stat_result) -> bool:
         """The main file has changed.  A checkpoint of another program does no harm."""
-        if not self._changing_main.acquire(blocking=False):
-            return False  # Our own does that.
-        try:
-            main = self._stage_of_main()
-            fits = main is not None and _is_between(main, self._low, self._latest)
-            is_overwritten = not fits or lacks_copied_pages(self._db.path, self._lock)
-            self._main = found
-            self._is_past_note = True
-            return is_overwritten
-        finally:
-            self._changing_main.release()
+        with self._checking_main:
+            if not self._changing_main.acquire(blocking=False):
+                return False  # Our own does that.
+            try:
+                main = self._stage_of_main()
+                fits = main is not None and _is_between(main, self._low, self._latest)
+                if not fits or lacks_copied_pages(self._db.path, self._lock):
+                    self._is_replaced = True  # First, because other threads check no file whose time is known.
+                self._main = found
+                self._is_past_note = True
+                return self._is_replaced
+            finally:
+                self._changing_main.release()
 
     @contextmanager
     def committing(self, applied: int) -> Iterator[None]:
