@@ -87,12 +87,12 @@ class DirectoryMismatch(RaftError):
 
 
 class IncarnationRefused(RaftError):
-    """The data directory of this server is not the one that the other members know, and the leader does not readmit it.
+    """The data directory of this node is not the one that the other members know, and the leader does not readmit it.
 
-    The directory was emptied or exchanged, so this server has forgotten what it promised.  It neither votes nor
+    The directory was emptied or exchanged, so this node has forgotten what it promised.  It neither votes nor
     acknowledges.  Normally the leader readmits it within seconds; ``problem`` says what prevents that, and what to do.
     If the program was started with another ``data_directory`` than before, correct that.  If ``known`` is "none", the
-    cluster does not have the id; ``add_member`` adds it.  If it equals ``found``, the server is ``Quarantined``.
+    cluster does not have the id; ``add_member`` adds it.  If it equals ``found``, the node is ``Quarantined``.
 
     ``directory`` names the data directory, and says if this start has created it.
     """
@@ -319,7 +319,7 @@ class IncompatibleVersion(RaftError):
 class Rejected(RaftError):
     """The state machine refuses a command: its ``apply`` raises this, and the caller of ``propose`` gets it.
 
-    It is a result like any other, and the state machine of every server refuses the same command.
+    It is a result like any other, and the state machine of every node refuses the same command.
     """
 
     if not TYPE_CHECKING:  # A subclass may give __post_init__ any parameters.
@@ -352,7 +352,7 @@ class MethodFailed(Rejected):
     """A replicated method has raised an exception other than ``Rejected``.  That is usually a bug in the method.
 
     ``method`` is its name, and ``exception`` that of the exception's class.  What a command had changed before it
-    stays, on every server.  Next step: correct the method in a new ``state_version``.
+    stays, on every node.  Next step: correct the method in a new ``state_version``.
 
     In a ``ReplicatedSQLite``, the command is rolled back.  There this also reports errors of SQL, such as a violated
     constraint, for which ``exception`` is ``"IntegrityError"``.
@@ -389,11 +389,11 @@ def _thaw(kind: Any) -> None:
 
 
 class NotLeader(RaftError):
-    """This server is not the leader; ``leader_id`` names the leader, if one is known.
+    """This node is not the leader; ``leader_id`` names the leader, if one is known.
 
     The command was not appended.  Next step: send the request to your program on the leader's machine.
-    ``leader_address`` is the address at which the other servers reach the leader.  Your clients cannot use it.
-    ``remark`` is not empty if this server has just rejoined with an empty data directory.  Perhaps the program was only
+    ``leader_address`` is the address at which the other members reach the leader.  Your clients cannot use it.
+    ``remark`` is not empty if this node has just rejoined with an empty data directory.  Perhaps the program was only
     started with another ``data_directory`` than before, by mistake.
     """
 
@@ -494,7 +494,7 @@ class LeadershipLost(OutcomeUnknown):
     """The leadership ended.
 
     For a command: the outcome is not known; it may be committed or not.  Read the state before you propose it again.
-    For a job that runs only on the leader: another server may do the same work now, so stop it here.
+    For a job that runs only on the leader: another node may do the same work now, so stop it here.
     """
 
     def __init__(self, term: int, reason: str, *, of_command: bool = True) -> None:
@@ -528,9 +528,9 @@ class SessionExpired(RaftError):
 
 
 class TransferFailed(RaftError):
-    """No other server has taken over the leadership.  This server leads, and accepts commands.
+    """No other member has taken over the leadership.  This node leads, and accepts commands.
 
-    ``to`` is the server that was to lead, or None for the best voter.  ``reason`` says why it does not lead, and what
+    ``to`` is the member that was to lead, or None for the best voter.  ``reason`` says why it does not lead, and what
     to do.
     """
 
@@ -611,10 +611,10 @@ class MembershipRefused(RaftError):
 
 
 class Removed(RaftError):
-    """This server was removed from the cluster, so its node stopped.  The data directory is kept.
+    """This member was removed from the cluster, so its node stopped.  The data directory is kept.
 
-    Next step: delete the data directory if it is no longer needed.  To add the server again, call ``add_member`` and
-    start the server while that call waits.
+    Next step: delete the data directory if it is no longer needed.  To add the member again, call ``add_member`` and
+    start its node while that call waits.
     """
 
     def __init__(self, node_id: str, *, directory: str = "its data directory") -> None:

@@ -5,7 +5,7 @@
   ``trio_raft.MemoryLogStore``.
 * ``SnapshotStore``: durable storage of snapshots.  Included: ``trio_raft.FileSnapshotStore`` and
   ``trio_raft.MemorySnapshotStore``.
-* ``Transport``: connections between servers.  Included: ``trio_raft.TCPTransport``.
+* ``Transport``: connections between nodes.  Included: ``trio_raft.TCPTransport``.
 
 Each class is followed or preceded by the types that its methods use.  ``trio_raft.testing`` has conformance tests for
 implementations of the last three.
@@ -69,7 +69,7 @@ UpkeepT = TypeVar("UpkeepT")
 
 
 class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
-    """The replicated state.  Every server applies the same committed commands in the same order (paper section 2).
+    """The replicated state.  Every node applies the same committed commands in the same order (paper section 2).
 
     Subclass it with the types of commands and results: ``class Counter(StateMachine[Add, int])``.  ``bytes`` commands
     are stored unchanged.  These are converted strictly: attrs classes, dataclasses, primitives, enums, ``datetime``
@@ -139,7 +139,7 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         With this method, even an empty one, ``self.state_version`` is the version in force.  So ``snapshot`` can write
         the format that all members read.  A new instance has version 1, and a switch may skip versions.
 
-        Called between two commands, at the same entry on every server, and again whenever that entry is replayed.  The
+        Called between two commands, at the same entry on every node, and again whenever that entry is replayed.  The
         rules for ``apply`` apply here, too, but every exception stops the node.  A machine with its own storage stores
         ``entry.index`` in the same transaction.  The parameter must have this name.
         """
@@ -216,7 +216,7 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         raise TypeError(f"{type(self).__name__} defines no restore")
 
     def state_digest(self) -> object:
-        """Return what must be equal on all servers, so that they can compare their states.  Optional.
+        """Return what must be equal on all nodes, so that they can compare their states.  Optional.
 
         Return a copy of the state, made of plain values, collections, dataclasses or attrs classes; or a hash that you
         keep yourself.  The node hashes it while later commands are applied, so those must not change it.  The order of
@@ -242,7 +242,7 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         In seconds since 1970, like ``Committed.time``; None or infinity if nothing expires.  Called often, so it
         must be fast.  Implement ``expire`` too.
 
-        When this time has come, the leader appends an entry that tells all servers, even if there are no commands.
+        When this time has come, the leader appends an entry that tells all nodes, even if there are no commands.
         """
         return math.inf
 
@@ -252,7 +252,7 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         Define it as ``expire(self, time: float)``, or add parameters named ``index``, ``term`` or both.
 
         Called between two commands, as soon as log time has reached ``next_expiry``.  That is at the same entry on
-        every server.  The rules for ``apply`` apply here, too.
+        every node.  The rules for ``apply`` apply here, too.
 
         ``index`` and ``term`` are those of that entry, or of the one before it if its command is still to be applied.
         So ``index`` is always right as ``applied_index``, and the call before may have had the same one.
@@ -304,7 +304,7 @@ class Committed(HasDraws, Generic[CommandT]):
     version: int = 1
     """The ``StateMachine.state_version`` that the cluster had agreed on at this entry; 1 before its first switch.
 
-    It is the same on every server, and in every replay.  Let it decide where ``apply`` has changed."""
+    It is the same on every node, and in every replay.  Let it decide where ``apply`` has changed."""
     _seed: str = attrs.field(default="", alias="_seed", repr=False, eq=False)
     """Sets this cluster's random values apart (``_types/draws.py``)."""
 
@@ -317,7 +317,7 @@ class Committed(HasDraws, Generic[CommandT]):
         return self.term, self.index
 
     def uuid(self) -> UUID:
-        """A new UUID of version 4 with each call.  Every server and every replay gets the same ones, in the same order.
+        """A new UUID of version 4 with each call.  Every node and every replay gets the same ones, in the same order.
 
         They differ between entries, and between clusters.  They are no secret: they follow from the entry's position
         and time, and from a number that clients learn.  So make passwords and tokens outside, and pass them in.
@@ -328,7 +328,7 @@ class Committed(HasDraws, Generic[CommandT]):
 
     @property
     def random(self) -> Random:
-        """This entry's ``random.Random``.  Like ``uuid``, it is the same on every server, and no secret.
+        """This entry's ``random.Random``.  Like ``uuid``, it is the same on every node, and no secret.
 
         Each use continues one sequence.  Do not keep it for a later command.  Python promises only that its method
         ``random`` gives the same numbers in later versions.
@@ -379,22 +379,22 @@ class SaveVote:
     term: Term
     voted_for: ServerId | None
     commit_index: LogIndex = attrs.field(default=LogIndex(0), eq=False)
-    """The highest index that was known to be committed, and durable on this server, at that time; 0 if unknown.
+    """The highest index that was known to be committed, and durable on this node, at that time; 0 if unknown.
 
-    It only helps a server that restarts without a majority.  A store may drop it."""
+    It only helps a node that restarts without a majority.  A store may drop it."""
 
 
 @attrs.frozen
 class SaveBootstrap:
-    """Store the incarnations of the members, and whether this server lost entries that it had acknowledged."""
+    """Store the incarnations of the members, and whether this node lost entries that it had acknowledged."""
 
     incarnations: Mapping[ServerId, Incarnation]
     done: bool
     """True once all members have confirmed this map."""
     lost_until: LogPosition | None = None
-    """If this server lost acknowledged entries: it neither votes nor acknowledges before it has this entry (R6)."""
+    """If this node lost acknowledged entries: it neither votes nor acknowledges before it has this entry (R6)."""
     removed: bool = False
-    """True once the cluster has removed this server: it must not start again."""
+    """True once the cluster has removed this member: it must not start again."""
 
 
 @attrs.frozen
@@ -466,7 +466,7 @@ class Recovered:
 
 
 class LogStore(abc.ABC, Generic[PlanT, ReadPlanT, UpkeepT]):
-    """Durable storage of one server's log, term and vote.
+    """Durable storage of one node's log, term and vote.
 
     Writing takes three steps, so that threads never see state that changes: ``plan`` runs on the event loop and returns
     an immutable plan, ``execute`` does the blocking work in a thread, and ``done`` runs on the event loop again.  Only
@@ -624,7 +624,7 @@ class SnapshotsFound:
 
 
 class SnapshotWriter(abc.ABC):
-    """Writes a new snapshot of this server's state.  Used by one thread at a time."""
+    """Writes a new snapshot of this node's state.  Used by one thread at a time."""
 
     @abc.abstractmethod
     def write(self, state: bytes) -> None:
@@ -709,7 +709,7 @@ class SnapshotReader(abc.ABC):
 
 
 class SnapshotStore(abc.ABC):
-    """Durable storage of one server's snapshots.
+    """Durable storage of one node's snapshots.
 
     All methods do blocking work and are called in a thread.
     """
@@ -752,7 +752,7 @@ class SnapshotStore(abc.ABC):
 
 
 class Transport(abc.ABC):
-    """Connections between servers: any reliable, ordered byte stream.
+    """Connections between nodes: any reliable, ordered byte stream.
 
     The class of a stream may have two more members.  ``send_nowait(data)`` sends as much as possible without waiting,
     and returns the number of bytes sent; the next send begins with the rest.  ``peer_name`` is a string that identifies

@@ -95,7 +95,7 @@ __all__ = [
 
 @attrs.frozen
 class RoleChanged(Event, subsystem="election"):
-    """This server's role or term changed."""
+    """This node's role or term changed."""
 
     role: str
     term: Term
@@ -107,7 +107,7 @@ class RoleChanged(Event, subsystem="election"):
 
 @attrs.frozen
 class LeaderChanged(Event, subsystem="election"):
-    """This server learned who leads its term, or no longer knows it."""
+    """This node learned who leads its term, or no longer knows it."""
 
     leader: ServerId | None
     term: Term
@@ -130,7 +130,7 @@ class LeaderGone(Event, subsystem="election"):
 
 @attrs.frozen
 class NoMajority(Event, subsystem="election", level=logging.WARNING):
-    """This server hears no leader, and a whole round of pre-votes found no majority.
+    """This node hears no leader, and a whole round of pre-votes found no majority.
 
     Published again only if other voters refuse, cannot be reached, or have lost their data.
     """
@@ -150,10 +150,10 @@ class NoMajority(Event, subsystem="election", level=logging.WARNING):
 
 @attrs.frozen
 class TransferAbandoned(Event, subsystem="election", level=logging.WARNING):
-    """This leader was to hand over its leadership, but no server took over in time.  It accepts commands again."""
+    """This leader was to hand over its leadership, but no member took over in time.  It accepts commands again."""
 
     to: ServerId | None
-    """The server that was to lead; None: any voter."""
+    """The member that was to lead; None: any voter."""
     problem: str
 
     def __str__(self) -> str:
@@ -162,14 +162,14 @@ class TransferAbandoned(Event, subsystem="election", level=logging.WARNING):
 
 @attrs.frozen
 class JobNotEnded(Event, subsystem="election", level=logging.WARNING):
-    """This server leads again, but a job of an earlier leadership still runs.  So it asks another server to lead.
+    """This node leads again, but a job of an earlier leadership still runs.  So it asks another member to lead.
 
     Its program was told to end the job, by cancelling it.  Perhaps the job catches ``trio.Cancelled``, or its cleanup
     waits without a time limit.
     """
 
     seconds: float
-    """How long this server has waited for it in this leadership (``timeouts.job_end_timeout``)."""
+    """How long this node has waited for it in this leadership (``timeouts.job_end_timeout``)."""
 
     def __str__(self) -> str:
         return (
@@ -278,7 +278,7 @@ class PeerLostData(Event, subsystem="replication", level=logging.ERROR):
 
 @attrs.frozen
 class DataLost(Event, subsystem="replication", level=logging.ERROR):
-    """This server lost entries that it had acknowledged; it neither votes nor counts until a leader has repaired it."""
+    """This node lost entries that it had acknowledged; it neither votes nor counts until a leader has repaired it."""
 
     leader: ServerId | None
     """The leader that noticed it; None at a later start."""
@@ -295,7 +295,7 @@ class DataLost(Event, subsystem="replication", level=logging.ERROR):
 
 @attrs.frozen
 class DataRegained(Event, subsystem="replication"):
-    """After ``DataLost``: this server has all committed entries again, and votes and counts as before."""
+    """After ``DataLost``: this node has all committed entries again, and votes and counts as before."""
 
     commit_index: LogIndex
 
@@ -308,11 +308,11 @@ class DataRegained(Event, subsystem="replication"):
 
 @attrs.frozen
 class PeerRefused(Event, subsystem="transport", level=logging.WARNING):
-    """This server or the peer refused the connection in the handshake."""
+    """This node or the peer refused the connection in the handshake."""
 
     peer: str
     code: str
-    """The ``refusal_code`` of ``HelloReply``, or "tls" if this server refused the peer's TLS or certificate."""
+    """The ``refusal_code`` of ``HelloReply``, or "tls" if this node refused the peer's TLS or certificate."""
     reason: str
 
     def __str__(self) -> str:
@@ -321,7 +321,7 @@ class PeerRefused(Event, subsystem="transport", level=logging.WARNING):
 
 @attrs.frozen
 class BadInput(Event, subsystem="transport", level=logging.WARNING):
-    """This server closed a connection because the peer sent something wrong, or because too many were open."""
+    """This node closed a connection because the peer sent something wrong, or because too many were open."""
 
     peer: str
     reason: str
@@ -332,7 +332,7 @@ class BadInput(Event, subsystem="transport", level=logging.WARNING):
 
 @attrs.frozen
 class MemberContradicts(Event, subsystem="transport", level=logging.ERROR):
-    """This server closed a connection because a member said what this server knows to be false.
+    """This node closed a connection because a member said what this node knows to be false.
 
     A correct member never does.  Its disk may have lost or changed data, or its identity is used by another program.
     """
@@ -373,7 +373,7 @@ class TLSUsed(Event, subsystem="transport"):
 
 @attrs.frozen
 class OwnNameUnknown(Event, subsystem="transport", level=logging.WARNING):
-    """The start waits until the host name in this server's own address resolves to an address of this machine."""
+    """The start waits until the host name in this node's own address resolves to an address of this machine."""
 
     address: str
     problem: str
@@ -389,7 +389,7 @@ class OwnNameUnknown(Event, subsystem="transport", level=logging.WARNING):
 
 @attrs.frozen
 class AddressesMissing(Event, subsystem="transport", level=logging.WARNING):
-    """This server listens only on some addresses of its host name, because this machine does not have the others."""
+    """This node listens only on some addresses of its host name, because this machine does not have the others."""
 
     address: str
     bound: tuple[str, ...]
@@ -403,7 +403,7 @@ class AddressesMissing(Event, subsystem="transport", level=logging.WARNING):
 
 @attrs.frozen
 class OnlyLoopback(Event, subsystem="transport", level=logging.WARNING):
-    """This server listens only on loopback addresses, so members on other machines cannot connect to it."""
+    """This node listens only on loopback addresses, so members on other machines cannot connect to it."""
 
     bound: tuple[str, ...]
     """The IP addresses on which it listens."""
@@ -445,7 +445,7 @@ class BootstrapDone(Event, subsystem="bootstrap"):
 
 @attrs.frozen
 class DirectoryReplaced(Event, subsystem="bootstrap", level=logging.WARNING):
-    """This server's data directory is not the one that the cluster knows.  It neither votes nor acknowledges until the
+    """This node's data directory is not the one that the cluster knows.  It neither votes nor acknowledges until the
     leader has readmitted it."""
 
     known: Incarnation
@@ -460,7 +460,7 @@ class DirectoryReplaced(Event, subsystem="bootstrap", level=logging.WARNING):
 
 @attrs.frozen
 class WaitsForAdmission(Event, subsystem="membership", level=logging.WARNING):
-    """This server is not a member of the cluster yet, or not under its present address, and keeps asking the leader."""
+    """This node is not a member of the cluster yet, or not under its present address, and keeps asking the leader."""
 
     problem: str
 
@@ -470,7 +470,7 @@ class WaitsForAdmission(Event, subsystem="membership", level=logging.WARNING):
 
 @attrs.frozen
 class MemberAwaited(Event, subsystem="membership"):
-    """A membership change is waiting for this server: it does not answer yet, or lacks entries."""
+    """A membership change is waiting for this member: it does not answer yet, or lacks entries."""
 
     member: ServerId
     address: str
@@ -512,7 +512,7 @@ class ConfigurationChanged(Event, subsystem="membership"):
 
 @attrs.frozen
 class Quarantined(Event, subsystem="membership", level=logging.ERROR):
-    """A server serves nothing, because its data contradicts the cluster's.  It and its leader both publish this."""
+    """A node serves nothing, because its data contradicts the cluster's.  It and its leader both publish this."""
 
     member: ServerId
     problem: str
@@ -527,7 +527,7 @@ class Quarantined(Event, subsystem="membership", level=logging.ERROR):
 
 @attrs.frozen
 class CannotReturn(Event, subsystem="membership", level=logging.WARNING):
-    """This server's settings name too few of the members.  After a loss of data, the cluster could split in two."""
+    """This node's settings name too few of the members.  After a loss of data, the cluster could split in two."""
 
     others: tuple[ServerId, ...]
     """The members that the settings do not name."""
@@ -575,7 +575,7 @@ class TornTailCut(Event, subsystem="storage", level=logging.WARNING):
 
 @attrs.frozen
 class LogWayChosen(Event, subsystem="storage"):
-    """How this server writes its log."""
+    """How this node writes its log."""
 
     way: str
     """Always ``thread``."""
@@ -593,7 +593,7 @@ class DiskSlow(Event, subsystem="storage", level=logging.WARNING):
     seconds: float
     """The mean duration of the recent slow writes."""
     hands_over: bool
-    """Does this server lead, and now ask a faster one to take over?"""
+    """Does this node lead, and now ask a faster one to take over?"""
 
     def __str__(self) -> str:
         text = f"the disk of the log is slow: a write takes {self.seconds:.2f} s"
@@ -644,7 +644,7 @@ class DiskHasRoom(Event, subsystem="storage"):
 
 @attrs.frozen
 class SnapshotTaken(Event, subsystem="snapshots"):
-    """A snapshot of this server's state machine is durable."""
+    """A snapshot of this node's state machine is durable."""
 
     index: LogIndex
     term: Term
@@ -679,7 +679,7 @@ class SnapshotIgnored(Event, subsystem="snapshots", level=logging.WARNING):
 
 @attrs.frozen
 class SnapshotSending(Event, subsystem="snapshots"):
-    """This server sends a snapshot to a follower; published at the start, about every second, and at the end."""
+    """This node sends a snapshot to a follower; published at the start, about every second, and at the end."""
 
     peer: ServerId
     index: LogIndex
@@ -698,7 +698,7 @@ class SnapshotSending(Event, subsystem="snapshots"):
 
 @attrs.frozen
 class SnapshotReceiving(Event, subsystem="snapshots"):
-    """This server receives a snapshot from its leader; published at the start, about every second, and at the end."""
+    """This node receives a snapshot from its leader; published at the start, about every second, and at the end."""
 
     peer: ServerId
     index: LogIndex

@@ -37,7 +37,7 @@ class Ticket(Generic[ResultT]):
     """The future result of one command.  Several tasks may wait for it, and more than once."""
 
     index: LogIndex
-    """Log index of the command, if it is committed.  0 until a leader has appended it; if that is another server, this
+    """Log index of the command, if it is committed.  0 until a leader has appended it; if that is another node, this
     takes a moment."""
     term: Term
     """Term of the leader that appended it."""
@@ -57,13 +57,13 @@ class Ticket(Generic[ResultT]):
 
     @trio.lowlevel.enable_ki_protection
     async def wait(self) -> ResultT:
-        """Wait until the command is committed and applied on this server.  Returns the state machine's result.
+        """Wait until the command is committed and applied on this node.  Returns the state machine's result.
 
         Raises ``Rejected`` if the machine refused the command, StateMachineError if it failed on it, and
         OutcomeUnknown if the leadership or the connection to the leader ended first: then the command may or may not be
         committed.
 
-        If another server led when the command was submitted, this also raises NoLeader and StorageFull: then no server
+        If another node led when the command was submitted, this also raises NoLeader and StorageFull: then no node
         has appended the command, and none ever will.
 
         Cancelled: the command is still being replicated.  You may wait again.

@@ -109,7 +109,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     def entry(self) -> Committed[Any]:
         """The log entry of the running command, with its ``time``, ``version``, ``token``, ``uuid()`` and ``random``.
 
-        The last two are the same on every server and in every replay.  They are no secret.
+        The last two are the same on every node and in every replay.  They are no secret.
 
         ``expire`` and ``switch_version`` have it too; elsewhere it raises RuntimeError.  On an instance that no node
         has, the time is 0, and the version is that of the class; a unit test may assign another ``Committed``.  There,

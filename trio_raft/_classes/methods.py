@@ -156,7 +156,7 @@ class QueryMethod(Method, Generic[P, ResultT]):
 def command(method: Callable[Concatenate[Any, P], ResultT], /) -> CommandMethod[P, ResultT]:
     """Mark a method of a ``Replicated`` class that changes the state: ``await node.propose(Stock.take("tea", 2))``.
 
-    Every server runs it, so it must be fast, and depend only on the state, its arguments and ``Replicated.entry``.
+    Every node runs it, so it must be fast, and depend only on the state, its arguments and ``Replicated.entry``.
 
     Raises TypeError for an async or generator method, for ``*args`` and ``**kwargs``, and for a parameter or a result
     without an annotation.
@@ -177,7 +177,7 @@ def query(*, quick: bool = False) -> QueryDecorator: ...
 def query(method: Any = _NO_METHOD, /, *, quick: Any = False) -> Any:
     """Mark a method of a ``Replicated`` class that only reads the state: ``await node.query(Stock.left("tea"))``.
 
-    One server runs it, on a state that includes every write that completed before.  It writes nothing to the log.  It
+    One node runs it, on a state that includes every write that completed before.  It writes nothing to the log.  It
     may raise ``NotYet`` to wait, as ``StateMachine.query`` does.
 
     ``@query(quick=True)`` declares that a query of ``ReplicatedSQLite`` reads a few rows and waits for nothing.  It

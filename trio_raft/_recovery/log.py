@@ -96,7 +96,7 @@ class LogReport:
     terms: tuple[tuple[LogIndex, Term], ...]
     """(index of the first entry, term) for each term."""
     members: dict[ServerId, Incarnation]
-    """The members with the incarnations of their data directories, as far as this server knows them."""
+    """The members with the incarnations of their data directories, as far as this node knows them."""
     configuration_index: LogIndex
     """Index of the log entry that says who they are; 0 if they are the first members."""
     members_confirmed: bool
@@ -117,7 +117,7 @@ class LogReport:
     records_checked: int | None
     """Number of records whose own checksums were checked; None if they were not."""
     quarantined_for: str = ""
-    """Why this server is quarantined; empty if it is not."""
+    """Why this node is quarantined; empty if it is not."""
     rejected: tuple[LogPosition, ...] = ()
     """The entries that ``reject_entry`` has marked."""
 

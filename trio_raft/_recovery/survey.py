@@ -46,7 +46,7 @@ class Survivor:
     node_id: ServerId
     incarnation: Incarnation
     term: Term
-    """The highest term that this server has seen; in a damaged directory, the highest that can be read."""
+    """The highest term that this member has seen; in a damaged directory, the highest that can be read."""
     voted_for: ServerId | None
     base: LogPosition
     """The position just below the first entry of the log."""
@@ -62,7 +62,7 @@ class Survivor:
     never_started: bool = False
     """Is it as ``init`` has left it?  Then its empty log is the whole history of its cluster."""
     quarantined_for: str = ""
-    """Why this server is quarantined; empty if it is not."""
+    """Why this node is quarantined; empty if it is not."""
     founders: tuple[tuple[ServerId, Incarnation], ...] = ()
     """The first members of its cluster, which tell two clusters with one id apart.  Empty if they are unknown."""
     intact: LogPosition | None = None
@@ -91,7 +91,7 @@ class Survey:
 
     @property
     def highest_term(self) -> Term:
-        """The highest term that any of the servers has seen."""
+        """The highest term that any of the members has seen."""
         return max((each.term for each in self.survivors), default=Term(0))
 
 

@@ -30,7 +30,7 @@ _CONSEQUENCES = (OutcomeUnknown, NoLeader, NotLeader, ProposalDropped)
 
 
 class LeadershipScope:
-    """One leadership of this server, for a job that only the leader may do.  Made by ``Node.leadership``."""
+    """One leadership of this node, for a job that only the leader may do.  Made by ``Node.leadership``."""
 
     def __init__(self, server: Server, leadership: Leadership, job: LeaderJob, index: LogIndex) -> None:
         self._server = server
@@ -43,7 +43,7 @@ class LeadershipScope:
 
     @property
     def token(self) -> tuple[int, int]:
-        """(term, index): a fencing token.  It is higher than that of each earlier scope, on any server.
+        """(term, index): a fencing token.  It is higher than that of each earlier scope, on any node.
 
         Send it with each request to a resource that only the leader may use.  The resource refuses a token that is
         lower than one it has seen.  Only this keeps two leaders from using it: the old one may be paused for any time
@@ -52,7 +52,7 @@ class LeadershipScope:
         return self._job.term, self._index
 
     def check(self) -> None:
-        """Raise LeadershipLost if another server may lead by now.  Never waits, and asks no other server.
+        """Raise LeadershipLost if another node may lead by now.  Never waits, and asks no other node.
 
         Call it before each step that only the leader may do.  A process that was paused, or a machine that was
         suspended, notices here that its lease has expired.  After the error this scope is cancelled, too.
@@ -72,7 +72,7 @@ class LeadershipScope:
         return LeadershipLost(self._job.term, self._job.why_over, of_command=False)
 
     async def wait_end_of_leadership(self) -> None:
-        """Wait until this server no longer leads the term of this scope.
+        """Wait until this node no longer leads the term of this scope.
 
         Raises ``trio.ClosedResourceError`` when the node is closed, and IncarnationRefused.
         """

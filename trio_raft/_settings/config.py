@@ -141,8 +141,8 @@ class Timeouts:
 
     job_end_timeout: float = attrs.field(default=5.0, converter=as_seconds_leniently)
     """A job that runs only on the leader (``Node.run_while_leading``) is cancelled when the leadership ends.  If this
-    server leads again and the job has still not ended after this time, it lets another server lead.
-    Larger: if a job hangs, no other one takes its place for longer.  Smaller: a long cleanup costs the server its
+    node leads again and the job has still not ended after this time, it lets another member lead.
+    Larger: if a job hangs, no other one takes its place for longer.  Smaller: a long cleanup costs the node its
     leadership."""
 
     close_timeout: float = attrs.field(default=2.0, converter=as_seconds_leniently)
@@ -266,7 +266,7 @@ class Limits:
     Larger: members can take more memory and descriptors."""
 
     max_strangers: int = 256
-    """Unauthenticated connections: those that are still in the handshake, and those of servers that ask to join.  Each
+    """Unauthenticated connections: those that are still in the handshake, and those of nodes that ask to join.  Each
     free place in ``max_clients`` allows one more.  Beyond that, the oldest is closed.  Each takes a few KiB, for
     ``dial_timeout`` at most.  Where this process may open few files (``ulimit -n``), a quarter of those is the limit.
     Larger: they can take more memory and descriptors.  Smaller: a flood of them can keep members out."""
@@ -426,7 +426,7 @@ def _as_authority(file: str | os.PathLike[str]) -> Path:
 
 @attrs.frozen(kw_only=True)
 class TLS:
-    """Mutual TLS: only servers with a certificate connect to each other, and it proves which member each of them is.
+    """Mutual TLS: only nodes with a certificate connect to each other, and it proves which member each of them is.
 
     A certificate belongs to a member if its subject alternative names include the member's id, alone or as the last
     part of a URI (``spiffe://example.org/shop/n1`` names n1), or the host of the member's address.  The host counts
@@ -437,8 +437,8 @@ class TLS:
     """
 
     certificate: Path = attrs.field(converter=_as_certificate, repr=shown)
-    """The certificate of this server, followed by any intermediate certificates.  It must be valid both for servers
-    and for clients, because each server connects to the others.  That of a client need only be valid for clients."""
+    """The certificate of this node, followed by any intermediate certificates.  It must be valid both for servers
+    and for clients, because each node connects to the others.  That of a client need only be valid for clients."""
     key: Path = attrs.field(converter=_as_key, repr=shown)
     """The private key of the certificate, without a password."""
     authority: Path = attrs.field(converter=_as_authority, repr=shown)
@@ -479,27 +479,27 @@ class TLS:
 class Config:
     """The settings of one node.
 
-    A new cluster: ``members`` names all servers that form it at its first start, including this one, with their
+    A new cluster: ``members`` names all nodes that form it at its first start, including this one, with their
     addresses.  The ids must be the same on every member.  After the first start the data directory says who belongs to
     the cluster, and ``members`` only gives addresses, which may change.
 
-    A new server for an existing cluster: ``join`` names addresses of members, and ``address`` that of this server.
+    A new node for an existing cluster: ``join`` names addresses of members, and ``address`` that of this node.
     """
 
     node_id: ServerId = attrs.field(converter=ServerId)
-    """The name of this server.  Without ``join``, it must be a key of ``members``."""
+    """The name of this member.  Without ``join``, it must be a key of ``members``."""
     cluster_id: str
-    """The name of the cluster; servers of different clusters refuse each other."""
+    """The name of the cluster; nodes of different clusters refuse each other."""
     members: Mapping[ServerId, str] = attrs.field(factory=dict[ServerId, str], converter=_by_server_id)
     """Id → ``host:port`` at which the other members reach it."""
     address: str = ""
-    """``host:port`` at which the other members reach this server; if empty, its own address in ``members``."""
+    """``host:port`` at which the other members reach this node; if empty, its own address in ``members``."""
     join: Sequence[str] = attrs.field(default=(), converter=_as_addresses)
-    """``host:port`` of some members of an existing cluster.  With an empty data directory, this server asks them to be
+    """``host:port`` of some members of an existing cluster.  With an empty data directory, this node asks them to be
     added, and never begins a cluster of its own."""
     admission: str = "manual"
-    """``manual``: a new server is added when ``add_member`` names it.  ``automatic``: a leader with this setting adds
-    every server that asks: as a voter while there are fewer than ``automatic_voters``, and then as a learner."""
+    """``manual``: a new member is added when ``add_member`` names it.  ``automatic``: a leader with this setting adds
+    every node that asks: as a voter while there are fewer than ``automatic_voters``, and then as a learner."""
     automatic_voters: int = 3
     """See ``admission``."""
     data_directory: Path = attrs.field(converter=_as_directory)
@@ -509,9 +509,9 @@ class Config:
     """``host:port`` on which this node listens; if empty, its own address in ``members``."""
     forwarding: bool = True
     """Pass calls that only the leader can serve on to the leader.  If False, they raise NotLeader on every other
-    server, at once, and your program routes its requests itself."""
+    node, at once, and your program routes its requests itself."""
     max_clients: int = 0
-    """How many programs outside the cluster may be connected to this server at once (``open_client``).  0: none, so
+    """How many programs outside the cluster may be connected to this node at once (``open_client``).  0: none, so
     that only your own program decides who may write.  Each takes some KiB, and up to ``limits.max_frame_body`` bytes
     for the calls that it has in flight.  Three quarters of ``ulimit -n``, less 64, are the limit if that is lower."""
     inline_writes: bool = False
@@ -606,7 +606,7 @@ class Config:
 
     @property
     def own_address(self) -> str:
-        """``host:port`` at which the other members reach this server."""
+        """``host:port`` at which the other members reach this node."""
         return self.address or self.members.get(self.node_id, "")
 
     @property

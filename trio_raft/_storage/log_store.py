@@ -73,7 +73,7 @@ MARGIN_BYTES = 64 << 10
 
 
 class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
-    """The log of one server, in a data directory.
+    """The log of one node, in a data directory.
 
     ``segment_bytes`` is the size of each new file; existing files keep theirs.  ``longest_batch`` is the largest number
     of bytes of entries that one write may contain; None: as many as fit into a segment.  A store can be opened once.

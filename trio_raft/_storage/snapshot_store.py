@@ -59,7 +59,7 @@ Publish = Callable[[GrowingFile, StoredSnapshot], None]
 
 
 class FileSnapshotStore(SnapshotStore):
-    """The snapshots of one server, in its data directory.
+    """The snapshots of one node, in its data directory.
 
     ``log_store`` is the log store in the same directory.  A thread that writes or removes a snapshot keeps its lock
     until the thread returns; one that reads does not.

@@ -48,9 +48,9 @@ def _sorted_servers(servers: tuple[ServerId, ...]) -> tuple[ServerId, ...]:
 
 @attrs.frozen
 class Configuration:
-    """The members of the cluster.  Raises ValueError if a server occurs twice, and for learners without a voter.
+    """The members of the cluster.  Raises ValueError if a member occurs twice, and for learners without a voter.
 
-    ``Configuration()`` has no members and never a quorum.  A server that does not know its cluster yet has it.
+    ``Configuration()`` has no members and never a quorum.  A node that does not know its cluster yet has it.
     """
 
     voters: tuple[ServerId, ...] = attrs.field(default=(), converter=_sorted_servers)
@@ -88,7 +88,7 @@ class Configuration:
 
     @property
     def members(self) -> tuple[ServerId, ...]:
-        """Voters and learners, sorted: all servers that receive the log."""
+        """Voters and learners, sorted: all nodes that receive the log."""
         return _sorted_servers(tuple({*self.voters, *self.old_voters, *self.learners}))
 
     @property
@@ -97,15 +97,15 @@ class Configuration:
         return bool(self.old_voters)
 
     def is_voter(self, server: ServerId) -> bool:
-        """True if the server belongs to any set of voters."""
+        """True if the member belongs to any set of voters."""
         return server in self.voters or server in self.old_voters
 
     def names(self, server: ServerId, incarnation: Incarnation) -> bool:
-        """Is the server with this data directory a member?  The first configuration may not know the directories."""
+        """Is the node with this data directory a member?  The first configuration may not know the directories."""
         return server in self.members and self.incarnations.get(server, incarnation) == incarnation
 
     def is_quorum(self, servers: Container[ServerId]) -> bool:
-        """True if these servers contain a majority of every set of voters.  Other servers are ignored."""
+        """True if these nodes contain a majority of every set of voters.  Other nodes are ignored."""
         return all(2 * sum(voter in servers for voter in voters) > len(voters) for voters in self.voter_sets)
 
     def quorum_value(self, values: Mapping[ServerId, Value]) -> Value | None:

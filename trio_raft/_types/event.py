@@ -29,7 +29,7 @@ class Event:
 
 @attrs.frozen
 class CertificateExpires(Event, subsystem="transport", level=logging.WARNING):
-    """The certificate of this server, or that of a CA in its chain, expires soon, or has expired.
+    """The certificate of this node, or that of a CA in its chain, expires soon, or has expired.
 
     Published when a quarter of its lifetime is left, or 20 days if that is less; again at a tenth, or 3 days if that is
     less; and when it has expired.
@@ -39,7 +39,7 @@ class CertificateExpires(Event, subsystem="transport", level=logging.WARNING):
     """Date and time in UTC."""
     expired: bool
     authority: str = ""
-    """The subject and the file of the CA's certificate that expires; empty if it is this server's own."""
+    """The subject and the file of the CA's certificate that expires; empty if it is this node's own."""
 
     def __str__(self) -> str:
         which = f"the certificate of its CA {self.authority}" if self.authority else "its certificate"

@@ -100,7 +100,7 @@ class Ticket(Generic[ResultT]):
 
 
 class LeadershipScope:
-    """One leadership of this server: see ``trio_raft.LeadershipScope``."""
+    """One leadership of this node: see ``trio_raft.LeadershipScope``."""
 
     def __init__(self, portal: Portal, inner: "trio_raft.LeadershipScope") -> None:
         self._portal = portal
@@ -117,18 +117,18 @@ class LeadershipScope:
         return self._inner.is_over
 
     def check(self) -> None:
-        """Raise LeadershipLost if another server may lead by now.  Call it after anything that blocked your loop."""
+        """Raise LeadershipLost if another node may lead by now.  Call it after anything that blocked your loop."""
         if self._inner.is_over:
             raise self._inner.lost()
         self._portal.call_now(self._inner.check)
 
     async def wait_end_of_leadership(self) -> None:
-        """Wait until this server no longer leads the term of this scope."""
+        """Wait until this node no longer leads the term of this scope."""
         await self._portal.call(self._inner.wait_end_of_leadership)
 
 
 class Node(Generic[MachineT_co]):
-    """One server of a cluster.  Created by ``open_node``.  ``trio_raft.Node`` describes each call.
+    """One node of a cluster.  Created by ``open_node``.  ``trio_raft.Node`` describes each call.
 
     ``members`` and the methods that are not async block for one turn of the node's event loop.  There is no
     ``machine``, because another thread changes it: use ``read``.
@@ -147,7 +147,7 @@ class Node(Generic[MachineT_co]):
 
     @property
     def node_id(self) -> trio_raft.ServerId:
-        """The id of this server."""
+        """The id of this member."""
         return self._inner.node_id
 
     @property
@@ -157,12 +157,12 @@ class Node(Generic[MachineT_co]):
 
     @property
     def leader(self) -> trio_raft.ServerId | None:
-        """The id of the leader, if this server knows one."""
+        """The id of the leader, if this node knows one."""
         return self._inner.leader
 
     @property
     def leader_address(self) -> str | None:
-        """The address at which other servers reach the leader, if it is known."""
+        """The address at which other members reach the leader, if it is known."""
         return self._inner.leader_address
 
     @property
@@ -177,7 +177,7 @@ class Node(Generic[MachineT_co]):
 
     @property
     def last_applied(self) -> trio_raft.LogIndex:
-        """The highest log index that this server has applied."""
+        """The highest log index that this node has applied."""
         return self._inner.last_applied
 
     @property
@@ -186,7 +186,7 @@ class Node(Generic[MachineT_co]):
         return self._portal.call_now(lambda: self._inner.members)
 
     def statistics(self) -> "trio_raft.Statistics":
-        """The state of this server at this moment."""
+        """The state of this node at this moment."""
         return self._portal.call_now(self._inner.statistics)
 
     async def status(self) -> "trio_raft.ClusterStatus":
@@ -301,11 +301,11 @@ class Node(Generic[MachineT_co]):
         return await self._call(self._inner.read_index)
 
     async def verify_leader(self) -> trio_raft.ServerId:
-        """Return the id of a server that still led after the call began."""
+        """Return the id of a member that still led after the call began."""
         return await self._call(self._inner.verify_leader)
 
     async def barrier(self) -> None:
-        """Return once this server's state includes every write that completed before this call."""
+        """Return once this node's state includes every write that completed before this call."""
         await self._call(self._inner.barrier)
 
     @overload
@@ -338,15 +338,15 @@ class Node(Generic[MachineT_co]):
     async def add_member(
         self, member: str, address: str, *, voter: bool = True, expected_index: int | None = None
     ) -> None:
-        """Add a server to the cluster, or change its role."""
+        """Add a member to the cluster, or change its role."""
         await self._call(partial(self._inner.add_member, member, address, voter=voter, expected_index=expected_index))
 
     async def remove_member(self, member: str, *, expected_index: int | None = None) -> None:
-        """Remove a server from the cluster."""
+        """Remove a member from the cluster."""
         await self._call(partial(self._inner.remove_member, member, expected_index=expected_index))
 
     async def replace_member(self, old: str, new: str, address: str, *, expected_index: int | None = None) -> None:
-        """Put another server in the place of a member."""
+        """Put another node in the place of a member."""
         await self._call(partial(self._inner.replace_member, old, new, address, expected_index=expected_index))
 
     async def change_members(self, voters: Mapping[str, str], *, expected_index: int | None = None) -> None:
@@ -356,17 +356,17 @@ class Node(Generic[MachineT_co]):
     # ------------------------------------------------------------------------------------ leadership
 
     async def run_while_leading(self, job: Callable[[LeadershipScope], Awaitable[object]]) -> None:
-        """Run ``job(leadership)`` in this task during each leadership of this server.  Never returns."""
+        """Run ``job(leadership)`` in this task during each leadership of this node.  Never returns."""
         await run_while_leading(self.leadership, job)
 
     @asynccontextmanager
     async def leadership(self) -> AsyncIterator[LeadershipScope]:
-        """Wait until this server leads, and run a block.  It is cancelled when the leadership ends."""
+        """Wait until this node leads, and run a block.  It is cancelled when the leadership ends."""
         async with self._portal.enter(self._inner.leadership) as scope:
             yield LeadershipScope(self._portal, scope)
 
     async def transfer_leadership(self, to: str | None = None) -> trio_raft.ServerId:
-        """Let another server lead, and return its id."""
+        """Let another member lead, and return its id."""
         return await self._call(self._inner.transfer_leadership, to)
 
     async def step_down(self) -> None:
@@ -376,15 +376,15 @@ class Node(Generic[MachineT_co]):
     # ------------------------------------------------------------------------------------ snapshots and waits
 
     async def snapshot(self) -> StoredSnapshot:
-        """Take a snapshot of this server's state now, and compact its log."""
+        """Take a snapshot of this node's state now, and compact its log."""
         return await self._call(self._inner.snapshot)
 
     async def wait_leader(self) -> trio_raft.ServerId:
-        """Wait until this server knows a leader, and return its id."""
+        """Wait until this node knows a leader, and return its id."""
         return await self._call(self._inner.wait_leader)
 
     async def wait_applied(self, index: trio_raft.LogIndex) -> None:
-        """Wait until this server has applied ``index``."""
+        """Wait until this node has applied ``index``."""
         await self._call(self._inner.wait_applied, index)
 
     async def wait_for(self, predicate: "Callable[[trio_raft.Node[MachineT_co]], bool]") -> None:

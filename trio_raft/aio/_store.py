@@ -77,7 +77,7 @@ class Store(Generic[OwnT_co]):
         self._call = portal.call
         self._inner, self._own = inner, inner._own  # noqa: SLF001
         self.node = None if inner.node is None else Node(portal, inner.node)
-        """The server in this program.  None for a client."""
+        """The node in this program.  None for a client."""
 
     @property
     def why_not_connected(self) -> str:

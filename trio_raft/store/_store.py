@@ -120,7 +120,7 @@ class Store(Generic[OwnT_co]):
         self._process = Process(holding.calls.nursery)
         self._groups = LockGroups(holding)
         self.node = None if isinstance(source, Client) else source
-        """The server in this program, for example to add members.  None for a client."""
+        """The node in this program, for example to add members.  None for a client."""
 
     @property
     def why_not_connected(self) -> str:

@@ -22,7 +22,7 @@ from trio_raft.sync._caller import Caller, InJob, JobCalls
 
 
 class LeadershipScope:
-    """One leadership of this server: see ``trio_raft.LeadershipScope``.  Any thread may use it."""
+    """One leadership of this node: see ``trio_raft.LeadershipScope``.  Any thread may use it."""
 
     def __init__(self, caller: Caller, inner: "trio_raft.LeadershipScope", in_job: InJob) -> None:
         self._caller = caller
@@ -40,7 +40,7 @@ class LeadershipScope:
         return self._inner.is_over or self._caller.is_forked
 
     def check(self) -> None:
-        """Raise LeadershipLost if another server may lead by now.  Call it before each step of the job."""
+        """Raise LeadershipLost if another node may lead by now.  Call it before each step of the job."""
         with self._lost_if_closed():
             self._caller.now(self._inner.check)
 
@@ -52,7 +52,7 @@ class LeadershipScope:
             self._caller.ask(None, partial(self._in_job, pause))
 
     def wait_end_of_leadership(self, *, timeout: Duration | None = None) -> None:
-        """Wait until this server no longer leads the term of this scope.  Inside the block, raises LeadershipLost."""
+        """Wait until this node no longer leads the term of this scope.  Inside the block, raises LeadershipLost."""
         self._caller.wait(timeout, self._inner.wait_end_of_leadership, is_ready=lambda: self._inner.is_over)
 
     @contextmanager

@@ -41,7 +41,7 @@ _RELOADERS = {"WERKZEUG_RUN_MAIN": "flask run --no-reload", "RUN_MAIN": "manage.
 
 
 class Node(Generic[MachineT_co]):
-    """One server of a cluster.  Created by ``open_node``.  ``trio_raft.Node`` describes each call.
+    """One node of a cluster.  Created by ``open_node``.  ``trio_raft.Node`` describes each call.
 
     Many threads may use one node.  There is no ``machine``, because the node's thread changes it: use ``read``.
 
@@ -77,7 +77,7 @@ class Node(Generic[MachineT_co]):
 
     @property
     def node_id(self) -> trio_raft.ServerId:
-        """The id of this server."""
+        """The id of this member."""
         return self._inner.node_id
 
     @property
@@ -87,12 +87,12 @@ class Node(Generic[MachineT_co]):
 
     @property
     def leader(self) -> trio_raft.ServerId | None:
-        """The id of the leader, if this server knows one."""
+        """The id of the leader, if this node knows one."""
         return self._inner.leader
 
     @property
     def leader_address(self) -> str | None:
-        """The address at which other servers reach the leader, if it is known."""
+        """The address at which other members reach the leader, if it is known."""
         return self._inner.leader_address
 
     @property
@@ -107,7 +107,7 @@ class Node(Generic[MachineT_co]):
 
     @property
     def last_applied(self) -> trio_raft.LogIndex:
-        """The highest log index that this server has applied."""
+        """The highest log index that this node has applied."""
         return self._inner.last_applied
 
     @property
@@ -116,7 +116,7 @@ class Node(Generic[MachineT_co]):
         return self._caller.now(lambda: self._inner.members)
 
     def statistics(self) -> "trio_raft.Statistics":
-        """The state of this server at this moment."""
+        """The state of this node at this moment."""
         return self._caller.now(self._inner.statistics)
 
     def status(self, *, timeout: Duration | None = None) -> "trio_raft.ClusterStatus":
@@ -260,11 +260,11 @@ class Node(Generic[MachineT_co]):
         return self._caller.ask(timeout, self._inner.read_index)
 
     def verify_leader(self, *, timeout: Duration | None = None) -> trio_raft.ServerId:
-        """Return the id of a server that still led after the call began."""
+        """Return the id of a member that still led after the call began."""
         return self._caller.ask(timeout, self._inner.verify_leader)
 
     def barrier(self, *, timeout: Duration | None = None) -> None:
-        """Return once this server's state includes every write that completed before this call."""
+        """Return once this node's state includes every write that completed before this call."""
         self._caller.ask(timeout, self._inner.barrier)
 
     @overload
@@ -317,18 +317,18 @@ class Node(Generic[MachineT_co]):
         expected_index: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Add a server to the cluster, or change its role.  After a timeout, this may still happen."""
+        """Add a member to the cluster, or change its role.  After a timeout, this may still happen."""
         add = partial(self._inner.add_member, member, address, voter=voter, expected_index=expected_index)
         self._change(timeout, add)
 
     def remove_member(self, member: str, *, expected_index: int | None = None, timeout: Duration | None = None) -> None:
-        """Remove a server from the cluster.  After a timeout, this may still happen."""
+        """Remove a member from the cluster.  After a timeout, this may still happen."""
         self._change(timeout, partial(self._inner.remove_member, member, expected_index=expected_index))
 
     def replace_member(
         self, old: str, new: str, address: str, *, expected_index: int | None = None, timeout: Duration | None = None
     ) -> None:
-        """Put another server in the place of a member.  After a timeout, this may still happen."""
+        """Put another node in the place of a member.  After a timeout, this may still happen."""
         self._change(timeout, partial(self._inner.replace_member, old, new, address, expected_index=expected_index))
 
     def change_members(
@@ -343,7 +343,7 @@ class Node(Generic[MachineT_co]):
     # ------------------------------------------------------------------------------------ leadership
 
     def run_while_leading(self, job: Callable[[LeadershipScope], object]) -> None:
-        """Run ``job(leadership)`` in this thread during each leadership of this server: see ``leadership``.
+        """Run ``job(leadership)`` in this thread during each leadership of this node: see ``leadership``.
 
         Returns when the node is closed.  Raises what the job raises, except errors that only say that the leadership
         has ended; and ``trio.ClosedResourceError`` if the node has failed.
@@ -356,7 +356,7 @@ class Node(Generic[MachineT_co]):
                 raise
 
     def leadership(self, *, timeout: Duration | None = None) -> AbstractContextManager[LeadershipScope]:
-        """Wait until this server leads, and run a block.  ``timeout`` is for the wait.
+        """Wait until this node leads, and run a block.  ``timeout`` is for the wait.
 
         A thread cannot be cancelled.  Instead, once the leadership is over, these raise LeadershipLost: ``check`` and
         ``sleep`` of the scope, this thread's calls of the node that wait, and the end of the block.
@@ -364,7 +364,7 @@ class Node(Generic[MachineT_co]):
         return hold_leadership(self._caller, self._inner, timeout)
 
     def transfer_leadership(self, to: str | None = None, *, timeout: Duration | None = None) -> trio_raft.ServerId:
-        """Let another server lead, and return its id.  After a timeout, this may still happen."""
+        """Let another member lead, and return its id.  After a timeout, this may still happen."""
         return self._change(timeout, partial(self._inner.transfer_leadership, to))
 
     def step_down(self, *, timeout: Duration | None = None) -> None:
@@ -374,17 +374,17 @@ class Node(Generic[MachineT_co]):
     # ------------------------------------------------------------------------------------ snapshots and waits
 
     def snapshot(self, *, timeout: Duration | None = None) -> StoredSnapshot:
-        """Take a snapshot of this server's state now, and compact its log."""
+        """Take a snapshot of this node's state now, and compact its log."""
         return self._caller.wait(timeout, self._inner.snapshot)
 
     def wait_leader(self, *, timeout: Duration | None = None) -> trio_raft.ServerId:
-        """Wait until this server knows a leader, and return its id.  Its TimeoutError says why there is none."""
+        """Wait until this node knows a leader, and return its id.  Its TimeoutError says why there is none."""
         if seconds_of(timeout) == 0 and self.leader is not None:
             timeout = ANSWER_SECONDS
         return self._caller.ask(timeout, self._inner.wait_leader)
 
     def wait_applied(self, index: trio_raft.LogIndex, *, timeout: Duration | None = None) -> None:
-        """Wait until this server has applied ``index``."""
+        """Wait until this node has applied ``index``."""
         inner = self._inner
         self._caller.wait(timeout, partial(inner.wait_applied, index), is_ready=lambda: inner.last_applied >= index)
 

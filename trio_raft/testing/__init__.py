@@ -39,7 +39,7 @@ What a test can do to the cluster:
 ``await cluster.kill("n1")``                       SIGKILL: the process ends, everything written stays
 ``await cluster.start("n1")``                      start a member that is down
 ``await cluster.restart("n1", disk="wiped")``      crash, then start with an empty disk, an old copy, or the same disk
-``await cluster.start_new()``                      one more server, which joins when a leader calls ``add_member``
+``await cluster.start_new()``                      one more node, which joins when a leader calls ``add_member``
 ``await cluster.deploy(NewCounter, "n1")``         kill and start members with another class, in turn; or ``orderly``
 ``cluster.reject("n1", index=4, term=1)``          ``trio-raft reject`` on the disk of a member that is down
 ``cluster.pause("n1")``, ``resume``                SIGSTOP and SIGCONT

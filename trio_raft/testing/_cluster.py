@@ -85,7 +85,7 @@ class Cluster(Generic[MachineT_co]):
         self.settings = settings
         self.seed = settings.seed
         self.ids: tuple[str, ...] = settings.ids
-        """All servers, up or down, also those that joined later or were removed."""
+        """All members, up or down, also those that joined later or were removed."""
         self.clock: Clock = VirtualClock()
         """Virtual time of the run, without the drift of the members' clocks."""
         self.network = MemoryNetwork(latency=settings.link, generator=divide(settings.seed, "network"))
@@ -223,7 +223,7 @@ class Cluster(Generic[MachineT_co]):
             self._drop_storage(member)
 
     async def start_new(self, *, address: str = "") -> str:
-        """Start one more server, with an empty disk, and return its id.  It asks to join the cluster.
+        """Start one more node, with an empty disk, and return its id.  It asks to join the cluster.
 
         It is no member before the leader has added it: ``await leader.add_member(new, f"{new}:1")``.  It listens at
         ``address`` instead, if that is given: for example at that of a member that is down.
@@ -314,7 +314,7 @@ class Cluster(Generic[MachineT_co]):
 
         ``machine`` is as for ``running_cluster``.  Each member is killed, or with ``orderly`` closed as by
         ``Node.aclose`` unless it is paused or still starts.  Then it is started on its disk and its own storage.  One
-        that is down stays down, and gets the machine at its next start.  Servers and clients that are created from now
+        that is down stays down, and gets the machine at its next start.  Members and clients that are created from now
         on get it, too.
 
         After each member, this waits until all have caught up, and have switched to a version that all can run.  Faults
@@ -576,7 +576,7 @@ class Cluster(Generic[MachineT_co]):
 
     @property
     def configuration(self) -> Configuration:
-        """The newest configuration that any server has committed."""
+        """The newest configuration that any member has committed."""
         return self.invariants.truth.committed[-1].configuration or Configuration(self._founders)
 
     def note_returned(self) -> None:
@@ -591,7 +591,7 @@ class Cluster(Generic[MachineT_co]):
                 member.disk_damage = ""
 
     def can_lose(self, victim: str, *others: str) -> bool:
-        """Whether a majority of intact disks would be left if these servers lost their disks now.
+        """Whether a majority of intact disks would be left if these members lost their disks now.
 
         This must hold for the newest committed configuration and for all later ones, since each may win.
         """

@@ -51,7 +51,7 @@ class PeerStatistics:
     entries_sent: int
     bytes_sent: int
     failures: int
-    """Failed attempts to replicate to it since this server became leader."""
+    """Failed attempts to replicate to it since this node became leader."""
     snapshot: TransferStatistics | None
     """The snapshot that is being sent to it, or None."""
     lost_data: bool
@@ -80,14 +80,14 @@ class SnapshotStatistics:
 
 @attrs.frozen
 class Statistics:
-    """The state of one server at one moment."""
+    """The state of one node at one moment."""
 
     node_id: ServerId
     role: str
     """``follower``, ``candidate`` or ``leader``."""
     term: Term
     leader: ServerId | None
-    """None if this server knows no leader."""
+    """None if this node knows no leader."""
     commit_index: LogIndex
     last_applied: LogIndex
     first_index: LogIndex
@@ -95,7 +95,7 @@ class Statistics:
     last_index: LogIndex
     """Last index of the log."""
     durable_index: LogIndex
-    """Last index that is on this server's disk."""
+    """Last index that is on this node's disk."""
     configuration_index: LogIndex
     """Index of the log entry that says who the members are, committed or not; 0 for the first members."""
     pending_proposals: int
@@ -103,9 +103,9 @@ class Statistics:
     pending_bytes: int
     """Size of these commands in the log."""
     clients: int
-    """Programs outside the cluster that are connected to this server (``Config.max_clients``)."""
+    """Programs outside the cluster that are connected to this node (``Config.max_clients``)."""
     leader_contact_age: float | None
-    """Seconds since this server heard a leader.  None if it has heard none since it started or last led."""
+    """Seconds since this node heard a leader.  None if it has heard none since it started or last led."""
     why_no_leader: str
     """Why there is no leader, in words for people.  Empty if one is known."""
     bootstrap_missing: tuple[ServerId, ...]
@@ -114,18 +114,18 @@ class Statistics:
     """Writes to disk."""
     snapshots: SnapshotStatistics
     peers: Mapping[ServerId, PeerStatistics]
-    """By follower.  Empty unless this server leads."""
+    """By follower.  Empty unless this node leads."""
     timings: Mapping[str, Histogram] = attrs.field(factory=dict[str, Histogram])
     """Since the start.  ``fsync``: each durable write.  ``apply``: each batch of entries.  ``commit``: on a leader,
     from appending an entry to its commit, for the first entry after each such measurement."""
     leader_changes: int = 0
-    """Leader changes that this server has seen since its start."""
+    """Leader changes that this node has seen since its start."""
     failed_proposals: int = 0
     """Commands that found no leader, met a full disk, or lost their outcome.  A session's retries count each."""
     diverged: Mapping[ServerId, LogIndex] = attrs.field(factory=dict[ServerId, LogIndex])
-    """Members whose state differed when this server last compared them, with the index.  The leader does so."""
+    """Members whose state differed when this node last compared them, with the index.  The leader does so."""
     certificate_expires: float | None = None
-    """The earliest expiry in this server's certificate chain, in seconds since 1970.  None without TLS."""
+    """The earliest expiry in this node's certificate chain, in seconds since 1970.  None without TLS."""
     cluster_id: str = ""
     disk_full: bool = False
     """True while the disk has no free space for the log, or the node waits for file descriptors."""
@@ -138,7 +138,7 @@ class Statistics:
     figures: tuple[Figure, ...] = ()
     """Of ``StateMachine.status_figures``.  Empty during a restore, and while a new leader replays its log."""
     usage: tuple[ClientUsage, ...] = ()
-    """The connections and watches of this server's clients, by namespace.  Empty if it serves none."""
+    """The connections and watches of this node's clients, by namespace.  Empty if it serves none."""
 
 
 def take_statistics(

@@ -403,11 +403,11 @@ def _require_leadership(server: Server) -> Leadership:
 
 @attrs.frozen
 class Member:
-    """One member of the cluster, as this server knows it."""
+    """One member of the cluster, as this node knows it."""
 
     id: ServerId
     address: str
-    """``host:port`` at which the other members reach it; empty if this server does not know it."""
+    """``host:port`` at which the other members reach it; empty if this node does not know it."""
     role: str
     """``voter``, ``learner``, or ``joining`` for a learner that becomes a voter when it has caught up."""
     match_index: LogIndex | None

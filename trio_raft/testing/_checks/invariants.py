@@ -162,7 +162,7 @@ class Invariants:
         return self._shared.truth
 
     def later_configurations(self) -> list[Configuration]:
-        """All configurations in the log of any server, in memory or on its disk, that are not committed."""
+        """All configurations in the log of any member, in memory or on its disk, that are not committed."""
         last = self.truth.committed[-1]
         found: dict[int, Configuration] = {}
         for observed in self._shared.servers.values():
@@ -176,7 +176,7 @@ class Invariants:
     # ------------------------------------------------------------------------------------ lives
 
     def observe(self, node_id: str, source: DurableSource) -> Callable[[Server], None]:
-        """A function for ``Environment.observe`` that watches the next life of this server, with ``source`` as its
+        """A function for ``Environment.observe`` that watches the next life of this member, with ``source`` as its
         disk."""
         return partial(self._begin_guarded, node_id, source)
 
@@ -216,11 +216,11 @@ class Invariants:
             _around(node, "_call_reader", fence.around_read)
 
     def observed(self, node_id: str) -> ObservedServer:
-        """What is known about this server, across all its lives."""
+        """What is known about this member, across all its lives."""
         return self._shared.servers.setdefault(ServerId(node_id), ObservedServer(ServerId(node_id)))
 
     def disk_replaced(self, node_id: str) -> None:
-        """A fault replaced this server's disk.  Its old content is not expected any more."""
+        """A fault replaced this member's disk.  Its old content is not expected any more."""
         observed = self.observed(node_id)
         if observed.durable_states:
             observed.durable_states[-1].refresh()
@@ -228,7 +228,7 @@ class Invariants:
         self.trace.note(node_id, "its disk is replaced")
 
     def life_ended(self, node_id: str) -> None:
-        """This server loses power now.  Nothing that its tasks still do reaches another server."""
+        """This node loses power now.  Nothing that its tasks still do reaches another node."""
         observed = self.observed(node_id)
         if observed.life is not None and not observed.life.has_ended:
             observed.life.has_ended = True
@@ -242,7 +242,7 @@ class Invariants:
         self._machines.pop(node_id, None)
 
     def node_closed(self, node_id: str) -> None:
-        """All tasks of this server have ended.  Now each of its proposals must have an outcome."""
+        """All tasks of this node have ended.  Now each of its proposals must have an outcome."""
         self.life_ended(node_id)
         life = self.observed(node_id).life
         if life is not None:
@@ -251,7 +251,7 @@ class Invariants:
     # ------------------------------------------------------------------------------------ messages
 
     def watch_send(self, node_id: str, message: Message, receiver: str = "") -> None:
-        """This server is about to send a message.  ``receiver`` is empty for an answer."""
+        """This node is about to send a message.  ``receiver`` is empty for an answer."""
         observed = self.observed(node_id)
         life = observed.life
         if life is not None and not life.has_ended:
@@ -266,7 +266,7 @@ class Invariants:
     # ------------------------------------------------------------------------------------ state machines
 
     def watch_machine(self, node_id: str, machine: StateMachine[Any, Any]) -> None:
-        """Check what the state machine of this server's next life receives.  Call it before the node starts."""
+        """Check what the state machine of this member's next life receives.  Call it before the node starts."""
         self._machines[node_id] = machine
         original, snapshot, restore = machine.apply, machine.snapshot, machine.restore
         # Not before the first command: the start of the node reports a machine that declares no type.

@@ -255,7 +255,7 @@ class LogStoreConformance:
         expect_log(found, LogModel())
 
     def test_belongs_to_one_server(self, make_store: MakeStore) -> None:
-        """The storage of another server or cluster is refused, and stays unchanged."""
+        """The storage of another member or cluster is refused, and stays unchanged."""
         write_log(make_store, [append_range(1, 2, term=1)])
         for identity in (identity_of(node_id="n9"), identity_of(cluster_id="another")):
             store = make_store()

@@ -48,7 +48,7 @@ class Trace:
         """Number of lines so far, including those that were not kept."""
 
     def note(self, who: str, what: str) -> None:
-        """Add a line.  ``who`` is a server, a client, or "sim" for the simulation itself."""
+        """Add a line.  ``who`` is a member, a client, or "sim" for the simulation itself."""
         line = f"{self._now():12.6f} {who:<4} {what}"
         self._lines.append(line)
         self._hash.update(line.encode())
