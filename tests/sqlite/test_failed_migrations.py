@@ -59,7 +59,7 @@ async def test_the_old_version_stays_until_the_operator_asks_again(raft_cluster)
         version, problems = await settled(cluster)
         assert version == 2
         assert "migration 2 failed: UNIQUE constraint failed: users.email" in problems["migration_failed"].text
-        follower = next(node for node in cluster.nodes.values() if node is not cluster.leader)
+        follower = next(node for node in cluster.nodes.values() if node is not cluster.leader())
         with pytest.raises(ValueError, match=r"UNIQUE constraint failed.* run trio-raft migrate"):
             await follower.migrate()
 

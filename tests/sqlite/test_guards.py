@@ -7,6 +7,7 @@ import pytest
 import trio
 
 import trio_raft
+from trio_raft._server.core.rejected_entries import RejectedEntries
 from trio_raft.testing import MachineCheckFailed, check_machine
 
 TABLE = """
@@ -183,15 +184,21 @@ def test_check_machine_names_the_missing_guard():
 
 
 @pytest.mark.slow
-async def test_a_member_without_the_guard_waits_until_it_has_it(raft_cluster):
+async def test_a_member_without_the_guard_waits_until_it_has_it(raft_cluster, monkeypatch):
+    # A simulated member has no directory to run that command on.
+    monkeypatch.setattr(RejectedEntries, "command_for", lambda _, index, term: f"reject {index} of term {term}")
     async with raft_cluster(Old) as cluster:
         await (await cluster.wait_leader()).propose(Old.add("before"))
+        await trio.sleep(1)
         cluster.expect_divergence()
-        upgraded = next(name for name, node in cluster.nodes.items() if node is not cluster.leader)
+        upgraded = next(name for name, node in cluster.nodes.items() if node is not cluster.leader())
         await cluster.deploy(Unguarded, upgraded)
-        await (await cluster.wait_leader()).propose(Old.add("during"))
+        ticket = await (await cluster.wait_leader()).submit(Old.add("during"))
+        await ticket.wait()
         with trio.move_on_after(10), pytest.raises(trio_raft.RaftError):
             await cluster.nodes[upgraded].query(Old.titles())
+        [fenced] = [each for each in (await cluster.leader().status()).problems if each.code == "fenced"]
+        assert fenced.remedy.endswith(f"reject {ticket.index} of term {ticket.term}")
         await cluster.deploy(Guarded)
         for node in cluster.nodes.values():
             assert await node.query(Old.titles()) == ["first", "before", "during"]

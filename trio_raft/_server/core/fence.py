@@ -95,11 +95,13 @@ class Fence:
             if index:
                 self._server.events.publish_finding(Fenced(self.reason, self.remedy))
 
-    def halt(self, error: CannotApply) -> None:
-        """Nothing is saved, because the next start meets the same entry."""
+    def halt(self, error: CannotApply, reject_command: str) -> None:
+        """Nothing is saved, because the next start meets the same entry.  ``reject_command`` may be empty."""
         self.is_halted = True
         self.reason = error.problem
         self.remedy = error.remedy
+        if reject_command:
+            self.remedy += f". So does this, with the member stopped: {reject_command}"
         self._server.note_fence_changed()
         self._server.events.publish(Fenced(self.reason, self.remedy))
 

@@ -579,7 +579,7 @@ class Applier(Generic[CommandT, ResultT]):
         leadership = server.leadership
         if outcomes and isinstance(problem := outcomes[-1][1], CannotApply) and not server.is_alone:
             del outcomes[-1]
-            server.fence.halt(problem)
+            server.fence.halt(problem, server.rejected.command_for(applied + len(outcomes) + 1, term))
         for index, (record, outcome) in enumerate(zip(records, outcomes, strict=False), start=applied + 1):
             ticket = leadership.tickets.get(LogIndex(index)) if leadership is not None else None
             if ticket is not None and ticket.term != term:
