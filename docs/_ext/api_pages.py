@@ -7,13 +7,14 @@ documents only those; ``:module:`` then adds the module's own docstring.
 import contextlib
 import re
 from collections.abc import Iterator
-from typing import ClassVar
+from typing import ClassVar, NewType
 
 from docutils import nodes
 from docutils.parsers.rst import directives
 from public_names import exports, homes
 from sphinx.application import Sphinx
 from sphinx.environment import BuildEnvironment
+from sphinx.pycode import ModuleAnalyzer
 from sphinx.util import logging
 from sphinx.util.docutils import SphinxDirective
 from sphinx.util.typing import ExtensionMetadata, OptionSpec
@@ -79,6 +80,12 @@ def show_call_maker(
     return parameters, f"~collections.abc.Callable[P, ~trio_raft.{found[1]}[ResultT]]"
 
 
+def describe_new_type(_app: Sphinx, _kind: str, _name: str, value: object, _options: object, lines: list[str]) -> None:
+    """Under the name that exports it, autodoc finds only the docstring of ``NewType`` itself."""
+    if isinstance(value, NewType):
+        lines[:] = ModuleAnalyzer.for_module(value.__module__).find_attr_docs()["", value.__name__]
+
+
 def warn_of_missing_names(_app: Sphinx, env: BuildEnvironment) -> None:
     for name in sorted({homes()[name] for name in exports()} - env.domains.python_domain.objects.keys()):
         logging.getLogger(__name__).warning("%s is on no page in docs/api", name, type="api_pages")
@@ -88,5 +95,6 @@ def setup(app: Sphinx) -> ExtensionMetadata:
     app.add_directive("reference", Reference)
     app.connect("autodoc-process-signature", show_context_manager)
     app.connect("autodoc-process-signature", show_call_maker)
+    app.connect("autodoc-process-docstring", describe_new_type)
     app.connect("env-check-consistency", warn_of_missing_names)
     return {"parallel_read_safe": True}

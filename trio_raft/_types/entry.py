@@ -37,7 +37,10 @@ from typing import Any, NamedTuple, NewType, cast
 import attrs
 
 Term = NewType("Term", int)
+"""The number of an election, and of the leadership that follows it (paper 5.1)."""
+
 LogIndex = NewType("LogIndex", int)
+"""The place of an entry in the log.  The first has 1."""
 
 
 @attrs.frozen

@@ -71,7 +71,7 @@ __all__ = [
 ]
 
 ServerId = NewType("ServerId", str)
-"""The name of a server.  It never changes; addresses may."""
+"""The name of a member.  It never changes; addresses may."""
 
 CLIENT = ServerId(CLIENT_ID)
 """The id of every client (``open_client``).  No server has it, and nobody else opens connections for clients."""
