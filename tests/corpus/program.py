@@ -1,0 +1,65 @@
+"""A program of the corpus, and the record of what it observes in one run."""
+
+import importlib
+import re
+from pathlib import Path
+
+import trio_raft
+from tests.corpus.descriptions import describe, describe_call
+
+NAMES = sorted(path.stem for path in Path(__file__).with_name("programs").glob("[!_]*.py"))
+
+TIME = 1_800_000_000.0
+"""The log time of every run."""
+
+UUID = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}")
+
+
+def load(name):
+    return importlib.import_module(f"tests.corpus.programs.{name}")
+
+
+def is_database(machine_class):
+    return issubclass(machine_class, trio_raft.ReplicatedSQLite)
+
+
+class Record:
+    """The observations of one run, as lines.  UUIDs are numbered, because each run draws others."""
+
+    def __init__(self):
+        self.lines = []
+        self._uuids = {}
+
+    def add(self, line):
+        self.lines.append(UUID.sub(self._number, line))
+
+    def _number(self, match):
+        number = self._uuids.setdefault(match[0].replace("-", ""), len(self._uuids) + 1)
+        return f"<uuid {number}>"
+
+
+class Script:
+    """Iterates over the calls of ``use`` or ``use_next``.  Each needs an ``answer`` before the next."""
+
+    def __init__(self, use, record):
+        self._calls = use()
+        self._record = record
+        self._call = ""
+        self._outcome = None
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        call = self._calls.send(self._outcome)
+        self._call = describe_call(call)
+        return call
+
+    def answer(self, outcome):
+        self._record.add(f"{self._call} -> {describe(outcome)}")
+        self._outcome = outcome
+
+
+def follow(program, change, record):
+    if hasattr(program, "follow"):
+        record.add(f"the feed -> {describe(program.follow(change))}")
