@@ -216,8 +216,9 @@ def begin_snapshot(store: SnapshotStore, meta: SnapshotMeta) -> SnapshotWriter:
         # A store for any release up to 0.5.0 may lose this field.  The machine would then be migrated twice.
         version = Incarnation(str(meta.version_in_force))
         meta = _with_incarnations(meta, {**meta.configuration.incarnations, VERSION_MARK: version})
-    if meta.has_second_format:
-        meta = _with_incarnations(meta, {**meta.configuration.incarnations, FORMAT_MARK: Incarnation("2")})
+    if meta.machine_format > 1:
+        number = Incarnation(str(meta.machine_format))
+        meta = _with_incarnations(meta, {**meta.configuration.incarnations, FORMAT_MARK: number})
     return store.begin(meta)
 
 
@@ -231,8 +232,9 @@ def _accept_packed_meta(cls: Any) -> None:
     @functools.wraps(initialize)
     def unpacking(self: object, meta: SnapshotMeta, *args: Any, **fields: Any) -> None:
         incarnations = dict(meta.configuration.incarnations)
-        if incarnations.pop(FORMAT_MARK, None):
-            meta = attrs.evolve(_with_incarnations(meta, incarnations), has_second_format=True)
+        if number := incarnations.pop(FORMAT_MARK, None):
+            meta = _with_incarnations(meta, incarnations)
+            meta = attrs.evolve(meta, has_second_format=True, machine_format=int(number))
         if version := incarnations.pop(VERSION_MARK, None):
             meta = attrs.evolve(_with_incarnations(meta, incarnations), version_in_force=int(version))
         if packed := meta.configuration.incarnations.get(_PACKED):

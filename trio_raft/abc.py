@@ -590,7 +590,9 @@ class SnapshotMeta:
     guest_version: int = 1
     """In a store with a machine of the program's own: the ``state_version`` that this one had."""
     has_second_format: bool = False
-    """Had a replicated class or database left the rules of release 0.6.0?  It is kept like ``version_in_force``."""
+    """Had a replicated class or database left the rules of release 0.6.0?  See ``machine_format``."""
+    machine_format: int = attrs.Factory(lambda meta: 2 if meta.has_second_format else 1, takes_self=True)
+    """The format of a replicated class or database (``docs/formats.md``).  It is kept like ``version_in_force``."""
 
 
 @attrs.frozen

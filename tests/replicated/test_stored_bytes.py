@@ -22,7 +22,7 @@ def written():
     codecs, stock = CallCodecs.of(Stock), Stock()
     outcomes = [codecs.results.encode(stock.apply(trio_raft.Committed(1, 1, call))) for call in CALLS]
     stock.orders.append(stock.orders[0])
-    host_of(stock).set_format(is_second=False)
+    host_of(stock).set_format(1)
     return {
         "calls": [codecs.commands.encode(call).hex() for call in CALLS],
         "outcomes": [each.hex() for each in outcomes],

@@ -22,7 +22,7 @@ def machine_with(kind, *records):
 
 
 def through_first_format(machine):
-    host_of(machine).set_format(is_second=False)
+    host_of(machine).set_format(1)
     return restored(machine)
 
 

@@ -44,7 +44,7 @@ def version(monkeypatch):
 def reopened(old, value, new, *, is_first_format=False):
     machine = old()
     machine.run(f"self.x = {value}")
-    host_of(machine).set_format(is_second=not is_first_format)
+    host_of(machine).set_format(1 if is_first_format else 3)
     return restored(machine, new).x
 
 

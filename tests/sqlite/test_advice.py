@@ -137,5 +137,5 @@ async def test_a_pragma_that_is_in_vain_in_connection_opened_is_reported(one_nod
 
 def test_the_first_format_keeps_the_text_that_a_method_may_have_stored():
     machine = Sql(":memory:")
-    machine.db.has_second_format = False
+    machine.db.format = 1
     assert refusal(machine.run, "pragma optimize").endswith("Set it in connection_opened, or read it in a query")

@@ -43,7 +43,7 @@ class _Member:
         self.close = machine.node_closed
         self.indexes = count(1)
         self.checksums = {}
-        host_of(machine).take_second_format(self.entry(None))
+        host_of(machine).take_format(3, self.entry(None))
         host_of(machine).switch_version(self.entry(None))
         if is_watched:
             machine._raft_database.writer.note_change = self.checksums.__setitem__

@@ -155,13 +155,13 @@ def test_the_steps_of_earlier_commands_do_not_count(cls):
 
 def test_an_entry_of_the_first_format_has_no_budget():
     machine = Budgeted(":memory:")
-    machine.db.has_second_format = False
+    machine.db.format = 1
     assert machine.run(LONG_READ) == [(4000,)]
 
 
 def test_an_interrupt_in_the_first_format_is_still_a_fault():
     machine = Handled(":memory:")
-    machine.db.has_second_format = False
+    machine.db.format = 1
     with pytest.raises(trio_raft.StorageError, match="interrupted"):
         machine.run(LONG_READ)
 

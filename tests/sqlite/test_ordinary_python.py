@@ -115,6 +115,6 @@ def test_any_error_of_an_aggregate_is_one_of_sql_in_the_first_format(create):
             self.db.execute("select mine(1)")
 
     machine = Summing(":memory:")
-    machine.db.has_second_format = False
+    machine.db.format = 1
     with pytest.raises(sqlite3.OperationalError, match="step"):
         machine.total()

@@ -347,7 +347,7 @@ def test_an_entry_of_the_first_format_keeps_its_outcome(function, expected):
             outcomes.append(repr(error))
 
     machine = calling(recording, with_collation(ValueError))(":memory:")
-    machine.db.has_second_format = False
+    machine.db.format = 1
     with suppress(sqlite3.DataError):
         machine.call()
     assert outcomes[0].startswith(expected)
@@ -355,7 +355,7 @@ def test_an_entry_of_the_first_format_keeps_its_outcome(function, expected):
 
 def test_next_expiry_keeps_its_freedom_in_the_first_format():
     machine = probing(lambda db: db.execute("select date('now') not null").fetchone()[0])(":memory:")
-    machine.db.has_second_format = False
+    machine.db.format = 1
     assert machine.next_expiry() == 1
 
 

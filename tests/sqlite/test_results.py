@@ -201,7 +201,7 @@ async def test_a_misfit_rolls_its_command_back(tmp_path, autojump_clock):
 async def test_earlier_entries_keep_their_rule(name, one_node, path):
     async with one_node(Results(path)) as node:
         await node.propose(Results.nested())
-        node.machine._raft_database.writer.db.has_second_format = False
+        node.machine._raft_database.writer.db.format = 1
         with pytest.raises(TypeError, match="was applied, but its result"):
             await node.propose(getattr(Results, name)())
         assert await node.query(Results.count()) == 2

@@ -2,7 +2,7 @@
 
 It is 1 until the first *switch*: a no-op entry whose data is ``version N``.  The leader appends it
 (``_server/version_switch.py``), and the apply task carries it out.  To earlier releases it is an ordinary no-op entry.
-The switch of a class or a database to its second format has a longer text, and may name the version in force.
+The switch of a class or a database to a later format has a longer text, and may name the version in force.
 
 A server finds the switches in its log when it applies them.  A snapshot has the version in force at its last entry.
 Notes keep the switches, too, so that older code is refused at its start, and readers of the log know earlier versions.
@@ -23,26 +23,41 @@ FIRST_VERSION = 1
 _SWITCH = b"version "
 """Followed by the number.  So the data is longer than that of a placeholder."""
 
-_SECOND_FORMAT = b" needs trio_raft 0.7"
-"""Follows the number if the machine also takes its second format there, and with it new rules for outcomes.
+FIRST_FORMAT = 1
+SECOND_FORMAT = 2
+THIRD_FORMAT = 3
+LATEST_FORMAT = THIRD_FORMAT
+"""The formats of classes and databases.  Each has its own rules for outcomes (``docs/formats.md``)."""
 
-Release 0.6.0 cannot read that number, and stops.  It would pass over an entry of another kind."""
+_FORMAT_TEXTS = {FIRST_FORMAT: b"", SECOND_FORMAT: b" needs trio_raft 0.7", THIRD_FORMAT: b" needs trio_raft 0.8"}
+"""One of these follows the number, and names the format that the machine has from that entry on.
+
+A release that does not know the text cannot read the number, and stops.  It would pass over an entry of another kind.
+"""
 
 
-def switch_to(version: int, *, second_format: bool = False) -> bytes:
+def switch_to(version: int, machine_format: int = FIRST_FORMAT) -> bytes:
     """The data of the entry."""
-    return _SWITCH + b"%d" % version + (_SECOND_FORMAT if second_format else b"")
+    return _SWITCH + b"%d" % version + _FORMAT_TEXTS[machine_format]
+
+
+def switch_to_format(number: int) -> bytes:
+    """The data of a no-op entry that brings this format, and leaves the version as it is."""
+    return switch_to(FIRST_VERSION, number) if number > FIRST_FORMAT else b""
 
 
 def switch_in(record: bytes) -> int:
     """The version to which this entry switches; 0 for any other entry."""
     data = no_op_data_in(record)
-    return int(data.removeprefix(_SWITCH).removesuffix(_SECOND_FORMAT)) if data.startswith(_SWITCH) else 0
+    if not data.startswith(_SWITCH):
+        return 0
+    return int(data.removeprefix(_SWITCH).removesuffix(_FORMAT_TEXTS[format_in(record)]))
 
 
-def has_second_format(record: bytes) -> bool:
-    """Is it a switch with the second format?"""
-    return no_op_data_in(record).endswith(_SECOND_FORMAT)
+def format_in(record: bytes) -> int:
+    """The format that this switch names.  One that is lower than the format in force has no effect."""
+    data = no_op_data_in(record)
+    return max(number for number, text in _FORMAT_TEXTS.items() if data.endswith(text))
 
 
 @attrs.frozen
@@ -113,8 +128,8 @@ class Versions:
         self.code = Code()
         self.switches: list[Switch] = []
         """Committed ones, in order.  One that only a snapshot has shown has the snapshot's index."""
-        self.second_format_at = math.inf
-        """The index of the first entry or snapshot that has shown it since the start."""
+        self._formats = {FIRST_FORMAT: LogIndex(0)}
+        """For each, the index of the first entry or snapshot that has shown it since the start."""
         self.failed: FailedSwitch | None = None
         """The machine's thread sets it."""
         self.retry_at = LogIndex(0)
@@ -123,8 +138,17 @@ class Versions:
         """The last snapshot from a leader that the code cannot read, and the error's text."""
 
     @property
-    def has_second_format(self) -> bool:
-        return self.second_format_at < math.inf
+    def format(self) -> int:
+        """The newest format of a class or a database that this server has seen in force."""
+        return max(self._formats)
+
+    def format_at(self, index: int) -> int:
+        """The format in force after this entry."""
+        return max(number for number, since in self._formats.items() if since <= index)
+
+    def note_format(self, number: int, index: LogIndex) -> None:
+        # A new dict, because the machine's thread calls this while the event loop reads.
+        self._formats = {**self._formats, number: min(index, self._formats.get(number, index))}
 
     @property
     def newest(self) -> int:

@@ -35,7 +35,7 @@ T = TypeVar("T")
 class ClassHost(MachineHost):
     """Of a ``Replicated``."""
 
-    knows_second_format = True
+    has_formats = True
 
     def __init__(
         self, machine: StateMachine[Any, Any], declaration: Declaration, *, has_own_digest: bool, has_own_snapshot: bool
@@ -98,8 +98,8 @@ class ClassHost(MachineHost):
 
         return None if self.machine.runs_in_thread else IdleLoopReads(server, pulse)
 
-    def set_format(self, *, is_second: bool) -> None:
-        object.__setattr__(self.machine, "_raft_has_first_format", not is_second)
+    def set_format(self, number: int) -> None:
+        object.__setattr__(self.machine, "_raft_format", number)
 
     @cached_property
     def code_key(self) -> int:

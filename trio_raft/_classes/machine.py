@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
 from trio_raft._calls.method_results import ResultCodec
+from trio_raft._calls.versions import FIRST_FORMAT, SECOND_FORMAT
 from trio_raft._classes.class_body import ClassBody, read_class
 from trio_raft._classes.declaration import Declaration, TypedMethod
 from trio_raft._classes.failures import is_of_this_host, rejection_for
@@ -64,19 +65,19 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     without an annotation raises AttributeError.
     """
 
-    __slots__ = ("_raft_copied", "_raft_draws", "_raft_entry", "_raft_guard", "_raft_has_first_format")
+    __slots__ = ("_raft_copied", "_raft_draws", "_raft_entry", "_raft_format", "_raft_guard")
     _raft_copied: Copy | Exception | None
     """The copy of the state that a node has just made in steps, or why there is none."""
     _raft_draws: Draws
     """Of all entries in a unit test.  These may be equal, but two commands need different ids."""
     _raft_entry: Committed[Any] | None
     _raft_guard: QueryGuard
-    _raft_has_first_format: bool | None
-    """True while a node's cluster keeps the rules of release 0.6.0."""
+    _raft_format: int | None
+    """The format whose rules a node's cluster keeps.  None without a node."""
     # The simulator takes all data of a class for state, except under such names.
     __raft_body__: ClassVar[ClassBody] = ClassBody({}, {})
     __raft_declaration__: ClassVar[Any] = None
-    __raft_slots__: ClassVar[tuple[str, ...]] = ("_raft_copied", "_raft_entry", "_raft_has_first_format")
+    __raft_slots__: ClassVar[tuple[str, ...]] = ("_raft_copied", "_raft_entry", "_raft_format")
     """Those that begin as None."""
     __raft_settings__: ClassVar[tuple[str, ...]] = ("state_version", "runs_in_thread", "guards_state")
     """They are no state, also with an annotation."""
@@ -161,7 +162,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
             result = typed.method.run(self, entry.command)
             data = None if result.__class__ in typed.results.plain_results else self._raft_prepare(typed, result)
         except Exception as error:
-            if is_of_this_host(error, has_second_format=not self._raft_has_first_format):
+            if is_of_this_host(error, has_second_format=self._raft_format != FIRST_FORMAT):
                 raise
             raise rejection_for(error, typed.method, declaration.logged_failures)  # noqa: B904  # It has its cause.
         finally:
@@ -187,8 +188,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     def snapshot(self) -> Iterable[bytes]:
         """Copy the annotated attributes.  Raises ValueError for a value that cannot be saved."""
         declaration: Declaration = self.__raft_declaration__
-        pieces = self._raft_copy().pieces
-        return declaration.state.in_first_format(pieces) if self._raft_has_first_format else iter(pieces)
+        return declaration.state.in_format(self._raft_format or SECOND_FORMAT, self._raft_copy().pieces)
 
     def restore(self, state: SavedState) -> None:
         """Replace the annotated attributes.  Those that the snapshot lacks get their defaults."""

@@ -11,12 +11,13 @@ from typing import Any, TypeVar
 
 import attrs
 
+from trio_raft._calls.versions import FIRST_FORMAT, SECOND_FORMAT
 from trio_raft._classes import first_format
 from trio_raft._log_text import log_text, with_log_text
 from trio_raft._state import fitting, writing
 from trio_raft._state.building import Unreadable, build
 from trio_raft._state.declared import Declared
-from trio_raft._state.graph import HEADER, Damaged, Graph, read_graph
+from trio_raft._state.graph import HEADER, THIRD_HEADER, Damaged, Graph, read_graph
 from trio_raft._values.classes import are_alike
 from trio_raft._values.hints import Hint
 
@@ -94,8 +95,15 @@ class State:
         values = {name: state[name] for name in self.attributes if name in state}
         return writing.write(self.declared, values, with_types=with_types)
 
-    def in_first_format(self, pieces: list[bytes]) -> Iterator[bytes]:
+    def in_format(self, number: int, pieces: list[bytes]) -> Iterator[bytes]:
         """What ``writing`` has returned.  The iterator raises TypeError and ValueError if it does not fit."""
+        if number == FIRST_FORMAT:
+            return self._in_first_format(pieces)
+        first, *others = pieces
+        header = HEADER if number == SECOND_FORMAT else THIRD_HEADER
+        return iter([header + first.removeprefix(HEADER), *others])
+
+    def _in_first_format(self, pieces: list[bytes]) -> Iterator[bytes]:
         state = self.read(pieces)
         defaults = {name for name, value in state.items() if self.attributes[name].is_default(value)}
         yield from first_format.write(self._codecs, state, defaults, size=sum(map(len, pieces)))
@@ -107,15 +115,15 @@ class State:
     # ------------------------------------------------------------------------------------ reading
 
     def read(self, pieces: Iterable[bytes]) -> dict[str, Any]:
-        """The attributes that a snapshot of either format has.  Raises ValueError, and what the pieces raise."""
+        """The attributes that a snapshot of any format has.  Raises ValueError, and what the pieces raise."""
         rest = iter(pieces)
         start = b""
         while len(start) < len(HEADER) and (piece := next(rest, None)) is not None:
             start += piece
         try:
-            if not start.startswith(HEADER):
+            if not start.startswith((HEADER, THIRD_HEADER)):
                 return self._read_first_format(chain([start], rest))
-            graph = to_the_end(read_graph(chain([start.removeprefix(HEADER)], rest)))
+            graph = to_the_end(read_graph(chain([start[len(HEADER) :]], rest)))
             return self._build(graph if graph.terms is None else fitting.fitted(graph, self.declared))
         except Damaged as error:
             raise with_log_text(ValueError(f"the snapshot of {self._name} is damaged: {error}")) from None

@@ -13,7 +13,7 @@ from pathlib import Path
 import attrs
 
 from trio_raft._calls.session_table import take_sessions
-from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._calls.versions import FIRST_VERSION, LATEST_FORMAT
 from trio_raft._errors import RecoveryRefused
 from trio_raft._recovery.atomic import new_directory, partial_path, refuse_if_there
 from trio_raft._recovery.audit import write_audit
@@ -77,6 +77,7 @@ def import_to(
         version_in_force=FIRST_VERSION + migrations,
         upgraded=True,
         has_second_format=True,
+        machine_format=LATEST_FORMAT,
     )
     with new_directory(files, target.directory) as directory:
         path = snapshot_path(directory, _IMPORTED)

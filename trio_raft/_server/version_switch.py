@@ -8,7 +8,7 @@ answer now.  A member of an earlier release announces the first version.
     has these answers                           appends the switch
     and its machine is a database               first tries the switch (``switch_trial.py``)
     hears of a failed trial, or other scripts   waits for a deploy, or for the operator
-    and its members know the second format      does the same, with that format in the switch
+    and its members know a later format         does the same, with that format in the switch
     knows of no committed entry                 holds commands back until all have answered, or for heartbeat_timeout
     has a later class that prefers its switch   does the same
     has a machine that needs the first switch   holds commands back until all have answered, however long that takes
@@ -25,7 +25,7 @@ import math
 
 import trio
 
-from trio_raft._calls.versions import FIRST_VERSION, switch_to
+from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION, switch_to, switch_to_format
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._server.switch_trial import SwitchTrial
@@ -42,8 +42,8 @@ class VersionSwitch:
         self._clock = server.environment.clock
         self._began = self._clock.now()
         self._agreed = FIRST_VERSION
-        self._has_second_format = False
-        """Has the switch?"""
+        self._format = FIRST_FORMAT
+        """That of the switch."""
         self._agreed_since = -math.inf
         self._is_appended = False
         """The switch to ``_agreed``."""
@@ -57,9 +57,9 @@ class VersionSwitch:
         """Call this once per heartbeat interval."""
         server = self._server
         leadership = self._leadership
-        if server.versions.code.announced == FIRST_VERSION and not server.host.knows_second_format:
+        if server.versions.code.announced == FIRST_VERSION and not server.host.has_formats:
             return
-        self._note_agreed(self._agreed_version(), has_second_format=server.all_know_second_format(leadership))
+        self._note_agreed(self._agreed_version(), server.common_format(leadership))
         if leadership.is_trying_switch:
             return
         self._append_record()  # First, or it would void the trial.
@@ -101,11 +101,11 @@ class VersionSwitch:
     def _switch(self) -> None:
         server = self._server
         if not self._needs_trial(self._agreed):
-            server.append_no_op(self._leadership, switch_to(self._agreed, second_format=self._has_second_format))
+            server.append_no_op(self._leadership, switch_to(self._agreed, self._format))
             self._is_appended = True
             return
         # The trial needs the rules that the switch will have.
-        data = switch_to(FIRST_VERSION, second_format=True) if self._has_second_format else b""
+        data = switch_to_format(self._format)
         trial = SwitchTrial(server, self._leadership, data)
         self._nursery.start_soon(self._switch_after, trial, self._agreed_since, name="switch trial")
 
@@ -124,7 +124,7 @@ class VersionSwitch:
             if failure:
                 self._failed_at = server.append_no_op(leadership, failure)
             elif not trial.is_void() and self._agreed_since == agreed_since and version == self._agreed_version():
-                trial.append(switch_to(version, second_format=self._has_second_format))
+                trial.append(switch_to(version, self._format))
                 self._is_appended = True
 
     def _append_record(self) -> None:
@@ -153,12 +153,12 @@ class VersionSwitch:
                 ", ".join(silent),
             )
 
-    def _note_agreed(self, version: int, *, has_second_format: bool) -> None:
+    def _note_agreed(self, version: int, machine_format: int) -> None:
         if not version:
             self._failed_at = LogIndex(0)  # That follower may return with other code.
-        if (version, has_second_format) != (self._agreed, self._has_second_format):
+        if (version, machine_format) != (self._agreed, self._format):
             self._agreed = version
-            self._has_second_format = has_second_format
+            self._format = machine_format
             self._agreed_since = self._clock.now()
             self._is_appended = False
 
@@ -166,7 +166,7 @@ class VersionSwitch:
         leadership = self._leadership
         # A new cluster's no-op has that format already.
         knows_state = leadership.awaits_versions or self._server.state.last_applied >= leadership.no_op_index
-        brings_format = self._has_second_format and knows_state and not self._server.versions.has_second_format
+        brings_format = knows_state and self._format > self._server.versions.format
         lowest = FIRST_VERSION if brings_format else FIRST_VERSION + 1
         if self._agreed < lowest or self._is_appended or not self._may_append():
             return False

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 import trio
 
+from trio_raft._calls.versions import LATEST_FORMAT, SECOND_FORMAT
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._sqlite import functions
 from trio_raft._sqlite.callbacks import reporting, reporting_aggregate
@@ -119,8 +120,8 @@ class Connection(sqlite3.Connection):
         """What ``'now'`` means, in seconds since 1970."""
         self.statement = 0
         """The hash of the text of the one that is being executed."""
-        self.has_second_format = True
-        """False while the entries keep the rules of release 0.6.0."""
+        self.format = LATEST_FORMAT
+        """The entries keep the rules of this format."""
         self.is_in_method = False
         self.failure: BaseException | None = None
         """The running method must fail with it."""
@@ -146,6 +147,11 @@ class Connection(sqlite3.Connection):
         functions.replace_clock(self, self._call_date_function)
         for keyword, name in functions.KEYWORDS.items():
             sqlite3.Connection.create_function(self, keyword, 0, partial(self._present, name))
+
+    @property
+    def has_second_format(self) -> bool:
+        """Or a later one.  False while the entries keep the rules of release 0.6.0."""
+        return self.format >= SECOND_FORMAT
 
     def set_up(self, connection_opened: Callable[[sqlite3.Connection], object]) -> None:
         """Call the program's hook, and refuse from then on.  Raises what the hook raises."""

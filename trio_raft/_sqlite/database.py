@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, cast
 import attrs
 
 from trio_raft._calls.arguments import CONSTANTS, copy_of
-from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION
 from trio_raft._errors import ConfigurationError, MethodFailed, Rejected, StorageError, error_text
 from trio_raft._server.machine.stored_data import Claim
 from trio_raft._sqlite import guards, migrations, own_tables, snapshots
@@ -192,7 +192,7 @@ class Database:
             "from its snapshot and its log",
             self._definition.path,
         )
-        label = label._replace(format=own_tables.FIRST_FORMAT, applied=0)
+        label = label._replace(format=FIRST_FORMAT, applied=0)
         file.distrust()
         snapshots.empty(self.writer.db, label)
         file.trust(label.applied)
@@ -291,11 +291,11 @@ class Database:
             due = migrations.due_at(entry.version, self.writer.db)
         return Switch(self.writer, self._definition.migrations, due, entry, hook)
 
-    def take_second_format(self, entry: Committed[None]) -> None:
+    def take_format(self, number: int, entry: Committed[None]) -> None:
         writer = self.writer
-        if not writer.db.has_second_format:
+        if writer.db.format < number:
             writer.commit()  # Earlier commands must not be repeated under its rules.
-            writer.db.has_second_format = True
+            writer.db.format = number
             with writer.method(entry, "format"):
                 pass
             writer.commit()

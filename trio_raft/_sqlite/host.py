@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import attrs
 
 from trio_raft._calls.machine_types import Asking
-from trio_raft._calls.versions import FIRST_VERSION, Code
+from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION, Code
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.host import ClassHost
 from trio_raft._errors import CannotApply, StorageError
@@ -284,8 +284,8 @@ class DatabaseHost(ClassHost):
         finally:
             object.__setattr__(machine, "state_version", in_force)
 
-    def take_second_format(self, entry: Committed[None]) -> None:
-        self._machine._raft_open().take_second_format(entry)
+    def take_format(self, number: int, entry: Committed[None]) -> None:
+        self._machine._raft_open().take_format(number, entry)
 
     def needs_first_switch(self) -> bool:
         """True if the database has had no table of the program since the node started."""
@@ -312,7 +312,7 @@ class DatabaseHost(ClassHost):
             name = type(self._machine).__name__
             problem = f"one of the first {version - FIRST_VERSION} migrations of {name} was edited"
             advice = "Put back the text that the leader has run, and move this member's database away"
-            if not self._server.versions.has_second_format:
+            if self._server.versions.format == FIRST_FORMAT:
                 advice += ". To replay what trio_raft 0.6.0 has run, even the line ends must be the same"
             raise with_log_text(ValueError(f"{problem}. {advice}"))
         switches = [each for each in self._server.versions.switches if each.version <= version]

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
-from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._calls.versions import FIRST_VERSION, LATEST_FORMAT
 from trio_raft._errors import ConfigurationError, RecoveryRefused, error_text
 from trio_raft._sqlite import compaction, migrations, offline, snapshots
 from trio_raft._sqlite.connection import Connection, code_of, is_callers_mistake
@@ -21,7 +21,7 @@ from trio_raft._sqlite.database import IN_MEMORY
 from trio_raft._sqlite.host import DatabaseHost
 from trio_raft._sqlite.integrity import passes
 from trio_raft._sqlite.machine import ReplicatedSQLite
-from trio_raft._sqlite.own_tables import PAGE_BYTES, SECOND_FORMAT
+from trio_raft._sqlite.own_tables import PAGE_BYTES
 from trio_raft._sqlite.refused_sql import OWN_PREFIX
 from trio_raft._sqlite.schema import schema_rows, stored_columns
 from trio_raft._storage.files import ReportProgress
@@ -76,7 +76,7 @@ def state_of(
         if machine.state_version > FIRST_VERSION + done:
             progress("trying the later migrations", 0, 1)
             _try_later_migrations(machine, source)
-        yield snapshots.first_line(SECOND_FORMAT, model.scripts)
+        yield snapshots.first_line(LATEST_FORMAT, model.scripts)
         with copy.open("rb") as file:
             yield from _chunks_of(file, copy, "writing the snapshot", progress)
 
@@ -90,7 +90,7 @@ def _model_of(kind: type[ReplicatedSQLite], done: int) -> _Model:
         raise ConfigurationError("migrations", f"{kind.__name__} has only {len(machine.migrations)}, not {done}")
     try:
         with _hosted(machine) as host:
-            host.take_second_format(_switch_to(FIRST_VERSION))
+            host.take_format(LATEST_FORMAT, _switch_to(FIRST_VERSION))
             host.switch_version(_switch_to(FIRST_VERSION + done))
             db = machine._raft_open().writer.db
             own = [each for each in schema_rows(db) if each.name.startswith(OWN_PREFIX)]

@@ -17,6 +17,7 @@ from typing import Any, cast
 
 import attrs
 
+from trio_raft._calls.versions import FIRST_FORMAT
 from trio_raft._errors import MethodFailed, RaftError, error_text
 from trio_raft._runtime.topics import applying
 from trio_raft._server.core.machine_thread import MachineThread
@@ -68,7 +69,7 @@ class OperatorRequests:
     def _require_proposable(self, command: object) -> None:
         server = self._server
         server.fence.require_none()
-        if not server.versions.has_second_format:
+        if server.versions.format == FIRST_FORMAT:
             raise ValueError(
                 "the database still has format 1, so a member may be too old to apply this write. Upgrade trio_raft on "
                 "all members and start them, or remove those that will not return"

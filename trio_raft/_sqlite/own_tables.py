@@ -1,8 +1,11 @@
 """What a database says about itself, and whether a node may use it.
 
 ``_trio_raft`` has one row, which differs between members.  ``_trio_raft_migrations`` is replicated like any table.  For
-each migration that has run, it has the number, the script, and whether foreign keys are on after it.  In the second
-format, a script has line feeds, and no byte order marks.
+each migration that has run, it has the number, the script, and whether foreign keys are on after it.
+
+A switch brings each later format (``_calls/versions.py``), so all members have the same.  From the second on, a script
+has line feeds and no byte order marks, and the row has the column ``time``: the log time of the last method that was
+not rolled back.
 
 House rule: a file that is refused is left as it is.
 """
@@ -10,15 +13,10 @@ House rule: a file that is refused is left as it is.
 import sqlite3
 from typing import NamedTuple
 
+from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT
 from trio_raft._errors import ConfigurationError, IncompatibleVersion
 from trio_raft._server.machine.stored_data import Owner
 from trio_raft._sqlite.connection import Connection, code_of
-
-FIRST_FORMAT = 1
-SECOND_FORMAT = 2
-"""It has other rules for outcomes, and the column ``time``: the log time of the last method that was not rolled back.
-
-A switch brings it (``_calls/versions.py``), so all members have the same format."""
 
 PAGE_BYTES = 4096
 """The same on all members, because a restore cannot change it."""
@@ -39,7 +37,7 @@ STORE_INDEX = f"replace into _trio_raft (id, {_COLUMNS}) values (0, ?, ?, ?, ?, 
 restarted."""
 
 STORE_INDEX_AND_TIME = "replace into _trio_raft values (0, ?, ?, ?, ?, ?, ?, ?)"
-"""The same in the second format."""
+"""The same from the second format on."""
 
 STORE_LABEL = f"update _trio_raft set ({_COLUMNS}) = (?, ?, ?, ?, ?, ?)"
 
@@ -84,8 +82,8 @@ def read_label(db: Connection) -> Label | None:
             f"start a cluster with this data, first run trio-raft import on it (docs/moving-data.md)",
         )
     [(found,)] = db.run("select format from _trio_raft")
-    if found > SECOND_FORMAT:
-        raise IncompatibleVersion(f"the database {db.path}", found=found, supported=SECOND_FORMAT)
+    if found > LATEST_FORMAT:
+        raise IncompatibleVersion(f"the database {db.path}", found=found, supported=LATEST_FORMAT)
     return Label(*db.run(f"select {_COLUMNS} from _trio_raft")[0])
 
 

@@ -20,13 +20,14 @@ from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
+from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT
 from trio_raft._log_text import with_log_text
 from trio_raft._sqlite import compaction
 from trio_raft._sqlite.compaction import without_journal
 from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.integrity import DamagedDatabase, passes
 from trio_raft._sqlite.migrations import scripts_in
-from trio_raft._sqlite.own_tables import FIRST_FORMAT, PAGE_BYTES, SECOND_FORMAT, STORE_LABEL, TABLES, Label
+from trio_raft._sqlite.own_tables import PAGE_BYTES, STORE_LABEL, TABLES, Label
 from trio_raft._sqlite.readers import Pin
 
 NAME = "trio_raft.ReplicatedSQLite"
@@ -115,7 +116,7 @@ def contents_of(chunks: Iterable[bytes]) -> Contents:
         line, end, rest = data.partition(b"\n")
         if end:
             (_, file_format), migrations = json.loads(line)
-            if file_format not in (FIRST_FORMAT, SECOND_FORMAT):
+            if file_format not in range(FIRST_FORMAT, LATEST_FORMAT + 1):
                 break
             return Contents(file_format, migrations, chain([rest], remaining))
     raise with_log_text(ValueError("the snapshot was not written by this version of trio_raft.ReplicatedSQLite"))

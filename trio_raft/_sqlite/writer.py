@@ -32,9 +32,7 @@ from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
 from trio_raft._sqlite.functions import Draws
 from trio_raft._sqlite.integrity import passes
 from trio_raft._sqlite.own_tables import (
-    FIRST_FORMAT,
     READ_INDEX,
-    SECOND_FORMAT,
     STORE_INDEX,
     STORE_INDEX_AND_TIME,
     STORE_LABEL,
@@ -256,7 +254,7 @@ class Writer:
 
     def _row_at(self, index: int) -> tuple[object, ...]:
         """The label's.  This runs for each command, and ``_replace`` takes several times as long."""
-        return SECOND_FORMAT if self.db.has_second_format else FIRST_FORMAT, index, *self.label[2:]
+        return self.db.format, index, *self.label[2:]
 
     def continue_from(self, label: Label) -> None:
         """Outside a transaction: the file has this label, and perhaps other contents than before."""
@@ -264,7 +262,7 @@ class Writer:
         self.committed = label.applied
         self._applied = label.applied
         self._has_time = False
-        self.db.has_second_format = label.format == SECOND_FORMAT
+        self.db.format = label.format
         self.db.note_schema_changed()
         with reporting_faults(self.db.path):
             migrations.enforce_stored_setting(self.db)

@@ -29,6 +29,9 @@ from trio_raft._values.state_leaves import long_integer_in
 
 HEADER = msgpack.packb(["trio_raft.Replicated", 2])
 
+THIRD_HEADER = msgpack.packb(["trio_raft.Replicated", 3])
+"""A snapshot of the third format has this one instead, so that release 0.7.0 cannot start behind the switch."""
+
 ROOT = "(state)"
 """The label of object 0."""
 

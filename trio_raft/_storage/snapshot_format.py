@@ -188,11 +188,12 @@ def footer_checksum(size: int) -> int:
 
 def _meta_to_plain(meta: SnapshotMeta) -> Mapping[str, object]:
     marks = {LINEAGE_MARK: Incarnation(meta.lineage)} if meta.lineage else {}
-    for mark, version in (VERSION_MARK, meta.version_in_force), (GUEST_VERSION_MARK, meta.guest_version):
-        if version != 1:
-            marks[mark] = Incarnation(str(version))
-    if meta.has_second_format:
-        marks[FORMAT_MARK] = Incarnation("2")
+    numbers = {
+        VERSION_MARK: meta.version_in_force,
+        GUEST_VERSION_MARK: meta.guest_version,
+        FORMAT_MARK: meta.machine_format,
+    }
+    marks |= {mark: Incarnation(str(number)) for mark, number in numbers.items() if number != 1}
     marked = attrs.evolve(meta.configuration, incarnations={**marks, **meta.configuration.incarnations})
     plain = {
         "cluster_id": meta.cluster_id,
@@ -233,6 +234,7 @@ def _meta_from_plain(plain: object) -> SnapshotMeta:
         version_in_force=_number(int(marks.get(VERSION_MARK, 1))),
         guest_version=_number(int(marks.get(GUEST_VERSION_MARK, 1))),
         has_second_format=FORMAT_MARK in marks,
+        machine_format=_number(int(marks.get(FORMAT_MARK, 1))),
     )
 
 

@@ -145,7 +145,7 @@ GUEST_VERSION_MARK = ServerId("(version of the guest)")
 """Likewise ``SnapshotMeta.version_in_force`` and ``guest_version``, unless they are 1."""
 
 FORMAT_MARK = ServerId("(second format)")
-"""Likewise ``SnapshotMeta.has_second_format``, if it is true."""
+"""Likewise ``SnapshotMeta.machine_format``, unless it is 1.  Release 0.7.0 chose the name, and ignores the number."""
 
 
 def _spare_mark(learner: ServerId) -> ServerId:

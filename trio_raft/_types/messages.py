@@ -139,6 +139,9 @@ class Feature(enum.IntFlag):
     SECOND_FORMAT = 256
     """The second format of classes and databases, and the switch that begins it (``_calls/versions.py``)."""
 
+    THIRD_FORMAT = 512
+    """Likewise their third format."""
+
 
 # ---------------------------------------------------------------------------------------------- handshake
 

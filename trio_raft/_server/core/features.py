@@ -9,11 +9,12 @@ From then on they store format 2, which earlier releases refuse (``docs/formats.
 House rule: nothing enters the log that a member would read differently, or not at all.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Any
 
 from trio_raft._calls.command_codec import PREFIXES, CommandCodec, downgraded
+from trio_raft._calls.versions import FIRST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
 from trio_raft._server.core.member_facts import MemberFacts
 from trio_raft._transport.handshake import FEATURES
 from trio_raft._types.entry import COMMAND_ID_BYTES, EntryKind, command_in
@@ -24,6 +25,9 @@ _COMMAND = EntryKind.COMMAND
 
 _OTHERS = ServerId("")
 """Stands for the members that this server has never met."""
+
+FORMAT_FEATURES = {SECOND_FORMAT: Feature.SECOND_FORMAT, THIRD_FORMAT: Feature.THIRD_FORMAT}
+"""What a member needs for each later format of classes and databases."""
 
 
 class MemberFeatures(MemberFacts[int]):
@@ -79,6 +83,15 @@ class MemberFeatures(MemberFacts[int]):
         """Those of these members that are not known to have the feature."""
         assumed, bit = self.told.get(_OTHERS, 0), feature.value
         return [member for member in members if not self.told.get(member, assumed) & bit]
+
+    def common_format(self, members: Collection[ServerId]) -> int:
+        """The latest format of classes and databases that all these members are known to have."""
+        common = FIRST_FORMAT
+        for number, feature in FORMAT_FEATURES.items():
+            if self.lacking(feature, members):
+                break
+            common = number
+        return common
 
     def readable(self, members: Iterable[ServerId], data: bytes, kind: EntryKind) -> bytes:
         """The data of an entry in a form that means the same to all these members.  Raises ValueError."""

@@ -29,7 +29,7 @@ import trio
 
 from trio_raft._calls.session_table import Sessions
 from trio_raft._calls.tickets import EndedCalls
-from trio_raft._calls.versions import FIRST_VERSION, Versions, switch_to
+from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION, Versions, switch_to_format
 from trio_raft._errors import ConfigurationChangeInProgress, LeadershipLost, NotLeader, twin_of
 from trio_raft._log_text import log_text
 from trio_raft._rules import append_entries, commit, divergence, membership, request_vote
@@ -82,7 +82,6 @@ from trio_raft._types.messages import (
     AppendEntriesReply,
     Confirm,
     ConfirmReply,
-    Feature,
     Heartbeat,
     HeartbeatReply,
     Incarnation,
@@ -325,21 +324,19 @@ class Server:
         self._follow_configuration(leadership)
         may_try = not (self.versions.failed_at and leadership.followers)
         is_ahead = self.host.prefers_switch_first and self.versions.is_ahead and may_try
-        lacks_format = not self.versions.has_second_format and self.all_know_second_format(leadership)
+        lacks_format = self.versions.format < self.common_format(leadership)
         leadership.awaits_versions = is_ahead or (may_switch if is_founding else lacks_format)
         self.election_timer.elected()
+        # A new cluster has its format from its first entry on.  Its members have only just met.
+        data = switch_to_format(self.common_format(leadership)) if is_founding else b""
         # In the same step, so that the no-op comes before every command and every read (paper section 8).
-        leadership.no_op_index = self.append_no_op(leadership, self._founding_data(leadership) if is_founding else b"")
+        leadership.no_op_index = self.append_no_op(leadership, data)
         if self.fence.reason:
             self._lead_only_to_hand_over(leadership)
 
-    def _founding_data(self, leadership: Leadership) -> bytes:
-        """A new cluster has the second format from its first entry on.  Its members have only just met."""
-        return switch_to(FIRST_VERSION, second_format=True) if self.all_know_second_format(leadership) else b""
-
-    def all_know_second_format(self, leadership: Leadership) -> bool:
-        """False if the machine has none."""
-        return self.host.knows_second_format and not self.features.lacking(Feature.SECOND_FORMAT, leadership.followers)
+    def common_format(self, leadership: Leadership) -> int:
+        """The latest format of the machine that all members know."""
+        return self.features.common_format(leadership.followers) if self.host.has_formats else FIRST_FORMAT
 
     def _lead_only_to_hand_over(self, leadership: Leadership) -> None:
         """A transfer holds back all commands.  It may take long, because the successor needs the whole log."""

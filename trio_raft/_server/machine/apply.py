@@ -26,7 +26,7 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec, is_result
 from trio_raft._calls.tickets import Ticket
-from trio_raft._calls.versions import has_second_format, switch_in
+from trio_raft._calls.versions import format_in, switch_in
 from trio_raft._errors import (
     CannotApply,
     OutcomeUnknown,
@@ -592,8 +592,8 @@ class Applier(Generic[CommandT, ResultT]):
     def _apply_no_command(self, index: LogIndex, term: Term, record: bytes, time: LogTime) -> bool:
         """False if the entry is a switch of the version, which the task must prepare first."""
         version = switch_in(record)
-        if version and has_second_format(record):
-            self._switches.take_second_format(index, term, self._seconds)
+        if version:
+            self._switches.take_format(format_in(record), index, term, self._seconds)
         if version <= self._switches.version:
             self._host.check_record(record)
             self._capture_at_mark(index, record, time)

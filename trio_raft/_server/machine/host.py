@@ -180,8 +180,8 @@ class MachineHost:
     """If it has migrated: an earlier release passes over the switch, and only a snapshot keeps it from starting."""
     prefers_switch_first = False
     """Shall a new leader with a later version hold commands back for a moment, in case all members have that one?"""
-    knows_second_format = False
-    """Shall the leader put that format into a switch, once all members know it?"""
+    has_formats = False
+    """Shall the leader put a later format into a switch, once all members know it?"""
 
     def code(self) -> Code:
         """A machine with ``switch_version`` announces the version of its class, and any other that of its instance.
@@ -200,7 +200,7 @@ class MachineHost:
         if hooks_of(self.machine).switch_version:
             object.__setattr__(self.machine, "state_version", version)  # It may be frozen.
 
-    def set_format(self, *, is_second: bool) -> None:
+    def set_format(self, number: int) -> None:
         """The next entries have the rules of this format: the first at the start, until a switch or a snapshot."""
 
     def switch_version(self, entry: Committed[None]) -> None:
@@ -217,7 +217,7 @@ class MachineHost:
         """
         raise NotImplementedError
 
-    def take_second_format(self, entry: Committed[None]) -> None:
+    def take_format(self, number: int, entry: Committed[None]) -> None:
         """A machine with its own storage takes it after this entry.  Runs in its thread.  Raises StorageError."""
 
     def needs_first_switch(self) -> bool:

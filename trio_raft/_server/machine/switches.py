@@ -12,7 +12,7 @@ import logging
 from contextlib import suppress
 from functools import partial
 
-from trio_raft._calls.versions import FIRST_VERSION, Switch
+from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION, Switch
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.notes import Notes
@@ -40,7 +40,8 @@ class Switches:
         self._prepared: Switch | None = None
         self.is_just_applied = False
         host.set_version(server.versions.at(stored_through))
-        host.set_format(is_second=False)
+        self._format = FIRST_FORMAT
+        host.set_format(FIRST_FORMAT)
 
     async def prepare_restore(self, meta: SnapshotMeta) -> None:
         """The next entry will follow this snapshot.  Raises IncompatibleVersion if the machine is older than that."""
@@ -50,8 +51,8 @@ class Switches:
         # The notes may know better: an earlier release writes no version into its snapshots.
         self.version = versions.at(meta.position.index)
         self.ahead = None
-        if meta.has_second_format:
-            self._note_second_format(meta.position.index)
+        if meta.machine_format > self._format:
+            self._note_format(meta.machine_format, meta.position.index)
 
     def must_prepare(self, index: LogIndex, version: int) -> bool:
         """Must the batch end before this entry?  ``version`` is 0 if it is no switch."""
@@ -72,16 +73,18 @@ class Switches:
         self.is_just_applied = True
         return True
 
-    def take_second_format(self, index: LogIndex, term: Term, time: float) -> None:
+    def take_format(self, number: int, index: LogIndex, term: Term, time: float) -> None:
         """Before the switch at this index is applied.  Runs where the machine is called.  Raises StorageError."""
+        if number <= self._format:
+            return
         if index > self._stored_through:
-            self._host.take_second_format(Committed(LogIndex(index - 1), term, None, time))
-        self._note_second_format(index)
+            self._host.take_format(number, Committed(LogIndex(index - 1), term, None, time))
+        self._note_format(number, index)
 
-    def _note_second_format(self, index: LogIndex) -> None:
-        versions = self._server.versions
-        versions.second_format_at = min(versions.second_format_at, index)
-        self._host.set_format(is_second=True)
+    def _note_format(self, number: int, index: LogIndex) -> None:
+        self._format = number
+        self._server.versions.note_format(number, index)
+        self._host.set_format(number)
 
     async def prepare(self) -> None:
         """Raises IncompatibleVersion if the machine is older than the switch that is ahead."""

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._errors import ConfigurationChangeInProgress, MembershipRefused, twin_of
 from trio_raft._rules import membership
+from trio_raft._server.core.features import FORMAT_FEATURES
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._transport.backoff import Backoff
@@ -123,7 +124,7 @@ def require_members_follow(server: Server, leadership: Leadership, changed: Conf
 def require_reads_log(server: Server, newcomer: ServerId, features: int) -> None:
     """Raise MembershipRefused if a server with these features is too old to become a member."""
     needed = Feature.EXACT_VALUES if server.features.is_upgraded else Feature.LOG_TIME
-    if not features & (Feature.SECOND_FORMAT if server.versions.has_second_format else needed):
+    if not features & FORMAT_FEATURES.get(server.versions.format, needed):
         raise MembershipRefused(
             f"the version of trio_raft on {newcomer} is too old to read the log of this cluster. Upgrade {newcomer}"
         )

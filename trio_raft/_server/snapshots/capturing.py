@@ -5,6 +5,7 @@ from itertools import chain
 from typing import Any
 
 from trio_raft._calls.session_table import encode_sessions
+from trio_raft._calls.versions import SECOND_FORMAT
 from trio_raft._errors import SnapshotUnavailable, error_text
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._server.core.machine_thread import THREAD_SECONDS
@@ -24,6 +25,7 @@ def meta_at(server: Server, machine: StateMachine[Any, Any], index: LogIndex) ->
     configuration = server.state.configuration_at(index)
     # The first configuration tells the lineage itself.
     lineage = server.standing.bootstrap.lineage if configuration.index else None
+    machine_format = server.versions.format_at(index)
     return SnapshotMeta(
         cluster_id=server.config.cluster_id,
         position=LogPosition(index, server.state.log.term_at(index)),
@@ -35,7 +37,8 @@ def meta_at(server: Server, machine: StateMachine[Any, Any], index: LogIndex) ->
         lineage=str(lineage or ""),
         version_in_force=server.versions.at(index),
         guest_version=server.host.guest_version(),
-        has_second_format=server.versions.second_format_at <= index,
+        has_second_format=machine_format >= SECOND_FORMAT,
+        machine_format=machine_format,
     )
 
 

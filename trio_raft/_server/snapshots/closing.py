@@ -17,6 +17,7 @@ from typing import NamedTuple
 import attrs
 
 from trio_raft._calls.session_table import take_sessions
+from trio_raft._calls.versions import FIRST_FORMAT
 from trio_raft._errors import LogCorrupt, RaftError, StorageError, StorageFull
 from trio_raft._log_text import log_text
 from trio_raft._runtime.environment import Worker
@@ -42,7 +43,8 @@ class _Header(NamedTuple):
     guest_version: int
     time: LogTime
     has_sessions: bool
-    has_second_format: bool = False
+    later_formats: int = 0
+    """How many the machine has taken after its first.  Release 0.7.0 writes and reads this as a truth value."""
 
 
 @attrs.define
@@ -99,7 +101,8 @@ class ClosingSnapshots:
             guest_version=header.guest_version,
             time=header.time,
             has_sessions=header.has_sessions,
-            has_second_format=header.has_second_format,
+            has_second_format=header.later_formats > 0,
+            machine_format=FIRST_FORMAT + header.later_formats,
         )
         return ClosingSnapshot(meta, f"{place.name}.notes", notes[1:])
 
@@ -130,9 +133,8 @@ class ClosingSnapshots:
         pieces = await Capture(server, "snapshot", server.host.in_steps(capture)).finish()
         code = server.host.code_key
         versions = meta.state_version, meta.version_in_force, meta.guest_version
-        header = _Header(
-            index, meta.position.term, code, *versions, meta.time, meta.has_sessions, meta.has_second_format
-        )
+        later_formats = meta.machine_format - FIRST_FORMAT
+        header = _Header(index, meta.position.term, code, *versions, meta.time, meta.has_sessions, later_formats)
         notes: list[object] = [header]
         while step := await run_blocking(Worker.SNAPSHOT, next_step, pieces, server.environment.clock.stopwatch):
             notes += step

@@ -117,7 +117,7 @@ class StoreWithOwnHost(StoreHost):
         self._own = store._guest.host
         # Without snapshots of the own machine, the store still restores those from before it had that machine.
         self.restores_only = not store._guest.has_snapshots
-        self.knows_second_format = self._own.knows_second_format
+        self.has_formats = self._own.has_formats
         self.has_digest_of_all_versions = self._own.has_digest_of_all_versions
         self.finds_unsaveable = self._own.finds_unsaveable
 
@@ -149,8 +149,8 @@ class StoreWithOwnHost(StoreHost):
     def set_version(self, version: int) -> None:
         self._with_own.note_version(version)
 
-    def set_format(self, *, is_second: bool) -> None:
-        self._own.set_format(is_second=is_second)
+    def set_format(self, number: int) -> None:
+        self._own.set_format(number)
 
     def switch_version(self, entry: Committed[None]) -> None:
         self._with_own.switch_guest(entry)
