@@ -41,6 +41,7 @@ def files(directory: str, names: str) -> list[str]:
 PROCESSES = ("tests/processes", "tests/releases")
 SLOW = (
     *PROCESSES,
+    "tests/corpus",
     "tests/scenarios",
     "tests/simulation",
     *files("examples", "lock_service"),
@@ -60,7 +61,15 @@ SLOW = (
     *files("tests/tasks", "snapshot_sending start_errors"),
     *files("tests/tools", "cli manners startup"),
 )
-COMPUTING = ("tests/scenarios", "tests/search", "tests/simulation", "tests/storage", "tests/store", "tests/tasks")
+COMPUTING = (
+    "tests/corpus",
+    "tests/scenarios",
+    "tests/search",
+    "tests/simulation",
+    "tests/storage",
+    "tests/store",
+    "tests/tasks",
+)
 # The quick suite's sample of the slow directories.
 QUICK = (
     *files("tests/processes", "clients"),

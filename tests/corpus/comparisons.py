@@ -7,48 +7,63 @@ import functools
 import itertools
 import tomllib
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.corpus import on_nodes, plain
 
-on_a_node = functools.cache(on_nodes.undisturbed)
-after_a_deploy = functools.cache(on_nodes.through_deploy)
-
-COMPARISONS = {
-    # name: (the expected observations, the actual ones)
-    "plain": (plain.run, on_a_node),
-    "close": (on_a_node, on_nodes.with_closes),
-    "kill": (on_a_node, on_nodes.with_kills),
-    "snapshot": (on_a_node, on_nodes.with_snapshots),
-    "new member": (on_a_node, on_nodes.on_new_members),
-    "deploy": (plain.run_next, after_a_deploy),
+RUNS = {
+    # The comparison: (the run that is expected, the run that is tested).  ``releases.py`` has two more.
+    "plain": (plain.run, on_nodes.undisturbed),
+    "close": (on_nodes.undisturbed, on_nodes.with_closes),
+    "kill": (on_nodes.undisturbed, on_nodes.with_kills),
+    "snapshot": (on_nodes.undisturbed, on_nodes.with_a_snapshot),
+    "new member": (on_nodes.undisturbed, on_nodes.on_new_members),
+    "deploy": (plain.run_next, on_nodes.through_a_rolling_deploy),
 }
 
 LIST = Path(__file__).with_name("differences.toml")
 
 
-def comparisons_of(program):
-    return [name for name in COMPARISONS if name != "deploy" or hasattr(program, "NEXT")]
+class Difference(NamedTuple):
+    number: int
+    """Of the observation, from 1."""
+    expected: str
+    actual: str
+
+    def __str__(self):
+        return f"observation {self.number}\n  expected: {self.expected}\n  actual:   {self.actual}"
 
 
 def compare(program, comparison):
-    """The first difference, or an empty text."""
-    expected, actual = COMPARISONS[comparison]
-    return first_difference(expected(program), actual(program))
+    if comparison == "deploy" and not hasattr(program, "NEXT"):
+        return []
+    expected, actual = RUNS[comparison]
+    return differences_between(expected(program), actual(program))
 
 
-def first_difference(expected, actual):
-    for number, (wanted, found) in enumerate(itertools.zip_longest(expected, actual, fillvalue="nothing"), 1):
-        if wanted != found:
-            return f"observation {number}\n  expected: {wanted}\n  actual:   {found}"
-    return ""
+def differences_between(expected, actual):
+    pairs = itertools.zip_longest(expected, actual, fillvalue="nothing")
+    return [Difference(number, wanted, found) for number, (wanted, found) in enumerate(pairs, 1) if wanted != found]
 
 
 @functools.cache
-def known_differences():
-    """The reason for each (program, comparison)."""
-    listed = tomllib.loads(LIST.read_text())
-    return {
-        (entry["program"], comparison): entry["reason"]
-        for entry in (*listed.get("fault", ()), *listed.get("meant", ()))
-        for comparison in entry["comparisons"]
-    }
+def read_list():
+    """The entries of both kinds, each with its ``kind``."""
+    kinds = tomllib.loads(LIST.read_text())
+    return [entry | {"kind": kind} for kind, entries in kinds.items() for entry in entries]
+
+
+def complaint(name, comparison, differences, entries):
+    """Why these differences fail the gate, or an empty text.
+
+    A fault excuses all differences of its comparisons.  What is meant stays for good, so it excuses only its own.
+    """
+    listed = [entry for entry in entries if entry["program"] == name and comparison in entry["comparisons"]]
+    meant = {number for entry in listed for number in entry.get("observations", ())}
+    has_fault = any(entry["kind"] == "fault" for entry in listed)
+    others = [difference for difference in differences if difference.number not in meant]
+    if others and not has_fault:
+        return f"{name}, {comparison}: {LIST.name} does not list {others[0]}"
+    if (has_fault and not others) or not meant <= {difference.number for difference in differences}:
+        return f"{name}, {comparison}: a listed difference has gone. Take it out of {LIST.name}"
+    return ""

@@ -27,6 +27,9 @@ LIMITS = trio_raft.Limits(
 )
 """Small files are quick to prepare and to copy."""
 
+TIMEOUTS = trio_raft.Timeouts(heartbeat_timeout=10.0, election_timeout=10.0)
+"""Heartbeats would take most of the CPU time."""
+
 IN_MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None
 """A run syncs hundreds of times."""
 
@@ -65,6 +68,15 @@ class Members:
         self._network = MemoryNetwork()
         self._random = random.Random(0)
         self._ended = {}
+
+    @property
+    def newest(self):
+        """The name of the member that has started last."""
+        return list(self.nodes)[-1]
+
+    async def restart(self, name, stop):
+        await stop(name)
+        await self.start(name)
 
     async def start(self, name):
         self._ended[name] = trio.Event()
@@ -109,4 +121,5 @@ class Members:
             address=f"{name}:1",
             data_directory=home / "data",
             limits=LIMITS,
+            timeouts=TIMEOUTS,
         )

@@ -4,15 +4,19 @@ A run returns the lines of its ``Record``.  Trouble of a member is an observatio
 """
 
 import functools
+import logging
+import math
+from contextlib import contextmanager
 
 import trio
 
 import trio_raft
+from tests.corpus import plain
 from tests.corpus.members import open_members
 from tests.corpus.program import Record, Script, follow
 from trio_raft import testing
 
-RUN_SECONDS = 120
+RUN_SECONDS = 300
 """Virtual, like the next."""
 
 RECORDING_SECONDS = 3
@@ -31,18 +35,43 @@ def recorded(scenario):
     @functools.wraps(scenario)
     def run(program):
         record = Record()
+        log = ErrorLog()
         try:
-            testing.run(bounded, program, record, seed=0)
+            with log.listening():
+                testing.run(bounded, program, record, seed=0)
         except* Exception as errors:
             error = errors
             while isinstance(error, ExceptionGroup):
                 error = error.exceptions[0]
             record.add(f"the run ends with {type(error).__name__}: {error}")
+        if log.messages:
+            record.add(f"a node logs the error: {log.messages[0]}")
         return record.lines
 
     return run
 
 
+class ErrorLog(logging.Handler):
+    """A cluster hides some trouble from the program: a member whose replay is refused takes the leader's state."""
+
+    def __init__(self):
+        super().__init__(logging.ERROR)
+        self.messages = []
+
+    def emit(self, record):
+        self.messages.append(record.getMessage())
+
+    @contextmanager
+    def listening(self):
+        logger = logging.getLogger("trio_raft")
+        logger.addHandler(self)
+        try:
+            yield
+        finally:
+            logger.removeHandler(self)
+
+
+@functools.cache
 @recorded
 async def undisturbed(program, record):
     async with open_members(program.MACHINE, "n1") as members:
@@ -51,88 +80,111 @@ async def undisturbed(program, record):
 
 @recorded
 async def with_closes(program, record):
+    """The node is closed after each command, so every state passes through a snapshot."""
     async with open_members(program.MACHINE, "n1") as members:
 
-        async def restart(_):
-            await members.close("n1")
-            await members.start("n1")
+        async def disturb(_, call):
+            if isinstance(call, trio_raft.Command):
+                await members.restart("n1", members.close)
 
-        await play(program, program.use, members, record, after_each=restart)
+        await play(program, program.use, members, record, after_each=disturb)
 
 
 @recorded
 async def with_kills(program, record):
+    """The node replays its whole log halfway and at the end, and checks the replay against what it had stored."""
+    [half] = dividing_calls(program, parts=2)
     async with open_members(program.MACHINE, "n1") as members:
 
-        async def restart(_):
-            await members.kill("n1")
-            await members.start("n1")
+        async def kill():
+            await trio.sleep(RECORDING_SECONDS)
+            await members.restart("n1", members.kill)
 
-        await play(program, program.use, members, record, after_each=restart)
-        await trio.sleep(RECORDING_SECONDS)
-        await restart(None)
-        await members.nodes["n1"].read_index()
+        async def disturb(number, _):
+            if number == half:
+                await kill()
+
+        await play(program, program.use, members, record, after_each=disturb)
+        await kill()
+        await verify(members, record)
 
 
 @recorded
-async def with_snapshots(program, record):
-    """Every other restart has a call to replay after its snapshot, which a close never leaves."""
+async def with_a_snapshot(program, record):
+    """The node restores a snapshot and replays the calls after it, which a close never leaves."""
+    snapshot, kill = dividing_calls(program, parts=3)
     async with open_members(program.MACHINE, "n1") as members:
 
-        async def restart(calls):
-            if calls % 2:
+        async def disturb(number, _):
+            if number == snapshot:
                 await members.nodes["n1"].snapshot()
-            await members.kill("n1")
-            await members.start("n1")
+            if number == kill:
+                await trio.sleep(RECORDING_SECONDS)
+                await members.restart("n1", members.kill)
 
-        await play(program, program.use, members, record, after_each=restart)
+        await play(program, program.use, members, record, after_each=disturb)
 
 
 @recorded
 async def on_new_members(program, record):
-    """The cluster grows from one member to three, and the newest gets the calls."""
-    joins = {2: "n2", 6: "n3"}
+    """The cluster grows from one member to three.  Each new one gets a snapshot, and then the calls."""
+    joins = dividing_calls(program, parts=3)
     async with open_members(program.MACHINE, "n1") as members:
 
-        async def add(name):
-            await members.nodes["n1"].snapshot()
-            await members.start(name)
-            await members.nodes["n1"].add_member(name, f"{name}:1")
+        async def disturb(number, _):
+            if number in joins:
+                name = f"n{len(members.nodes) + 1}"
+                await members.nodes["n1"].snapshot()
+                await members.start(name)
+                await members.nodes["n1"].add_member(name, f"{name}:1")
 
-        async def grow(calls):
-            if calls in joins:
-                await add(joins[calls])
-
-        await play(program, program.use, members, record, after_each=grow)
-        await add(f"n{len(members.nodes) + 1}")
+        await play(program, program.use, members, record, after_each=disturb)
         await verify(members, record)
 
 
 @recorded
-async def through_deploy(program, record):
-    """What ``use_next`` observes after a rolling deploy.  One member is killed for it, and the others are closed."""
+async def through_a_rolling_deploy(program, record):
+    """What ``use_next`` observes.  One member replays its log with the second version, and two restore a snapshot."""
     async with open_members(program.MACHINE, "n1", "n2", "n3") as members:
         await play(program, program.use, members, Record())
         await trio.sleep(RECORDING_SECONDS)
         members.machine_class = program.NEXT
-        for name, stop in ("n1", members.close), ("n2", members.kill), ("n3", members.close):
-            await stop(name)
-            await members.start(name)
-            await verify(members, record)
+        await members.restart("n1", members.kill)
+        await members.restart("n2", members.close)
+        await verify(members, record)
+        await members.restart("n3", members.close)
         await play(program, program.use_next, members, record)
         await verify(members, record)
 
 
+@functools.cache
+@recorded
+async def in_both_versions(program, record):
+    """The run that each release makes: on one node, which is closed only for the second version."""
+    async with open_members(program.MACHINE, "n1") as members:
+        await play(program, program.use, members, record)
+        if hasattr(program, "NEXT"):
+            members.machine_class = program.NEXT
+            await members.restart("n1", members.close)
+            await play(program, program.use_next, members, record)
+
+
+def dividing_calls(program, *, parts):
+    """The numbers of the calls that divide ``use`` into so many parts."""
+    calls = plain.count_calls(program)
+    return [math.ceil(calls * part / parts) for part in range(1, parts)]
+
+
 async def play(program, use, members, record, after_each=None):
-    """The member that has started last gets each call.  ``after_each`` gets the number of calls so far."""
+    """The member that has started last gets each call.  ``after_each`` gets the call's number, and the call."""
     node = await wait_ready(members)
     followed = node.last_applied
     script = Script(use, record)
-    for calls, call in enumerate(script, 1):
-        name = list(members.nodes)[-1]
+    for number, call in enumerate(script, 1):
+        name = members.newest
         script.answer(await outcome_of(call, members.nodes[name]))
         if after_each is not None:
-            await after_each(calls)
+            await after_each(number, call)
             await wait_ready(members)
         if hasattr(program, "follow"):
             followed = await read_feed(program, members.nodes[name], followed, record)
@@ -140,7 +192,7 @@ async def play(program, use, members, record, after_each=None):
 
 async def wait_ready(members):
     """Wait until the member that has started last serves, in the version of its class."""
-    node = list(members.nodes.values())[-1]
+    node = members.nodes[members.newest]
     await node.wait_leader()
     await node.wait_for(lambda _: node.machine.state_version == members.machine_class.state_version)
     return node
@@ -163,7 +215,7 @@ async def read_feed(program, node, after, record):
 
 
 async def verify(members, record):
-    """Note members whose states differ, and each problem that says so."""
+    """Note members whose states differ, or cannot be hashed or saved."""
     for node in members.nodes.values():
         await node.wait_leader()
         await node.read_index()

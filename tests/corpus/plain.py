@@ -5,21 +5,26 @@ Only what the manual promises of every call is imitated.  Arguments and results 
 """
 
 import copy
+import functools
 import sqlite3
 from contextlib import closing, contextmanager, nullcontext
 
 import trio_raft
-from tests.corpus.program import TIME, Record, Script, follow, is_database
-from trio_raft._classes.methods import HasMethods
+from tests.corpus.program import FEED, TIME, Record, Script, follow, is_database
 from trio_raft.testing._world.sqlite_clock import replace_clock
 
 
+@functools.cache
 def run(program):
     record = Record()
     with opened(program.MACHINE) as plain:
         plain.switch(program.MACHINE)
         play(program, program.use, plain, record)
     return record.lines
+
+
+def count_calls(program):
+    return sum(not line.startswith(FEED) for line in run(program))
 
 
 def run_next(program):
@@ -103,8 +108,8 @@ class PlainDatabase(PlainObject):
         # The class statement would refuse another ``db``.  The other two make a decorated method a plain one.
         plain_class = type(machine_class.__name__, (machine_class,), {})
         plain_class.db = db
-        plain_class._raft_checking = HasMethods._raft_checking
-        plain_class._raft_as_transaction = HasMethods._raft_as_transaction
+        plain_class._raft_checking = trio_raft.Replicated._raft_checking
+        plain_class._raft_as_transaction = trio_raft.Replicated._raft_as_transaction
         super().__init__(plain_class(":memory:"))
         self._db = db
         replace_clock(db, lambda: TIME)

@@ -12,11 +12,17 @@ NAMES = sorted(path.stem for path in Path(__file__).with_name("programs").glob("
 TIME = 1_800_000_000.0
 """The log time of every run."""
 
+FEED = "the feed"
+
 UUID = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}")
 
 
 def load(name):
-    return importlib.import_module(f"tests.corpus.programs.{name}")
+    return importlib.import_module(module_of(name))
+
+
+def module_of(name):
+    return f"tests.corpus.programs.{name}"
 
 
 def is_database(machine_class):
@@ -62,4 +68,4 @@ class Script:
 
 def follow(program, change, record):
     if hasattr(program, "follow"):
-        record.add(f"the feed -> {describe(program.follow(change))}")
+        record.add(f"{FEED} -> {describe(program.follow(change))}")

@@ -1,0 +1,69 @@
+"""Runs programs on the code of a release, in a process of its own: ``python -m tests.corpus.releases MODULE...``.
+
+What a release observed is never stored, so a new or changed program needs no recording.
+"""
+
+import json
+import os
+import pkgutil
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import trio_raft
+from tests.corpus import on_nodes
+from tests.corpus.comparisons import differences_between
+from tests.support.releases import ROOT, directory_of
+
+RELEASES = {"0.7.0": "ef95b71f", "0.6.0": "70008683"}
+"""The last two.  Each name is that of a comparison."""
+
+MISSING_NAME = re.compile(r"(module 'trio_raft'|'Committed' object) has no attribute '\w+'")
+
+PROCESS_SECONDS = 600
+
+
+class NotInRelease(Exception):
+    """The program needs something that the release lacks, so it has observed nothing there."""
+
+
+class Release:
+    """What these programs observe on a release.  Raises NoHistory."""
+
+    def __init__(self, name, modules):
+        self.name = name
+        output = subprocess.check_output(
+            [sys.executable, "-m", "tests.corpus.releases", *modules],
+            cwd=directory_of(RELEASES[name]),
+            env=os.environ | {"PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": ""},
+            timeout=PROCESS_SECONDS,
+        )
+        self._reports = json.loads(output)
+
+    def compare(self, module):
+        """How this checkout differs.  Raises NotInRelease."""
+        report = self._reports[module]
+        if "lacks" in report:
+            raise NotInRelease(f"it does not run on {self.name}: {report['lacks']}")
+        return differences_between(report["lines"], on_nodes.in_both_versions(pkgutil.resolve_name(module)))
+
+
+def report_of(module):
+    try:
+        program = pkgutil.resolve_name(module)
+    except Exception as error:
+        return {"lacks": f"{type(error).__name__}: {error}"}
+    lines = on_nodes.in_both_versions(program)
+    if missing := MISSING_NAME.search("\n".join(lines)):
+        return {"lacks": missing[0]}
+    return {"lines": lines}
+
+
+def main():
+    assert Path(trio_raft.__file__).is_relative_to(Path.cwd()), "this is not the release's package"
+    json.dump({module: report_of(module) for module in sys.argv[1:]}, sys.stdout)
+
+
+if __name__ == "__main__":
+    main()
