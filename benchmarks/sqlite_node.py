@@ -9,6 +9,7 @@ import itertools
 import os
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -148,7 +149,8 @@ def serve_plain(config: trio_raft.Config, path: Path) -> None:
                     return write_in_loop(lambda value: node.propose(Items.insert(value)), **load)
                 case "read":
                     load = {name: request[name] for name in ("seconds", "command_bytes")}
-                    return write_in_loop(point_read(node, request), **load)
+                    with ThreadPoolExecutor(1) as pool:  # The main thread would leave its reads to the node.
+                        return pool.submit(write_in_loop, point_read(node, request), **load).result()
                 case unknown:
                     raise RequestFailed(f"unknown request {unknown!r}")
 

@@ -12,7 +12,7 @@ import time
 import warnings
 from collections import defaultdict
 from contextlib import ExitStack, closing, contextmanager, suppress
-from functools import partial
+from functools import partial, wraps
 
 import pytest
 import trio
@@ -24,7 +24,7 @@ from tests.sqlite.test_queries import has_settled
 from tests.support.ports import held_ports
 from tests.sync.support import in_thread, plain_node
 from trio_raft import sync
-from trio_raft._runtime.environment import QUERIES_AT_ONCE
+from trio_raft._runtime.environment import QUERIES_AT_ONCE, Worker, no_work
 from trio_raft._server.reads import lease
 from trio_raft._sqlite import kept_pin
 
@@ -146,6 +146,16 @@ def here(node, function=lambda machine: None, consistency="stale"):
         time.sleep(0.001)
 
 
+def outside_main_thread(test):
+    """The main thread leaves the reads of a database to the node."""
+
+    @wraps(test)
+    def run(**arguments):
+        in_thread(partial(test, **arguments)).result(10 * PATIENCE)
+
+    return run
+
+
 def threads_of_reads(node, **options):
     return {node.read(lambda _: threading.get_ident(), **{"consistency": "stale"} | options) for _ in range(20)}
 
@@ -174,6 +184,7 @@ def reading(read, threads=3):
 
 
 @pytest.mark.parametrize("consistency", ["lease", "stale"])
+@outside_main_thread
 def test_caller_gets_the_value_or_the_error(node, kind, consistency):
     assert here(node, lambda pair: pair.both(), consistency) == (1, 1)
     assert node.query(kind.both(), consistency=consistency) == (1, 1)
@@ -195,6 +206,7 @@ def test_other_machines_keep_their_thread(tmp_path, machine):
         assert threads_of_reads(node) == threads_of_reads(node, consistency="linearizable") != {threading.get_ident()}
 
 
+@outside_main_thread
 def test_node_makes_the_reads_that_it_may_have_to_end(node):
     here(node)
     assert threading.get_ident() not in threads_of_reads(node, timeout=PATIENCE)
@@ -203,6 +215,7 @@ def test_node_makes_the_reads_that_it_may_have_to_end(node):
         in_thread(here, node).result(PATIENCE)
 
 
+@only_class
 def test_main_thread_leaves_reads_to_the_node_while_a_signal_handler_may_call_that(node):
     here(node)
     before = signal.signal(signal.SIGTERM, lambda *_: node.close())
@@ -224,6 +237,7 @@ def test_function_still_gets_the_nodes_thread_if_it_needs_that(node):
     node.read(lambda _: db.close())
 
 
+@outside_main_thread
 def test_query_still_gets_a_thread_of_the_node_if_it_needs_that(tmp_path, kind):
     class WithTrio(kind):
         @trio_raft.query
@@ -237,6 +251,7 @@ def test_query_still_gets_a_thread_of_the_node_if_it_needs_that(tmp_path, kind):
             assert node.query(WithTrio.call_trio(), consistency="stale") is None
 
 
+@outside_main_thread
 def test_function_neither_sees_nor_changes_its_callers_context(node):
     def divide(_):
         third = decimal.Decimal(1) / 3
@@ -248,6 +263,7 @@ def test_function_neither_sees_nor_changes_its_callers_context(node):
         assert decimal.getcontext().prec == 2
 
 
+@outside_main_thread
 def test_function_must_not_wait_for_the_node(node, kind):
     for call in node.close, node.barrier, lambda: node.read(id, consistency="stale"):
         with pytest.raises(RuntimeError, match="would wait for the node"):
@@ -259,7 +275,7 @@ def test_function_must_not_wait_for_the_node(node, kind):
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_forked_child_is_refused(node):
-    here(node)
+    in_thread(here, node).result(PATIENCE)
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         child = os.fork()
     if not child:
@@ -272,6 +288,7 @@ def test_forked_child_is_refused(node):
     assert os.waitpid(child, 0)[1] == 0
 
 
+@outside_main_thread
 def test_read_waits_after_not_yet(node, kind):
     here(node)
     answer = in_thread(lambda: node.query(kind.both(3), consistency="stale"))
@@ -284,6 +301,7 @@ def test_read_waits_after_not_yet(node, kind):
 
 
 @pytest.mark.slow
+@outside_main_thread
 def test_no_read_sees_half_a_command_even_if_that_stops_the_node(tmp_path, kind):
     """And readers without a pause let commands and snapshots pass (Q8)."""
     with pytest.raises(trio_raft.StateMachineError), plain_node(tmp_path, new(kind, tmp_path)) as node:
@@ -326,6 +344,7 @@ def test_no_read_sees_half_a_restore(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
+@outside_main_thread
 def test_no_read_sees_a_database_that_is_still_being_rebuilt(tmp_path, monkeypatch):
     """After a start, the state is never older than before (Q8)."""
     monkeypatch.setattr(PairInSQL, "guards_state", False)  # Or ``open_node`` would wait for the replay.
@@ -340,6 +359,7 @@ def test_no_read_sees_a_database_that_is_still_being_rebuilt(tmp_path, monkeypat
             assert node.query(PairInSQL.both(), consistency="stale") == (100, 100)
 
 
+@outside_main_thread
 def test_fenced_member_serves_no_read(node):
     here(node, consistency="lease")
     server = node._inner._server
@@ -350,6 +370,7 @@ def test_fenced_member_serves_no_read(node):
 
 
 @pytest.mark.slow
+@outside_main_thread
 def test_lease_read_stays_current_through_transfers_and_a_removal(tmp_path, kind):
     """The first one makes the heartbeats ask for promises, or ``here`` would never end (Q5, Q8)."""
     with two_nodes(tmp_path, kind) as nodes:
@@ -371,6 +392,7 @@ def test_lease_read_stays_current_through_transfers_and_a_removal(tmp_path, kind
 
 
 @pytest.mark.slow
+@outside_main_thread
 def test_caller_looks_at_the_clock_of_the_lease_itself(tmp_path, kind, monkeypatch):
     """As after a pause, when the node's thread has not run yet (Q2, Q8)."""
     with two_nodes(tmp_path, kind) as (leader, _):
@@ -403,6 +425,7 @@ def test_commit_index_that_rises_during_the_check_does_not_count(node):
     assert not lease.covers_read(server, leadership)
 
 
+@outside_main_thread
 def test_series_of_reads_sees_each_write(node, kind, kept_for_ever):
     """On a database they share a pin (Q8)."""
     for count in range(2, 8):
@@ -427,6 +450,7 @@ def is_pinned(path, seconds):
 
 
 @only_database
+@outside_main_thread
 def test_kept_pin_is_released_when_the_reads_end(node, tmp_path, monkeypatch):
     monkeypatch.setattr(kept_pin, "KEEP_SECONDS", PATIENCE)
     for _ in range(2):
@@ -437,6 +461,7 @@ def test_kept_pin_is_released_when_the_reads_end(node, tmp_path, monkeypatch):
 
 
 @only_database
+@outside_main_thread
 def test_kept_pin_ends_with_a_write_and_with_the_node(node, tmp_path, kept_for_ever):
     """The file cannot tell: soon after the start, the node appends a mark, and pins the state for a digest."""
     kept = node._caller._reads.kept
@@ -452,6 +477,7 @@ def test_kept_pin_ends_with_a_write_and_with_the_node(node, tmp_path, kept_for_e
 
 
 @only_database
+@outside_main_thread
 def test_kept_pin_hides_no_removed_file_and_serves_no_late_statement(node, tmp_path, kept_for_ever):
     here(node)
     with pytest.raises(RuntimeError, match="the query has ended"):
@@ -462,6 +488,7 @@ def test_kept_pin_hides_no_removed_file_and_serves_no_late_statement(node, tmp_p
 
 
 @only_database
+@outside_main_thread
 def test_reads_that_share_a_pin_share_no_attribute(node, kept_for_ever):
     """Such as the cache of a descriptor."""
     for number in range(3):
@@ -548,36 +575,22 @@ def test_ctrl_c_ends_long_sql(node):
 
     timer = threading.Timer(0.05, os.kill, [os.getpid(), signal.SIGINT])
     with pytest.raises(KeyboardInterrupt):
-        here(node, count)
-    assert here(node, lambda pair: pair.both()) == (1, 1)
+        node.read(count, consistency="stale")
+    assert node.query(PairInSQL.both(), consistency="stale") == (1, 1)
+    workers = node._inner._server.environment.run_blocking
+    node._caller.wait(PATIENCE, partial(workers, Worker.QUERY, no_work))
 
 
 @only_database
-@pytest.mark.parametrize("callback", ["_authorize", "_call_date_function"])
-def test_ctrl_c_in_a_callback_of_sqlite_is_raised(node, callback):
-    """``sqlite3`` drops it, and the function may catch the error of its statement."""
-
-    def press(frame, event, argument):
-        if frame.f_code.co_name == callback:
-            sys.setprofile(None)
-            signal.raise_signal(signal.SIGINT)
-
-    def ask(pair):
-        sys.setprofile(press)
-        with suppress(sqlite3.Error):
-            pair.db.execute("select date(one) from pair").fetchall()
-        sys.setprofile(None)
-
-    with pytest.raises(KeyboardInterrupt):
-        here(node, ask)
-    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    assert here(node, lambda pair: pair.both()) == (1, 1)
-    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+def test_main_thread_leaves_a_database_to_the_node(node):
+    """``sqlite3`` drops a KeyboardInterrupt that is raised in one of its callbacks (Q8)."""
+    in_thread(here, node).result(PATIENCE)
+    assert threading.get_ident() not in threads_of_reads(node)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "keep_seconds"), [(Pair, 0), (PairInSQL, 0), (PairInSQL, PATIENCE)])
-def test_ctrl_c_at_any_step_is_raised_and_leaves_nothing_behind(node, kind, keep_seconds, monkeypatch):
+@only_class
+def test_ctrl_c_at_any_step_is_raised_and_leaves_nothing_behind(node, kind):
     """The errors are kept, as a notebook keeps its last one, and are dropped after further commands (Q8)."""
 
     def press(frame, event, argument):
@@ -589,7 +602,6 @@ def test_ctrl_c_at_any_step_is_raised_and_leaves_nothing_behind(node, kind, keep
         if left == 0:
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(kept_pin, "KEEP_SECONDS", keep_seconds)
     count = 1
     errors = []
     before = sys.getprofile()
@@ -608,12 +620,10 @@ def test_ctrl_c_at_any_step_is_raised_and_leaves_nothing_behind(node, kind, keep
                 break
         finally:
             sys.setprofile(before)
-        if kind is Pair:
-            assert node.read(lambda pair: len(pair.tags), timeout=PATIENCE) == count
+        assert node.read(lambda pair: len(pair.tags), timeout=PATIENCE) == count
         if step % 10 == 0:
             count = node.propose(kind.add(), timeout=PATIENCE)
             errors.clear()
             gc.collect(1)
         assert here(node, lambda pair: pair.both()) == (count, count)
     assert node.query(kind.both(), timeout=PATIENCE) == (count, count)
-    assert not node._inner._server.environment.run_blocking.query_places._holders & {threading.get_ident()}

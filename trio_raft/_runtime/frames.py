@@ -1,32 +1,46 @@
-"""Makes it safe to read the frames of threads that keep running.
+"""These functions read the frames of threads that keep running, which is not safe otherwise.
 
 Python 3.11 may collect garbage whenever it allocates, also for ``f_back`` and ``f_locals``.  If a finalizer then lets
 the other thread return, Python uses a frame that is gone, and crashes.  And ``sys._current_frames`` may deadlock.
+
+House rule: the garbage collector belongs to the program.  No other thread may find it off, or lose a change to it.
 """
 
 import gc
 import sys
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
-
-from trio_raft._runtime.forks import without_fork
-
-_lock = threading.RLock()
-"""A process may have several watchdogs.  None may turn the collector on while another reads."""
+from collections.abc import Callable
+from functools import partial
+from itertools import chain
+from operator import call
+from types import FrameType
+from typing import Any
 
 
-@contextmanager
-def reading_frames() -> Iterator[None]:
-    """No garbage is collected during this short block."""
+def innermost_frames() -> dict[int, FrameType]:
+    """By the ids of their threads."""
+    frames: dict[int, FrameType] = _uncollected(sys._current_frames)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    return frames
+
+
+def caller_of(frame: FrameType) -> FrameType | None:
+    caller: FrameType | None = _uncollected(partial(getattr, frame, "f_back"))
+    return caller
+
+
+def variables_of(frame: FrameType) -> dict[str, Any]:
+    variables: dict[str, Any] = _uncollected(partial(getattr, frame, "f_locals"))
+    return variables
+
+
+def _uncollected(read: Callable[[], object]) -> Any:
+    """Call a function that is written in C, with the collector off."""
     if sys.version_info >= (3, 12):
-        yield
-        return
-    with without_fork(), _lock:
-        was_enabled = gc.isenabled()
-        try:
-            gc.disable()
-            yield
-        finally:
-            if was_enabled:
-                gc.enable()
+        return read()
+    # Python switches threads only between bytecodes.  So one call of ``list`` makes the check and all the steps.
+    steps_if_enabled = {True: iter([gc.disable, read, gc.enable]), False: iter([bool, read])}
+    steps = chain.from_iterable(map(steps_if_enabled.__getitem__, map(call, [gc.isenabled])))
+    results: Any = map(call, steps)
+    try:
+        return list(results)[1]
+    finally:
+        list(results)  # The last step, if ``read`` has raised.

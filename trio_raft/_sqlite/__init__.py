@@ -22,7 +22,7 @@
 * ``readers.py``: the connections of queries, beside the commands.
 * ``reads.py`` and ``client_queries.py``: the threads and tasks that use them.
 * ``quick.py`` and ``loop_reads.py``: queries that are declared quick, on the event loop.
-* ``caller_reads.py``, ``kept_pin.py`` and ``ctrl_c.py``: reads that a plain thread of the program makes itself.
+* ``caller_reads.py`` and ``kept_pin.py``: reads that a plain thread of the program makes itself.
 * ``snapshots.py`` and ``digest.py``: a pinned state as bytes, and as a hash.
 * ``operator_requests.py``, ``operator_command.py`` and ``operator_statements.py``: ``trio-raft sql``.
 * ``compaction.py``: a copy without free pages.

@@ -3,12 +3,13 @@
 They need no lock of the node: a connection shows only committed states, and the state only moves forward.  So a state
 that is pinned after the checks is at least as current as they have found it.
 
-The thread that has the turn reads through ``kept_pin.py``.  Any other takes a connection as a worker does, except the
-main thread: Ctrl-C may leave that in any condition.
+The thread that has the turn reads through ``kept_pin.py``.  Any other takes a connection as a worker does.
+
+The main thread leaves its reads to the node.  ``sqlite3`` drops a KeyboardInterrupt that is raised in any of its
+callbacks, so Ctrl-C would get lost there, and the handler of that signal belongs to the program.
 """
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any, TypeVar, cast
 
 import trio
@@ -19,7 +20,6 @@ from trio_raft._runtime.pulse import Pulse
 from trio_raft._runtime.threads import WorkerThreads
 from trio_raft._server.core.server import Server
 from trio_raft._server.reads.in_caller import CallerReads, UsualWay, release_if_owned
-from trio_raft._sqlite.ctrl_c import keeping_ctrl_c
 from trio_raft._sqlite.kept_pin import KeptPin
 from trio_raft._sqlite.readers import Pin, QueryRun, Readers
 from trio_raft._sqlite.reads import CLOSED, may_precede_first_switch
@@ -52,12 +52,12 @@ class DatabaseCallerReads(CallerReads):
             run.interrupt()
 
     def _call(self, function: Callable[[Any], T], consistency: str, thread: int, *, is_main: bool) -> T:
+        if is_main:
+            raise UsualWay
         has_turn = self.kept.turn.acquire(blocking=False) or self._wait_for_turn()
-        if not self._places.take(thread) or may_precede_first_switch(self._server) or (is_main and not has_turn):
+        if not self._places.take(thread) or may_precede_first_switch(self._server):
             raise UsualWay
         call = self.kept.call if has_turn else self._begin_beside(thread).run
-        if is_main:
-            call = partial(keeping_ctrl_c, call)
         self._require_readable(consistency)
         try:
             return call(function) if len(self.threads) == 1 else self._call_timed(call, function)
@@ -90,6 +90,3 @@ class DatabaseCallerReads(CallerReads):
         if self._server.closed:
             self.kept.release_unless_read()  # Closing waits for the place.
         self._places.leave(thread)
-
-    def _after_ctrl_c(self) -> None:
-        self.kept.release_unless_read()

@@ -6,8 +6,7 @@ Pinning costs half as much as the rest of a point read.  But a pin keeps the wri
     serves no further read       an entry is committed, or it is ``KEEP_SECONDS`` old
     is released                  a batch of commands begins, the node closes, or no read has come for ``LOOK_SECONDS``
 
-House rule: only the thread that has the ``turn`` touches the connection.  If Ctrl-C has ended a read at an unknown
-step, the next such thread closes the connection.
+House rule: only the thread that has the ``turn`` touches the connection.  No signal's handler runs in that thread.
 """
 
 import math
@@ -40,7 +39,6 @@ class KeptPin:
         self.turn = threading.RLock()
         self.began = -math.inf
         """When the last read began, on the stopwatch."""
-        self._is_in_use = False
         self._is_watched = False
         self._pin: Pin | None = None
         self._index = 0
@@ -55,9 +53,8 @@ class KeptPin:
         now = server.environment.clock.stopwatch()
         is_in_series = now - self.began < KEEP_SECONDS
         self.began = now
-        if self._is_in_use or now - self._pinned_at > KEEP_SECONDS or server.state.commit_index > self._index:
+        if now - self._pinned_at > KEEP_SECONDS or server.state.commit_index > self._index:
             self._release()
-        self._is_in_use = True
         try:
             pin = self._pin or self._pin_anew(now)
             pin.db.begin_method(self._time + now - self._pinned_at)
@@ -67,11 +64,9 @@ class KeptPin:
             finally:
                 pin.db.finish_method()
                 pin.require_current()
-        except (Exception, SystemExit, UsualWay):
-            self._is_in_use = False
+        except BaseException:
             self._release()
             raise
-        self._is_in_use = False
         if not is_in_series or server.state.commit_index > self._index:
             self._release()
         elif not self._is_watched:
@@ -102,15 +97,10 @@ class KeptPin:
         return pin
 
     def _release(self) -> None:
-        was_interrupted = self._is_in_use
-        self._is_in_use = True
         pin = self._pin
         self._pin = None
-        if was_interrupted:
-            self._readers.shut_all()
-        elif pin is not None:
+        if pin is not None:
             pin.release()
-        self._is_in_use = False
 
     def _start_watching(self) -> None:
         if not self._server.closed:

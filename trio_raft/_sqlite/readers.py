@@ -97,14 +97,6 @@ class Readers:
             self._busy.discard(db)
         db.shut()
 
-    def shut_all(self) -> None:
-        """Also those that have not come back.  Only if no other thread uses these readers."""
-        with self._lock:
-            for db in (*self._idle, *self._busy):
-                db.shut()
-            self._idle.clear()
-            self._busy.clear()
-
     def close(self) -> None:
         """Busy connections are interrupted, and closed when they come back."""
         if self._of_plain_threads is not None:

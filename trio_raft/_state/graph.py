@@ -15,7 +15,6 @@ House rule: nothing is allocated for a count.  Counts are only compared with wha
 """
 
 import enum
-import gc
 from array import array
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from functools import cached_property
@@ -184,12 +183,6 @@ class Graph:
                 yield
 
 
-def age_lists() -> None:
-    """Move new lists to the oldest generation now.  Later, a routine collection would visit millions of items."""
-    if gc.isenabled():
-        gc.collect(1)
-
-
 def new_packer() -> msgpack.Packer:
     return msgpack.Packer(default=_long_integer, unicode_errors="surrogatepass")
 
@@ -210,7 +203,7 @@ def read_graph(pieces: Iterable[bytes]) -> Generator[None, None, Graph]:
     reader = _Reader()
     frames = msgpack.Unpacker(max_buffer_size=0, max_array_len=0, max_map_len=0)
     size = 0
-    for count, piece in enumerate(pieces, start=1):
+    for piece in pieces:
         size += len(piece)
         try:
             frames.feed(piece)
@@ -218,8 +211,6 @@ def read_graph(pieces: Iterable[bytes]) -> Generator[None, None, Graph]:
                 reader.take(frame)
         except (ValueError, TypeError, LookupError, OverflowError, msgpack.UnpackException) as error:
             raise error if isinstance(error, Damaged) else Damaged("a frame is malformed") from None
-        if not count % 50:
-            age_lists()
         yield
     _require(frames.tell() == size, "it ends within a frame")
     return reader.finish()

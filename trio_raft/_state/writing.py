@@ -12,7 +12,7 @@ from typing import Any
 from trio_raft._state import paths
 from trio_raft._state.columns import uniform_columns, without_dicts
 from trio_raft._state.declared import FACTORY, Declared, Root
-from trio_raft._state.graph import BLOCK, CHUNK, HEADER, KIND, MORE, PLAIN, TYPES, Kind, age_lists, new_packer
+from trio_raft._state.graph import BLOCK, CHUNK, HEADER, KIND, MORE, PLAIN, TYPES, Kind, new_packer
 from trio_raft._state.layouts import Content, Layout
 from trio_raft._state.rebuilding import Rebuilding
 from trio_raft._values.classes import are_alike, type_of
@@ -252,8 +252,6 @@ class _Writer:
     def _end_piece(self) -> None:
         self._pieces.append(b"".join(self._frames))
         self._frames.clear()
-        if len(self._pieces) == 20:  # The queues will be long.
-            age_lists()
         self._work = 0
 
 

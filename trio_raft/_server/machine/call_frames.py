@@ -21,7 +21,7 @@ from typing import Any, cast
 
 import attrs
 
-from trio_raft._runtime.frames import reading_frames
+from trio_raft._runtime.frames import caller_of, innermost_frames, variables_of
 from trio_raft.abc import Committed, StateMachine
 
 _IS_ASYNC = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
@@ -44,17 +44,16 @@ class SeenCall:
 
 def stacks() -> dict[int, list[FrameType]]:
     """For each other thread, the outermost frame first.  Of an event loop, only what its present task has called."""
-    with reading_frames():
-        innermost = sys._current_frames()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
-        del innermost[threading.get_ident()]  # This frame would keep itself, and so all others.
-        return {thread: _stack_of(frame) for thread, frame in innermost.items()}
+    innermost = innermost_frames()
+    del innermost[threading.get_ident()]  # This frame would keep itself, and so all others.
+    return {thread: _stack_of(frame) for thread, frame in innermost.items()}
 
 
 def _stack_of(frame: FrameType | None) -> list[FrameType]:
     stack: list[FrameType] = []
     while frame is not None:
         stack.append(frame)
-        frame = None if frame.f_code.co_flags & _IS_ASYNC else frame.f_back
+        frame = None if frame.f_code.co_flags & _IS_ASYNC else caller_of(frame)
     return stack[::-1]
 
 
@@ -103,8 +102,7 @@ def _entry_in(arguments: dict[FrameType, dict[str, Any]]) -> tuple[int | None, i
 
 def _arguments_of(frame: FrameType) -> dict[str, Any]:
     code = frame.f_code
-    with reading_frames():
-        values = frame.f_locals
+    values = variables_of(frame)
     return {name: values.get(name) for name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]}
 
 

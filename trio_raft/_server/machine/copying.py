@@ -13,7 +13,6 @@ from typing import Generic, TypeVar
 import trio
 
 from trio_raft._runtime.environment import Worker, no_work
-from trio_raft._runtime.young_objects import collecting
 from trio_raft._server.core.machine_thread import THREAD_SECONDS
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.host import Steps
@@ -38,7 +37,7 @@ class Capture(Generic[T]):
         """``name``: the machine's method.  ``is_copy``: do the steps update ``MachineHost.why_unsaveable``?"""
         self._server = server
         self._name = name
-        self._steps = collecting(steps)
+        self._steps = steps
         self._is_copy = is_copy
         self._slow_work: Callable[[], None] | None = None
         """What the last step has left for a thread."""

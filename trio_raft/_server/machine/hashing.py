@@ -7,7 +7,6 @@ from collections.abc import Generator
 from functools import partial
 
 from trio_raft._runtime.environment import Worker
-from trio_raft._runtime.young_objects import collecting
 from trio_raft._server.core.digests import Digest
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.copying import Capture
@@ -64,7 +63,7 @@ async def hash_state(server: Server, state: object, *, share: float = HASHING_SH
 def _steps(state: object, version: int) -> _Steps:
     """All releases compare only digests that have the same text before the colon."""
     if isinstance(state, digest_parts.StateInParts):
-        parts, names = yield from collecting(digest_parts.parts_of(state))
+        parts, names = yield from digest_parts.parts_of(state)
         return Digest(f"{version}/{digest_parts.RULES}", digest_parts.totals({"": parts})[""], parts, names)
     scheme = f"{version}/{state.rules}" if isinstance(state, StateOnDisk) else str(version)
     return Digest(scheme, (yield from digest_of(state)).hex())

@@ -66,8 +66,6 @@ class CallerReads:
             raise
         except KeyboardInterrupt:
             self._leave(thread)  # It may have come there.
-            if is_main:
-                self._after_ctrl_c()
             raise
         if isinstance(value, CoroutineType):
             value.close()
@@ -84,9 +82,6 @@ class CallerReads:
     def _leave(self, thread: int) -> None:
         """Give back what ``_call`` has taken.  Idempotent."""
         raise NotImplementedError
-
-    def _after_ctrl_c(self) -> None:
-        """The main thread's read has ended at any step."""
 
     def _require_readable(self, consistency: str) -> None:
         """Raises UsualWay unless ``Node.read`` would call the function at once."""

@@ -26,7 +26,7 @@ from typing import Any, TypeVar
 
 import attrs
 
-from trio_raft._runtime.frames import reading_frames
+from trio_raft._runtime.frames import caller_of, innermost_frames, variables_of
 from trio_raft.testing._checks.sqlite_rows import connections_of
 from trio_raft.testing._machine_check.stops import MachineCall, Stop, is_of_program, package_of, stop_for_hang
 
@@ -125,12 +125,11 @@ class Watchdog:
             watched = self._watched
             if watched is None:
                 continue
-            with reading_frames():
-                frame = sys._current_frames().get(watched.thread)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
-                stuck = self._if_overdue(watched, frame)
-                if stuck is None:
-                    continue
-                _interrupt_sql(watched.machine, frame)
+            frame = innermost_frames().get(watched.thread)
+            stuck = self._if_overdue(watched, frame)
+            if stuck is None:
+                continue
+            _interrupt_sql(watched.machine, frame)
             if watched.thread == self._signalled_thread:
                 signal.pthread_kill(watched.thread, signal.SIGVTALRM)
             elif watched is self._watched:
@@ -177,7 +176,7 @@ def _in_call(frame: FrameType | None) -> list[tuple[FrameType, int]]:
     found: list[tuple[FrameType, int]] = []
     while frame is not None and frame.f_globals.get("__name__") != f"{__package__}.replica":
         found.append((frame, frame.f_lineno or frame.f_code.co_firstlineno))
-        frame = frame.f_back
+        frame = caller_of(frame)
     return found[::-1]
 
 
@@ -189,7 +188,7 @@ def _interrupt_sql(machine: object, frame: FrameType | None) -> None:
     values: list[Any] = []
     with suppress(Exception):  # The machine is running, and may change what this looks at.
         for each, _ in _in_call(frame):
-            values += [*each.f_locals.values(), *map(each.f_globals.get, each.f_code.co_names)]
+            values += [*variables_of(each).values(), *map(each.f_globals.get, each.f_code.co_names)]
         values += connections_of(machine)
     for value in values:
         with suppress(TypeError, sqlite3.Error):  # It is no connection, or is closed.
