@@ -18,6 +18,7 @@ import trio
 
 from trio_raft._errors import OutcomeUnknown
 from trio_raft._runtime.pulse import Pulse, current_pulse
+from trio_raft._runtime.real_time import RealClock
 
 T = TypeVar("T")
 
@@ -167,7 +168,7 @@ class Bridge(threading.Thread):
             self._note_end()
 
     def _run_trio(self) -> None:
-        trio.run(self._serve)
+        trio.run(self._serve, clock=RealClock())
 
     async def _serve(self) -> None:
         async with trio.open_nursery() as self.nursery:

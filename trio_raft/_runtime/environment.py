@@ -19,6 +19,7 @@ import trio
 
 from trio_raft._errors import ConfigurationError
 from trio_raft._runtime.platform import seconds_suspended
+from trio_raft._runtime.real_time import real_seconds
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -145,10 +146,10 @@ class TrioClock:
 
     # Without methods around them, because they are called for each message and for each applied entry.
     now = staticmethod(trio.current_time)
-    stopwatch = staticmethod(time.perf_counter)
+    stopwatch = staticmethod(real_seconds)
 
     def wall_time(self) -> float:
-        return time.time()
+        return max(time.time(), 1.0)  # A test may freeze the clock at 0, which the log reads as no time at all.
 
     def now_for_leases(self) -> float:
         # Trio's clock stands still during a suspend.  The order matters: if the process is paused between these calls,

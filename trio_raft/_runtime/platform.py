@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import Any
 
 from trio_raft._errors import ConfigurationError
+from trio_raft._runtime.real_time import real_seconds
 
 
 def _import_if_present(name: str) -> Any:
@@ -126,5 +127,5 @@ def seconds_suspended() -> float:
     """The time that Trio's clock has missed while the machine slept, plus a constant."""
     if _CLOCK_WITH_SLEEP is None:
         return 0.0
-    awake = time.perf_counter()  # Trio's clock.  Read first, so that a pause here counts too.
+    awake = real_seconds()  # Trio's clock.  Read first, so that a pause here counts too.
     return time.clock_gettime(_CLOCK_WITH_SLEEP) - awake

@@ -3,7 +3,6 @@
 import asyncio
 import math
 import threading
-import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -13,6 +12,7 @@ from typing import Any, Generic, TypeAlias, TypeVar
 import trio
 
 from trio_raft import ClusterStatus, Node, RaftError, Statistics, aio, sync
+from trio_raft._runtime.real_time import real_seconds
 
 T = TypeVar("T")
 
@@ -111,7 +111,7 @@ class Shared(Generic[T]):
         self._make, self._seconds = make, seconds
         on_asyncio = not isinstance(node, Node)
         self._turn = asyncio.Lock() if on_asyncio else trio.Lock()
-        self._now: Callable[[], float] = time.monotonic if on_asyncio else trio.current_time
+        self._now: Callable[[], float] = real_seconds if on_asyncio else trio.current_time
         self._value: T
         self._stale_at = -math.inf
 

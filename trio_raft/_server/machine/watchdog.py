@@ -8,9 +8,12 @@ command.
 
 With ``Config.inline_writes``, a write of the log may hold the loop.  That is logged, and no call is blamed meanwhile.
 
+It also warns if Trio's clock stands still, because then no timer of the node expires.
+
 House rule: this thread only reads the server.  A simulation has no such thread: see ``MachineCalls.watch``.
 """
 
+import logging
 import os
 import threading
 from collections.abc import Callable, Iterator
@@ -38,6 +41,9 @@ from trio_raft.events import DiskStalled, MachineResumed, MachineStalled
 
 _IN_THREAD = frozenset({Tenancy.call.__code__, MachineThread.read_here.__code__})
 """Every call in a thread for which the node waits passes one of these."""
+
+FROZEN_LOOKS = 4
+"""So many in a row find the same time on a clock that is frozen, and not only coarse."""
 
 
 @attrs.define
@@ -67,6 +73,8 @@ class Watchdog:
         self._long: _LongCall | None = None
         self._logged_write: float | None = None
         """The start of the last inline write that was logged as stalled."""
+        self._trio_time = 0.0
+        self._frozen_looks = 0
         self._is_traced = directory is not None and os.environ.get(TRACE_VARIABLE, "0") not in ("", "0")
         self.defers_ctrl_c: list[Callable[..., object]] = []
         """Functions that call the machine under Trio's protection.  They lose it while a reported call lasts."""
@@ -110,6 +118,18 @@ class Watchdog:
 
         return apply_with_note if self._is_traced else apply
 
+    def _look_at_clock(self) -> None:
+        """On the loop, because freezegun shows other threads the real time."""
+        now = trio.current_time()
+        self._frozen_looks = self._frozen_looks + 1 if now == self._trio_time else 0
+        self._trio_time = now
+        if self._frozen_looks == FROZEN_LOOKS:
+            logging.getLogger("trio_raft").warning(
+                "%s: Trio's clock stands still, so no timer expires, and calls may wait for ever. With freezegun, pass "
+                "ignore=['trio'], or use trio_raft.sync or trio_raft.aio",
+                self._server.node_id,
+            )
+
     # ------------------------------------------------------------------------------------ in the thread
 
     def _run(self) -> None:
@@ -124,6 +144,8 @@ class Watchdog:
 
     def _look(self) -> None:
         is_held = self._pulse.held_seconds() > 0
+        if not is_held:
+            self._pulse.soon(self._look_at_clock)
         if is_held and (since := self._server.journal.quick.inline_since) is not None:
             self._look_at_write(since)
             return

@@ -20,13 +20,13 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
-from time import monotonic
 from types import FrameType
 from typing import Any, TypeVar
 
 import attrs
 
 from trio_raft._runtime.frames import caller_of, innermost_frames, variables_of
+from trio_raft._runtime.real_time import real_seconds
 from trio_raft.testing._checks.sqlite_rows import connections_of
 from trio_raft.testing._machine_check.stops import MachineCall, Stop, is_of_program, package_of, stop_for_hang
 
@@ -90,7 +90,7 @@ class Watchdog:
         tracer = sys.gettrace()
         has_timer = thread == self._signalled_thread
         try:
-            self._watched = _Watched(call, machine, thread, monotonic() + self.seconds)
+            self._watched = _Watched(call, machine, thread, real_seconds() + self.seconds)
             if has_timer:
                 signal.setitimer(signal.ITIMER_VIRTUAL, TICK_SECONDS, TICK_SECONDS)
             yield
@@ -136,7 +136,7 @@ class Watchdog:
                 ctypes.pythonapi.PyThreadState_SetAsyncExc(
                     ctypes.c_ulong(watched.thread), ctypes.py_object(Interrupted)
                 )
-            if not self._has_given_up and monotonic() > watched.overdue_at + GRACE_SECONDS:
+            if not self._has_given_up and real_seconds() > watched.overdue_at + GRACE_SECONDS:
                 self._has_given_up = True
                 if watched.thread == caller:
                     on_giving_up(stuck)
@@ -157,10 +157,10 @@ class Watchdog:
         raise Interrupted
 
     def _if_overdue(self, watched: _Watched, frame: FrameType | None) -> Stop | None:
-        if self.stuck is None and frame is not None and monotonic() > watched.overdue_at:
+        if self.stuck is None and frame is not None and real_seconds() > watched.overdue_at:
             frames = _in_call(frame)
             if any(package_of(each) in DEBUGGERS for each, _ in frames):
-                watched.overdue_at = monotonic() + self.seconds
+                watched.overdue_at = real_seconds() + self.seconds
             else:
                 self.stuck = stop_for_hang(watched.call, frames, self.seconds)
         return self.stuck

@@ -14,6 +14,7 @@ import attrs
 import trio
 import trio.testing
 
+from trio_raft._runtime.real_time import real_seconds
 from trio_raft._types.ending import Ending, Finish
 from trio_raft.store import Lease
 from trio_raft.store._background.function import UserFunction
@@ -123,7 +124,7 @@ class Settling:
     @contextmanager
     def grace(self, source: UserFunction, seconds: float) -> Iterator[None]:
         """Around the end of this function's block.  Its calls get their grace period in real time."""
-        grace = Grace(source, time.monotonic() + min(seconds, LONGEST_GRACE), seconds)
+        grace = Grace(source, real_seconds() + min(seconds, LONGEST_GRACE), seconds)
         self.graces += (grace,)
         try:
             yield
@@ -166,7 +167,7 @@ class Settling:
 
     def _is_in_grace(self, grace: Grace) -> bool:
         has_calls = any(function.source is grace.source for function in self.functions.values())
-        return has_calls and time.monotonic() < grace.awaited_until
+        return has_calls and real_seconds() < grace.awaited_until
 
     def _ping(self, ping: Ping) -> None:
         def note_answer() -> None:

@@ -1,0 +1,41 @@
+"""This monotonic clock goes on while a program's tests have frozen the time.
+
+Tools such as freezegun replace the functions of the module ``time``, there and wherever they were imported.  So this
+module loads a copy of its own, whose functions are other objects.  It works also if the time is frozen already.
+
+House rule: the wall clock belongs to the program.  A test may set the date that a node sees.
+"""
+
+import importlib.machinery
+import importlib.util
+from collections.abc import Callable
+from typing import Any
+
+import trio
+
+
+def _copy_of_time() -> Any:
+    loader = importlib.machinery.BuiltinImporter
+    module = importlib.util.module_from_spec(importlib.machinery.ModuleSpec("time", loader))  # type: ignore[arg-type]
+    loader.exec_module(module)
+    return module
+
+
+real_seconds: Callable[[], float] = _copy_of_time().perf_counter
+"""Seconds since an arbitrary moment."""
+
+
+class RealClock(trio.abc.Clock):
+    """For the runs of Trio that this package starts in threads of their own."""
+
+    OFFSET = 100_000.0
+    """As on Trio's own clock, the time 0 is long ago."""
+
+    def start_clock(self) -> None:
+        pass
+
+    def current_time(self) -> float:
+        return self.OFFSET + real_seconds()
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - self.current_time()
