@@ -41,7 +41,7 @@ from trio_raft._runtime.environment import (
 from trio_raft._runtime.forks import close_socket_in_children
 from trio_raft._runtime.platform import send_wakeup
 from trio_raft._runtime.query_places import QueryPlaces
-from trio_raft._runtime.query_threads import QueryThreads
+from trio_raft._runtime.query_threads import PATIENCE_SECONDS, QueryThreads
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -59,13 +59,15 @@ One look is not enough: it misses the tasks that wait for a socket, and those of
 USER_CODE = frozenset({Worker.SNAPSHOT, Worker.MACHINE, Worker.RESTORE, Worker.QUERY, Worker.DECODE})
 """Workers that run code of the state machine."""
 
-_FROM_THREAD: Any = getattr(sys.modules.get("trio._threads"), "PARENT_TASK_DATA", threading.local())
+_TRIOS_THREAD_DATA: Any = getattr(sys.modules.get("trio._threads"), "PARENT_TASK_DATA", None)
 """Where ``trio.from_thread`` finds a thread's run and cancellation.  Trio has no public way to set them for each call.
-If it drops this name, the thread stays with its first run, and sees no caller's cancellation."""
+If it drops this name, each query takes a thread of its own.  A machine's thread then stays with its first run, and sees
+no caller's cancellation."""
+
+_FROM_THREAD: Any = _TRIOS_THREAD_DATA or threading.local()
 
 _RUN_CONTEXT: Any = getattr(sys.modules.get("trio._core._run"), "GLOBAL_RUN_CONTEXT", None)
-"""Has the tasks that are ready to run.  ``current_statistics`` counts them, too, but visits every socket for that.  If
-Trio drops these names, no task seems ready."""
+"""Has the tasks that are ready to run.  ``current_statistics`` counts them, too, but visits every socket for that."""
 
 
 class WorkerThreads:
@@ -81,7 +83,11 @@ class WorkerThreads:
         self._limiters = {worker: trio.CapacityLimiter(1) for worker in USER_CODE - {Worker.QUERY}}
         self._limiters[Worker.DECODE].total_tokens = QUERIES_AT_ONCE
         self.query_places = QueryPlaces()
-        self._queries = QueryThreads(self.query_places, _FROM_THREAD)
+        self._queries: QueryThreads | _UnsharedQueryThreads
+        if _TRIOS_THREAD_DATA is None:
+            self._queries = _UnsharedQueryThreads(self.query_places)
+        else:
+            self._queries = QueryThreads(self.query_places, _TRIOS_THREAD_DATA)
         self._polite_writes = 0
         """How many are left."""
         self._threads: dict[Worker, _WorkerThread] = {}
@@ -107,7 +113,7 @@ class WorkerThreads:
             return await thread.run(partial(function, *args))
         if worker is Worker.MACHINE and self._machine is not None:
             return await _thread_of(self._machine).run(partial(function, *args), may_block=self._may_block)
-        return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True, limiter=self._limiters[worker])
+        return await _in_trios_thread(partial(function, *args), self._limiters[worker])
 
     def start_briefly(self, write: Callable[[], None]) -> Rest | None:
         """See ``Environment``."""
@@ -130,7 +136,39 @@ class WorkerThreads:
 
 def _are_tasks_ready() -> bool:
     runner = getattr(_RUN_CONTEXT, "runner", None)
-    return bool(getattr(runner, "runq", None))
+    ready = getattr(runner, "runq", None)
+    return bool(trio.lowlevel.current_statistics().tasks_runnable if ready is None else ready)
+
+
+async def _in_trios_thread(function: Callable[[], T], limiter: trio.CapacityLimiter) -> T:
+    """``to_thread.run_sync``, in a thread that ``is_worker_of`` this run."""
+    token = trio.lowlevel.current_trio_token()
+
+    def call() -> T:
+        before = getattr(_FROM_THREAD, "token", None)
+        _FROM_THREAD.token = token
+        try:
+            return function()
+        finally:
+            _FROM_THREAD.token = before
+
+    return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=limiter)
+
+
+class _UnsharedQueryThreads:
+    """Stands in for ``QueryThreads`` with Trio's public functions alone.  Each call costs a switch to a thread."""
+
+    def __init__(self, places: QueryPlaces) -> None:
+        self._places = places
+        self._limiter = trio.CapacityLimiter(QUERIES_AT_ONCE)
+
+    async def run(self, function: Callable[[], T]) -> T:
+        return await _in_trios_thread(lambda: self._places.call(function), self._limiter)
+
+    async def wait_until_idle(self) -> None:
+        await trio.lowlevel.checkpoint()
+        while self._limiter.borrowed_tokens or not self._places.are_free:  # noqa: ASYNC110  # Threads tell nobody.
+            await trio.sleep(PATIENCE_SECONDS)
 
 
 class _PinnedThread:

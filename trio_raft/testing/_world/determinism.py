@@ -13,15 +13,14 @@ hash, or on the real time.
 
 import math
 import random
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
-from typing import TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple
 
 import attrs
 import trio
 import trio.testing
-from trio._core import _run as scheduler
-from trio._core._run_context import GLOBAL_RUN_CONTEXT
 
 Random = random.Random
 """The type that ``divide`` returns, for modules that may not import ``random``."""
@@ -29,8 +28,12 @@ Random = random.Random
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
+scheduler: Any = sys.modules.get("trio._core._run")
+"""No import, because pytest loads this package for all tests of a program, also with a Trio that lacks the module."""
+
 _SWITCH = "_ALLOW_DETERMINISTIC_SCHEDULING"
 _GENERATOR = "_r"
+_RUN_CONTEXT = "GLOBAL_RUN_CONTEXT"
 
 seed_of_run: ContextVar[int | str] = ContextVar("seed_of_run", default=0)
 """In the tasks of ``run``."""
@@ -91,10 +94,13 @@ def _generator() -> random.Random:
 
 def in_this_run(function: Callable[[], None]) -> Callable[[], None]:
     """For another thread to call while the event loop waits for it.  It can then read the clock, and wake tasks."""
-    context = dict(vars(GLOBAL_RUN_CONTEXT))
+    run_context = getattr(scheduler, _RUN_CONTEXT, None)
+    if run_context is None:
+        raise DeterminismUnavailable(f"has no trio._core._run.{_RUN_CONTEXT}")
+    context = dict(vars(run_context))
 
     def call() -> None:
-        vars(GLOBAL_RUN_CONTEXT).update(context)
+        vars(run_context).update(context)
         function()
 
     return call
