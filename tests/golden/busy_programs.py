@@ -16,7 +16,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import trio
-from programs import Basket, FirstBasket, FirstShelf, Shelf
+from programs import FirstHamper, FirstShelf, Hamper, Shelf
 from sample import config_of, free_address, without_owner
 
 import trio_raft
@@ -50,7 +50,7 @@ async def write_part(node, part):
         result = await session.propose(program.add(part, "once"), key=keys["add"])
         with suppress(trio_raft.Rejected):
             await session.propose(program.refuse(part), key=keys["refuse"])
-        with suppress(TypeError):
+        with suppress(TypeError, trio_raft.MethodFailed):
             await session.propose(program.misfit(part), key=keys["misfit"])
     return {"keys": {name: str(key) for name, key in keys.items()}, "result": result}
 
@@ -63,7 +63,7 @@ async def fill(root, target):
     if target.parent.name == "databases":
         first, second = FirstShelf(live / "n1.db"), Shelf(live / "n1.db")
     else:
-        first, second = FirstBasket(), Basket()
+        first, second = FirstHamper(), Hamper()
     parts = {}
     async with running(config, first) as node:
         parts["snapshot"] = await write_part(node, "snapshot")
@@ -73,15 +73,20 @@ async def fill(root, target):
         contents = await node.read(type(second).contents)
         (live / "facts.json").write_text(json.dumps({"parts": parts, "contents": contents}))
         if target.name.endswith("_killed.tar.xz"):
+            await trio.sleep(3)  # Each second, the node records what a replay must match.
             # In another process, because closing a database would release the locks of this one.
             await trio.run_process(["cp", "-a", live, root / "killed"])
             return root / "killed"
     return live
 
 
-if __name__ == "__main__":
+def make_archive(fill):
     with tempfile.TemporaryDirectory() as directory:
         stored = trio.run(fill, Path(directory), Path(sys.argv[1]))
         with tarfile.open(sys.argv[1], "x:xz") as archive:
             for path in sorted(stored.iterdir()):
                 archive.add(path, path.name, filter=without_owner)
+
+
+if __name__ == "__main__":
+    make_archive(fill)

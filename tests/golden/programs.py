@@ -1,6 +1,9 @@
 """The classes whose data ``busy_programs.py`` has stored.  Change them only as users may change a deployed class."""
 
+from collections import Counter, OrderedDict, deque
 from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
 
 from trio_raft import Rejected, Replicated, ReplicatedSQLite, command, query
 
@@ -70,6 +73,14 @@ class Shelf(FirstShelf):
     migrations = MIGRATIONS
 
 
+class OddShelf(Shelf):
+    """A wrong deploy."""
+
+    @command
+    def register(self, owner: str) -> None:
+        self.db.executemany("insert into owners values (?)", [(owner,), (owner.upper(),)])
+
+
 @dataclass
 class Item:
     owner: str
@@ -130,4 +141,40 @@ class FirstBasket(Replicated):
 
 
 class Basket(FirstBasket):
+    state_version = 3
+
+
+class OddBasket(Basket):
+    """A wrong deploy."""
+
+    @command
+    def register(self, owner: str) -> None:
+        self.owners[owner] = []
+        self.owners[owner.upper()] = []
+
+
+class FirstHamper(FirstBasket):
+    """It also has values that need format 2."""
+
+    extras: dict[object, object] = {}
+
+    @command
+    def register(self, owner: str) -> None:
+        self.owners[owner] = []
+        ring = [owner]
+        ring.append(ring)
+        self.extras[owner, date(2020, 2, 29)] = [
+            deque([1, 2, 3], maxlen=2),
+            Counter(owner),
+            OrderedDict(b=Decimal("1.10"), a={1 << 70}),
+            ring,
+            self.entry.uuid(),
+            self.entry.random.random(),
+        ]
+
+    def contents(self):
+        return super().contents() | {"extras": [repr(each) for each in self.extras.items()]}
+
+
+class Hamper(FirstHamper):
     state_version = 3

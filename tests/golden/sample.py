@@ -132,7 +132,9 @@ async def fill(root):
 def without_owner(file):
     if "lock" in file.name.lower() or file.name.endswith(".control"):
         return None
-    return file.replace(uid=0, gid=0, uname="", gname="", mtime=0, deep=False)
+    file.uid = file.gid = file.mtime = 0
+    file.uname = file.gname = ""
+    return file
 
 
 if __name__ == "__main__":

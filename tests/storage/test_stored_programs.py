@@ -1,16 +1,21 @@
 """The replicated classes and databases of each release open whole (``tests/golden/busy_programs.py``)."""
 
 import pytest
+import trio
 
-from tests.golden.programs import Basket, Shelf
+from tests.golden.programs import Basket, Hamper, OddBasket, OddShelf, Shelf
+from tests.golden.sample import config_of
 from tests.support.samples import ARCHIVES, opened, unpack
 from tests.tasks.conftest import without_syncs
-from trio_raft import CommandKey, Rejected, recovery
+from trio_raft import CommandKey, MethodFailed, NoLeader, RaftError, Rejected, command, open_node, recovery
+from trio_raft.testing._world.network import MemoryNetwork
 
 __all__ = ["without_syncs"]
 
 CLASSES = ARCHIVES.with_name("classes")
 DATABASES = ARCHIVES.with_name("databases")
+FENCED = ARCHIVES.with_name("fenced")
+FORMAT_1 = ("70008683", "70008683_killed")
 
 
 def names_in(archives):
@@ -24,7 +29,7 @@ def remove(root, pattern):
         path.unlink()
 
 
-async def check_contents(node, facts):
+async def check_contents(node, facts, misfit):
     """Each command key gets its first outcome, and applies nothing."""
     program = type(node.machine)
     async with node.session() as session:
@@ -33,20 +38,25 @@ async def check_contents(node, facts):
             assert await session.propose(program.add(part, "once"), key=keys["add"]) == tuple(known["result"])
             with pytest.raises(Rejected, match="refused"):
                 await session.propose(program.refuse(part), key=keys["refuse"])
-            with pytest.raises(TypeError, match="does not have the declared type"):
+            with pytest.raises(misfit, match="does not have the declared type"):
                 await session.propose(program.misfit(part), key=keys["misfit"])
     assert await node.read(program.contents) == facts["contents"]
 
 
-async def check_two_starts(root, facts, new_machine):
+async def check_two_starts(root, facts, new_machine, *, misfit=TypeError):
     """The second one finds what this version has stored, and goes on."""
     async with opened(root, new_machine()) as node:
-        await check_contents(node, facts)
+        await check_contents(node, facts, misfit)
         await node.snapshot()
     async with opened(root, new_machine()) as node:
-        await check_contents(node, facts)
+        await check_contents(node, facts, misfit)
         added = await node.propose(type(node.machine).add("log", "new"))
         assert added == (len(facts["contents"]["items"]) + 1, "log")
+
+
+async def check_database(name, root, facts):
+    misfit = TypeError if name in FORMAT_1 else MethodFailed
+    await check_two_starts(root, facts, lambda: Shelf(root / "n1.db"), misfit=misfit)
 
 
 @pytest.mark.parametrize("source", ["snapshot and log", "log"])
@@ -57,8 +67,9 @@ async def test_class_opens_whole(name, source, tmp_path):
     recovery.inspect_log(tmp_path / "n1", verify=True)
     if source == "log":
         remove(tmp_path, "n1/*.snapshot")
-    await check_two_starts(tmp_path, facts, Basket)
-    async with opened(tmp_path, Basket()) as node:
+    program = Basket if name in FORMAT_1 else Hamper
+    await check_two_starts(tmp_path, facts, program)
+    async with opened(tmp_path, program()) as node:
         assert node.machine.items[0] is node.machine.owners["snapshot"][0]
 
 
@@ -72,13 +83,14 @@ async def test_database_opens_whole(name, source, tmp_path):
         remove(tmp_path, "n1.db*")
     if source == "log":
         remove(tmp_path, "n1/*.snapshot")
-    await check_two_starts(tmp_path, facts, lambda: Shelf(tmp_path / "n1.db"))
+    await check_database(name, tmp_path, facts)
 
 
-async def test_database_that_lost_its_wal_opens_whole(tmp_path):
-    facts = unpack("70008683_killed", tmp_path, DATABASES)
+@pytest.mark.parametrize("name", [name for name in names_in(DATABASES) if name.endswith("_killed")])
+async def test_database_that_lost_its_wal_opens_whole(name, tmp_path):
+    facts = unpack(name, tmp_path, DATABASES)
     remove(tmp_path, "n1.db-*")
-    await check_two_starts(tmp_path, facts, lambda: Shelf(tmp_path / "n1.db"))
+    await check_database(name, tmp_path, facts)
 
 
 def test_database_of_0_6_0_shows_the_rules_of_its_entries(tmp_path):
@@ -89,3 +101,58 @@ def test_database_of_0_6_0_shows_the_rules_of_its_entries(tmp_path):
         "(3, 5, 'items owners prices switches tags')",
     ]
     assert sum("'misfit'" in row for row in contents["items"]) == 2
+
+
+class LenientHamper(Hamper):
+    @command
+    def refuse(self, owner: str) -> None:
+        self.add(owner, "accepted")
+
+
+class LenientShelf(Shelf):
+    @command
+    def refuse(self, owner: str) -> None:
+        self.add(owner, "accepted")
+
+
+@pytest.mark.parametrize("archives", [CLASSES, DATABASES], ids=["class", "database"])
+async def test_record_of_0_7_0_refuses_a_replay_that_differs(archives, tmp_path):
+    unpack("ef95b71f_killed", tmp_path, archives)
+    if archives == DATABASES:
+        remove(tmp_path, "n1.db*")
+    with pytest.raises(RaftError, match="accept_replay"):
+        async with opened(tmp_path, LenientHamper() if archives == CLASSES else LenientShelf(tmp_path / "n1.db")):
+            pass
+
+
+@pytest.mark.parametrize("name", names_in(FENCED))
+async def test_fenced_member_stays_fenced_with_its_state(name, tmp_path):
+    """The others serve, and after ``unfence`` it serves what it had (``tests/golden/fenced_programs.py``)."""
+    facts = unpack(name, tmp_path, FENCED)
+    members = {member: f"{member}:7000" for member in ("n1", "n2", "n3")}
+    program, odd_program = (Shelf, OddShelf) if "_database" in name else (Basket, OddBasket)
+    network = MemoryNetwork()
+
+    def opening(member, kind):
+        machine = kind(tmp_path / f"{member}.db") if program is Shelf else kind()
+        return open_node(config_of(tmp_path, member, members=members), machine, transport=network.transport(member))
+
+    async def require_fenced(node):
+        with pytest.raises(NoLeader, match="n3 is fenced"):
+            await node.read(program.contents, consistency="stale")
+
+    with trio.fail_after(60):
+        async with opening("n3", odd_program) as odd:
+            await require_fenced(odd)
+        async with opening("n1", program) as sound, opening("n2", program), opening("n3", odd_program) as odd:
+            await sound.wait_leader()
+            assert await sound.read(program.contents) == facts["contents"]
+            await odd.wait_for(lambda node: node.last_applied >= sound.last_applied)
+            assert (await sound.verify()).diverged == ("n3",)
+            await require_fenced(odd)
+
+            await odd.unfence()
+            await odd.wait_leader()
+            contents = await odd.read(program.contents)
+    assert contents["items"] == facts["contents"]["items"]
+    assert sorted(each[:6] for each in contents["owners"]) == ["('ANN'", "('ann'"]

@@ -17,9 +17,9 @@ SAMPLES = sorted(path.name.removesuffix(".tar.xz") for path in ARCHIVES.iterdir(
 
 def unpack(name, root, archives=ARCHIVES):
     """Create the data directory ``root / "n1"``, and return what its writer had stored."""
-    (root / "n1").mkdir(parents=True)
     with tarfile.open(archives / f"{name}.tar.xz") as archive:
         for file in filter(tarfile.TarInfo.isfile, archive):
+            (root / file.name).parent.mkdir(parents=True, exist_ok=True)
             (root / file.name).write_bytes(archive.extractfile(file).read())
     return json.loads((root / "facts.json").read_text())
 
