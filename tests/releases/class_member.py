@@ -1,6 +1,7 @@
 """``member.py`` with a database or a replicated class, on any version that has them."""
 
 import dataclasses
+import re
 import sqlite3
 import sys
 from contextlib import closing
@@ -36,6 +37,12 @@ class Database(ReplicatedSQLite):
 
     def contents(self):
         return self.db.execute("select text, id, added, luck, note from lines order by id").fetchall()
+
+
+class LaterDatabase(Database):
+    """For a cluster that begins after the first format."""
+
+    migrations = [*MIGRATIONS[:2], "alter table lines add column note default 'a\r\nb';\r\n"]
 
 
 @dataclasses.dataclass
@@ -88,6 +95,16 @@ class Member(member.Member):
             return text in await self.commands()
         raise AssertionError("the result was accepted")
 
+    async def wait_format(self, number):
+        """Only on this checkout."""
+        await member.until(lambda: self.node._server.versions.format == number)
+
+    async def guard_events(self):
+        """What would show that this member was ever taken for a diverged one."""
+        problems = [each.code for each in (await self.node.status()).problems]
+        events = [type(event).__name__ for _, event in self.node.recent_events()]
+        return [each for each in (*problems, *events) if re.search("fence|diverge|differ", each, re.IGNORECASE)]
+
     async def database_format(self):
         await self.node.barrier()
         with closing(sqlite3.connect(f"file:{sys.argv[1]}/{sys.argv[2]}.db?mode=ro", uri=True)) as db:
@@ -99,4 +116,4 @@ class Member(member.Member):
 
 
 if __name__ == "__main__":
-    member.run(Member, {"Database": Database, "Class": Class})
+    member.run(Member, {"Database": Database, "LaterDatabase": LaterDatabase, "Class": Class})

@@ -4,17 +4,24 @@ import pytest
 import trio
 
 from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, cluster, ports
+from trio_raft._calls.versions import LATEST_FORMAT
 
 __all__ = ["cluster", "ports"]
 
-pytestmark = [pytest.mark.processes, pytest.mark.parametrize("old", ["70008683"])]
+pytestmark = pytest.mark.processes
+
+FORMATS = {"70008683": 1, "ef95b71f": 2}
+"""Of each release's classes and databases."""
 
 
-async def check_equal(cluster):
+async def check_equal(cluster, *, compares_all):
+    """Nobody is fenced.  The digests of 0.6.0 cannot be compared with later ones."""
     first, *later = await cluster.call_all("lines")
     assert [each[: len(first)] for each in later] == [first] * len(later)
-    for _, diverged, _ in await cluster.call_all("verify"):
+    for compared, diverged, _ in await cluster.call_all("verify"):
         assert diverged == []
+        assert compared == list(FOUNDERS) or not compares_all
+    assert await cluster.call_all("guard_events") == [[], [], []]
 
 
 async def return_by_snapshot(cluster, name, release, *, leader):
@@ -29,6 +36,8 @@ async def return_by_snapshot(cluster, name, release, *, leader):
 
 async def upgrade_all_but_n3(cluster, machine, old):
     """Each version leads, and installs a snapshot of the other.  n1 goes back once, with its files."""
+    has_first_format = FORMATS[old] == 1
+    keeps_misfits = has_first_format or machine == "Class"
     cluster.program = "tests.releases.class_member"
     cluster.machine = machine
     cluster.has_outages = True
@@ -38,52 +47,69 @@ async def upgrade_all_but_n3(cluster, machine, old):
     await cluster.call_all("wait_writes")
 
     await return_by_snapshot(cluster, "n1", NEW, leader="n3")
-    assert await cluster.call("n1", "keeps_misfit", "under the old leader")
+    assert await cluster.call("n1", "keeps_misfit", "under the old leader") == keeps_misfits
+    await check_equal(cluster, compares_all=not has_first_format)
     await cluster.restart("n2", NEW)
     await return_by_snapshot(cluster, "n3", old, leader="n2")
-    assert await cluster.call("n2", "keeps_misfit", "under the new leader")
-    await check_equal(cluster)
+    assert await cluster.call("n2", "keeps_misfit", "under the new leader") == keeps_misfits
+    await check_equal(cluster, compares_all=not has_first_format)
 
     await cluster.call("n1", "snapshot")
     await cluster.restart("n1", old)
     await cluster.restart("n1", NEW)
-    await check_equal(cluster)
+    await check_equal(cluster, compares_all=not has_first_format)
 
 
-async def test_database_is_upgraded(cluster, old):
-    """Every acknowledged insert is there once, and all members have the same rows.
-
-    The second format and its rules begin after the last member.  The old release then stops, and harms nothing.
-    """
-    await upgrade_all_but_n3(cluster, "Database", old)
-    assert await cluster.call_all("database_format") == [1, 1, 1]
-
+async def upgrade_n3(cluster):
     await cluster.restart("n3", NEW)
     for name in FOUNDERS:
-        await cluster.call(name, "wait_database_format", 2)
+        await cluster.call(name, "wait_format", LATEST_FORMAT)
+    await check_equal(cluster, compares_all=True)
+
+
+def is_refusal(output):
+    return "IncompatibleVersion" in output or "needs trio_raft 0.8" in output
+
+
+@pytest.mark.parametrize(
+    ("old", "machine"), [pytest.param("70008683", "Database", marks=pytest.mark.soak), ("ef95b71f", "LaterDatabase")]
+)
+async def test_database_is_upgraded(cluster, old, machine):
+    """Every acknowledged insert is there once, and all members have the same rows.
+
+    The latest format and its rules begin after the last member.  The old release then stops, and harms nothing.
+    """
+    await upgrade_all_but_n3(cluster, machine, old)
+    assert await cluster.call_all("database_format") == [FORMATS[old]] * 3
+
+    await upgrade_n3(cluster)
+    await cluster.call("n3", "wait_database_format", LATEST_FORMAT)
     assert not await cluster.call("n3", "keeps_misfit", "after the upgrade")
-    await check_equal(cluster)
 
     await cluster.kill("n3")
     assert "IncompatibleVersion" in await cluster.failure_of("n3", old)
     # Without the file, it replays the log up to the entry that has changed the format.
     for path in cluster.root.glob("n3.db*"):
         path.unlink()
-    assert "needs trio_raft 0.7" in await cluster.failure_of("n3", old)
+    assert is_refusal(await cluster.failure_of("n3", old))
     await cluster.start("n3", NEW)
-    await check_equal(cluster)
+    await check_equal(cluster, compares_all=True)
 
     await return_by_snapshot(cluster, "n1", NEW, leader="n2")
-    assert await cluster.call_all("database_format") == [2, 2, 2]
-    await check_equal(cluster)
+    assert await cluster.call_all("database_format") == [LATEST_FORMAT] * 3
+    await check_equal(cluster, compares_all=True)
     await cluster.check_nothing_is_lost()
 
 
-@pytest.mark.soak
+@pytest.mark.parametrize("old", [pytest.param("70008683", marks=pytest.mark.soak), "ef95b71f"])
 async def test_class_is_upgraded(cluster, old):
     await upgrade_all_but_n3(cluster, "Class", old)
-    await cluster.restart("n3", NEW)
+    await upgrade_n3(cluster)
     assert await cluster.call("n3", "keeps_misfit", "after the upgrade")
+
+    await cluster.kill("n3")
+    assert is_refusal(await cluster.failure_of("n3", old))
+    await cluster.start("n3", NEW)
     await return_by_snapshot(cluster, "n3", NEW, leader="n2")
-    await check_equal(cluster)
+    await check_equal(cluster, compares_all=True)
     await cluster.check_nothing_is_lost()

@@ -354,7 +354,7 @@ async def test_old_clients_get_the_reserve_after_the_last_member_is_upgraded(clu
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("old", ["70008683"])
+@pytest.mark.parametrize("old", ["70008683", "ef95b71f"])
 async def test_format_4_works_throughout_an_upgrade_and_back(cluster, old):
     """Each version leads and installs the other's snapshot.  Workers of both share a queue."""
 
