@@ -25,6 +25,7 @@ import trio
 from trio_raft._calls.command_codec import downgraded
 from trio_raft._calls.machine_types import CallCodecs
 from trio_raft._client.crowd import FEW, SPARE_SHARE, Crowd
+from trio_raft._client.expected import ExpectedCluster
 from trio_raft._client.link import Link, PendingCall, lineage_behind, why_no_leader
 from trio_raft._client.outage import Outage
 from trio_raft._client.problems import EarlyWarning, WhyNot, in_words, problem_of
@@ -74,6 +75,8 @@ _OTHER_CLUSTER = (
     "created again on purpose, open a new client"
 )
 
+_UNEXPECTED = "it belongs to another cluster than that of the data directory, or runs on a copy of it"
+
 _LEFT_OVER = "it is left over from the cluster before the restore. Stop it"
 
 logger = logging.getLogger("trio_raft")
@@ -115,6 +118,8 @@ class Members:
         self.outage = Outage(self.clock, config.timeouts.heartbeat_timeout, self.why_not_connected)
         self.on_restore: list[Callable[[], None]] = []
         """Called when this client moves to a restored cluster, before any call goes there."""
+        self.expected = ExpectedCluster.exported_for(config.join)
+        """It counts until a cluster has served this client."""
         self._config = config
         self._transport = transport
         self._environment = environment
@@ -201,7 +206,8 @@ class Members:
             if result is not None:
                 return result
             if self._is_replaced:
-                raise HandshakeRefused(", ".join(sorted(self._problems)), _OTHER_CLUSTER, code="cluster")
+                reason = _UNEXPECTED if self._bound is None else _OTHER_CLUSTER
+                raise HandshakeRefused(", ".join(sorted(self._problems)), reason, code="cluster")
             with clock.move_on_at(began + timeout) as scope:
                 await self._lot.park()
             if scope.cancelled_caught:
@@ -285,7 +291,8 @@ class Members:
                 failed_for = self.clock.now() - began
                 if not (self._follows_restores and self._stranger and self._bound):  # See ``_log_stranger``.
                     self._warning.note_failures(self._problems, self.clock.now())
-            self._is_replaced = {problem.text for problem in self._problems.values()} == {_OTHER_CLUSTER}
+            texts = {problem.text for problem in self._problems.values()}
+            self._is_replaced = texts in ({_OTHER_CLUSTER}, {_UNEXPECTED})
             if self._is_replaced:
                 self._lot.unpark_all()
             self._log_stranger()
@@ -383,7 +390,9 @@ class Members:
             # It may become a member of any cluster while the connection lasts.
             return "it has not finished its first start: it waits for the other members, or to be admitted"
         known = self.link or self._bound
-        if known is None or channel.peer_origin == known.origin:
+        if known is None:
+            return "" if self.expected is None or self.expected.is_behind(channel) else _UNEXPECTED
+        if channel.peer_origin == known.origin:
             return ""
         # Only a client that follows restores is told of generations.
         lineage = lineage_behind(channel)

@@ -24,6 +24,7 @@ from trio_raft.events import Event
 Plain = dict[str, Any]
 Subscribe = Callable[[], AbstractContextManager[EventReceiver]]
 ListClients = Callable[[], Awaitable[ClientList]]
+Identify = Callable[[], Plain]
 RunSql = Callable[[SqlRequest], Awaitable[str]]
 
 PART_CHARACTERS = 1 << 18
@@ -72,16 +73,20 @@ class Request:
     _wall_time: Callable[[], float]
     _list_clients: ListClients
     _run_sql: RunSql
+    _identify: Identify
     _step: str = attrs.field(default="", init=False)
     _newcomer: str = attrs.field(default="", init=False)
 
     VERBS = (
-        *("status", "members", "clients", "events", "snapshot", "verify"),
+        *("status", "identity", "members", "clients", "events", "snapshot", "verify"),
         *("add", "remove", "replace", "transfer", "unfence", "migrate", "sql"),
     )
 
     async def status(self) -> Plain:
         return attrs.asdict(await self._node.status())
+
+    async def identity(self) -> Plain:
+        return self._identify()
 
     async def members(self) -> Plain:
         return {"leader": self._node.leader, "members": [attrs.asdict(each) for each in self._node.members.values()]}

@@ -39,7 +39,7 @@ TO_BE_A_MEMBER = "For a member of a cluster, set members (TRIO_RAFT_MEMBERS, --m
 
 _NOT_SETTINGS = re.compile(
     # Of the other commands; and what Kubernetes sets for a Service whose name begins with trio-raft.
-    r"CONFIG|NAMESPACE|TOKEN|TIMEOUT|(.*_)?(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT(_\d+_.*)?)"
+    r"CONFIG|EXPECTED_CLUSTER|NAMESPACE|TOKEN|TIMEOUT|(.*_)?(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT(_\d+_.*)?)"
 )
 
 

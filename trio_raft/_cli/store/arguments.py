@@ -207,7 +207,7 @@ def _add_key_command(verbs: Verbs, verb: str, text: str) -> argparse.ArgumentPar
 
 
 def add_connection(parser: argparse.ArgumentParser) -> None:
-    directory = "ask the node that runs in this directory for the addresses and the cluster id"
+    directory = "use the store of the node that runs in this directory, and no other"
     add_location(parser, directory, config="the addresses, the cluster id and TLS")
     keep_cluster_id_abbreviation(parser)
     group = parser.add_argument_group(

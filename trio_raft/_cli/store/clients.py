@@ -13,8 +13,8 @@ from trio_raft._cli.cluster.connection import ask
 from trio_raft._cli.console import prepare_signals, say, write_lines
 from trio_raft._cli.runner import Failure
 from trio_raft._cli.store.advice import too_old
-from trio_raft._cli.store.connection import Connection, Unavailable, connect_quietly, connection_arguments
-from trio_raft._cli.store.location import PATIENCE
+from trio_raft._cli.store.connection import Connection, Unavailable, connect_quietly, route_of
+from trio_raft._cli.store.directory import PATIENCE
 from trio_raft._cli.store.output import cell, namespace_cell, table_lines, write_json
 from trio_raft._client.listing import list_clients, why_not_listed
 from trio_raft._errors import NoLeader
@@ -65,8 +65,8 @@ def warn_of_missing(clients: ClientList, consequence: str) -> None:
 
 
 async def _ask_cluster(options: argparse.Namespace) -> ClientList:
-    arguments, timeout = connection_arguments(options)
-    async with connect_quietly(arguments) as store:
+    arguments, timeout, expected = await route_of(options)
+    async with connect_quietly(arguments, expected) as store:
         return await read_clients(Connection(store, timeout))
 
 

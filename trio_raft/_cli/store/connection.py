@@ -2,21 +2,24 @@
 
 import argparse
 import logging
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
-from typing import Any, TypeVar, cast
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Any, NamedTuple, TypeVar, cast
 
 import attrs
 import trio
 
 from trio_raft._cli.arguments import lenient_duration
 from trio_raft._cli.console import prepare_signals
+from trio_raft._cli.runner import Failure
 from trio_raft._cli.store.advice import for_the_shell
 from trio_raft._cli.store.arguments import DEFAULT_TIMEOUT
 from trio_raft._cli.store.location import locate_store
-from trio_raft._client.client import Client
+from trio_raft._client.client import Client, open_client
+from trio_raft._client.expected import ExpectedCluster
 from trio_raft._client.problems import is_no_early_warning
-from trio_raft._errors import ConfigurationError, NoLeader, OutcomeUnknown, RaftError, Rejected
+from trio_raft._errors import ConfigurationError, HandshakeRefused, NoLeader, OutcomeUnknown, RaftError, Rejected
 from trio_raft._settings.config import Timeouts, check_address
 from trio_raft._settings.variables import (
     as_list,
@@ -28,7 +31,7 @@ from trio_raft._settings.variables import (
     variable_of,
 )
 from trio_raft._types.clients import ASK_TO_LIFT
-from trio_raft.store import Page, Store, connect_store
+from trio_raft.store import Page, Store, StoreMachine, connect_store, use_store
 from trio_raft.store._client.calls import Calls
 
 T = TypeVar("T")
@@ -42,6 +45,15 @@ class Unavailable(RaftError):
         if ASK_TO_LIFT not in why:
             text += ". Check that trio-raft serve is running, and that --address, --cluster-id and --tls are correct"
         super().__init__(text)
+
+
+class Route(NamedTuple):
+    """How a command reaches its store."""
+
+    arguments: dict[str, Any]
+    """Of ``connect_store``."""
+    timeout: float
+    expected: ExpectedCluster | None
 
 
 class Connection:
@@ -102,10 +114,10 @@ async def connect(options: argparse.Namespace, *, limit_writes: bool = False) ->
 
     ``limit_writes``: a write ends at the timeout, with OutcomeUnknown only if a leader may have it.
     """
-    arguments, timeout = connection_arguments(options)
+    arguments, timeout, expected = await route_of(options)
     if limit_writes:
         arguments["timeouts"] = attrs.evolve(arguments["timeouts"], outcome_timeout=timeout)
-    async with connect_quietly(arguments) as store:
+    async with connect_quietly(arguments, expected) as store:
         connection = Connection(store, timeout)
         try:
             # A read first, so that a call that may wait reports an absent store within the timeout too.
@@ -130,33 +142,51 @@ async def _require_store(store: Store) -> None:
         raise ConfigurationError("", problem) from None
 
 
+async def refuse_other_store(route: Route) -> None:
+    """Raises Failure if all addresses lead to another store than the expected one.  An outage is no error."""
+    async with connect_quietly(route.arguments, route.expected) as store:
+        with trio.move_on_after(route.timeout), suppress(NoLeader, Rejected, ValueError):
+            await store.holders("any")
+
+
 @asynccontextmanager
-async def connect_quietly(arguments: dict[str, Any]) -> AsyncIterator[Store]:
+async def connect_quietly(arguments: dict[str, Any], expected: ExpectedCluster | None) -> AsyncIterator[Store]:
     """The command's error names the cause, so the client need not."""
     logger = logging.getLogger("trio_raft")
     logger.addFilter(is_no_early_warning)
     try:
-        async with connect_store(**arguments) as store:
+        async with connect_store(**arguments) if expected is None else _connect_to(expected, **arguments) as store:
             yield store
     finally:
         logger.removeFilter(is_no_early_warning)
 
 
-def connection_arguments(options: argparse.Namespace) -> tuple[dict[str, Any], float]:
-    """Those of ``connect_store``, and the timeout.  Flags win over variables."""
-    locate_store(options)
+@asynccontextmanager
+async def _connect_to(expected: ExpectedCluster, *, namespace: str | None, **arguments: Any) -> AsyncIterator[Store]:
+    try:
+        async with open_client(machine=StoreMachine, **arguments) as client:
+            client._members.expected = expected  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+            async with use_store(client, timeouts=arguments["timeouts"], namespace=namespace) as store:
+                yield store
+    except HandshakeRefused as error:
+        raise Failure("Unavailable", f"{error}. To use that store, name only its --address") from None
+
+
+async def route_of(options: argparse.Namespace, *, outlasts_outages: bool = False) -> Route:
+    """Flags win over variables."""
+    try:
+        timeout = options.timeout or lenient_duration(read_variable("timeout") or str(DEFAULT_TIMEOUT))
+    except argparse.ArgumentTypeError as error:
+        raise ConfigurationError(variable_of("timeout"), str(error)) from None
+    expected = await locate_store(options, math.inf if outlasts_outages else timeout)
     addresses = as_list(",".join(options.address)) if options.address else store_addresses()
     for address in addresses or [""]:
         check_address("address", address)
     cluster_id = options.cluster_id or store_cluster_id()
     tls, insecure = store_security(options.tls, insecure=options.insecure)
-    try:
-        timeout = options.timeout or lenient_duration(read_variable("timeout") or str(DEFAULT_TIMEOUT))
-    except argparse.ArgumentTypeError as error:
-        raise ConfigurationError(variable_of("timeout"), str(error)) from None
     timeouts = Timeouts(replication_stall_timeout=max(timeout, Timeouts().replication_stall_timeout))
     arguments = {"members": addresses, "cluster_id": cluster_id, "tls": tls, "insecure": insecure, "timeouts": timeouts}
-    return arguments | {"namespace": store_namespace(options.namespace)}, timeout
+    return Route(arguments | {"namespace": store_namespace(options.namespace)}, timeout, expected)
 
 
 def _as_flag(reason: str) -> str:

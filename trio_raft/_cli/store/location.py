@@ -5,27 +5,75 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, cast
 
-from trio_raft._cli.cluster.connection import ask
+import trio
+
 from trio_raft._cli.location import written_settings
 from trio_raft._cli.runner import Failure
-from trio_raft._errors import ConfigurationError
+from trio_raft._cli.store.directory import ask_node, identity_of
+from trio_raft._client.expected import ExpectedCluster
+from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._recovery.directories import absolute
 from trio_raft._settings.mistakes import must_be, require
 from trio_raft._settings.names import is_wildcard, split_address
 from trio_raft._settings.paths import as_path
-from trio_raft._settings.variables import as_boolean, read_variable
+from trio_raft._settings.variables import as_boolean, read_variable, store_cluster_id
 
-PATIENCE = 5.0
-"""Seconds for the node's answer on its control socket."""
+POLL_SECONDS = 0.1
 
 
-def locate_store(options: argparse.Namespace) -> None:
-    """Fill in the options of the connection.  Flags win over variables, and variables over the file."""
+async def locate_store(options: argparse.Namespace, patience: float) -> ExpectedCluster | None:
+    """Fill in the options of the connection.  Returns the cluster that the command means, if a directory says so.
+
+    A node in its first start has ``patience`` seconds to join its cluster.
+    """
     if options.data_directory is not None:
-        _ask_node(options)
+        expected = await _take_from_node(options, patience)
+        _take_from_file(options)
+        return expected
     # An exported TRIO_RAFT_CONFIG describes this machine's node, not a store at another address.
-    if options.config is None and not _is_open(options, "address") and options.data_directory is None:
-        return
+    if options.config is not None or _is_open(options, "address"):
+        _take_from_file(options)
+    return _cluster_of_variable(options) if _is_open(options, "address") else None
+
+
+async def _take_from_node(options: argparse.Namespace, patience: float) -> ExpectedCluster:
+    directory = absolute(options.data_directory)
+    deadline = trio.current_time() + patience
+    while True:
+        try:
+            status = ask_node(directory, "status")
+            identity = identity_of(directory)
+        except RaftError as error:
+            raise Failure("Unavailable", str(error)) from None
+        options.address = options.address or [each["address"] for each in status["members"] if each["address"]]
+        if options.address and identity.founders:
+            break
+        if not options.address or trio.current_time() >= deadline:
+            raise Failure(
+                "Unavailable", f"{identity.node_id} knows no members yet; wait until it has joined its cluster"
+            )
+        await trio.sleep(POLL_SECONDS)
+    options.cluster_id = options.cluster_id or identity.cluster_id
+    if len(status["members"]) == 1 and not identity.serves_clients:
+        advice = "Open it with a Config that sets max_clients, or stop its program and run trio-raft serve there"
+        raise Failure("Unavailable", f"the node in {directory} serves only its own program. {advice}")
+    return identity.cluster
+
+
+def _cluster_of_variable(options: argparse.Namespace) -> ExpectedCluster | None:
+    """The variable names no address, but the default address must not lead to a namesake of its cluster."""
+    if not (directory := read_variable("data_directory")):
+        return None
+    try:
+        identity = identity_of(absolute(directory))
+    except RaftError:
+        return None
+    is_namesake = identity.cluster_id == (options.cluster_id or store_cluster_id())
+    return identity.cluster if is_namesake and identity.founders else None
+
+
+def _take_from_file(options: argparse.Namespace) -> None:
+    """Flags win over variables, and variables over the file."""
     table = written_settings(options)
     if _is_open(options, "address"):
         options.address = _addresses(table)
@@ -39,21 +87,6 @@ def locate_store(options: argparse.Namespace) -> None:
 
 def _is_open(options: argparse.Namespace, name: str) -> bool:
     return not getattr(options, name) and not read_variable(name)
-
-
-def _ask_node(options: argparse.Namespace) -> None:
-    try:
-        status = ask(absolute(options.data_directory), "status", {}, silence=PATIENCE, limit=PATIENCE, hear=_ignore)
-    except Failure as error:
-        raise Failure("Unavailable", str(error)) from None
-    options.address = options.address or [each["address"] for each in status["members"] if each["address"]]
-    options.cluster_id = options.cluster_id or status["cluster_id"]
-    if not options.address:
-        raise Failure("Unavailable", f"{status['node_id']} knows no members yet; wait until it has joined its cluster")
-
-
-def _ignore(_line: object) -> None:
-    pass
 
 
 def _addresses(table: Mapping[str, Any]) -> list[str]:

@@ -21,7 +21,7 @@ def add_worker(verbs: Verbs) -> None:
         description="Call a plain or async function for each job of a queue, through outages of any length. SIGTERM "
         "or Ctrl-C lets running jobs finish for --grace; a second signal ends the process at once.",
         epilog="Exit status: 0 stopped by a signal; 1 too many calls never ended, or another failure: start it again; "
-        "2 wrong arguments, or the function cannot be imported; 5 no node runs in the directory of -d; 130 or 143 a "
+        "2 wrong arguments, or the function cannot be imported; 5 the store of -d is out of reach; 130 or 143 a "
         "second signal.",
     )
     parser.usage = "%(prog)s [OPTION ...] MODULE:FUNCTION --queue QUEUE"

@@ -2,11 +2,16 @@
 
 import argparse
 import os
-from collections.abc import Sequence
-from typing import Any
+import threading
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Future  # noqa: TID251
+from functools import partial
+from typing import Any, TypeVar
+
+import trio
 
 from trio_raft._cli.serve.arguments import LOG_FORMATS, LOG_LEVELS
-from trio_raft._cli.store.connection import connection_arguments
+from trio_raft._cli.store.connection import refuse_other_store, route_of
 from trio_raft._cli.worker.function import load_function
 from trio_raft._cli.worker.log import logger
 from trio_raft._cli.worker.processes.parent import Parent
@@ -22,6 +27,8 @@ from trio_raft._transport.identity import certificate_names, rights_in
 from trio_raft.store import InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
+
+T = TypeVar("T")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -74,9 +81,14 @@ def _prepare(options: argparse.Namespace) -> Settings:
         if "," in queue:
             logger.warning("%r is one queue with a comma in its name. For several queues, repeat --queue", queue)
 
-    connection, _ = connection_arguments(options)
+    route = _run_in_thread(partial(route_of, options, outlasts_outages=True))
+    connection = route.arguments
     if connection["tls"]:
         connection["namespace"] = _permitted_namespace(connection)
+    if route.expected is not None:
+        _run_in_thread(partial(refuse_other_store, route))
+        route.expected.export(connection["members"])
+    if connection["tls"]:
         # The module may change the directory.
         connection["tls"] = os.path.abspath(options.tls or read_variable("tls"))
     _export(connection)
@@ -97,6 +109,22 @@ def _prepare(options: argparse.Namespace) -> Settings:
         connection=connection,
         stall_timeout=timeouts.replication_stall_timeout,
     )
+
+
+def _run_in_thread(function: Callable[[], Awaitable[T]]) -> T:
+    """A signal now raises KeyboardInterrupt anywhere in the main thread, which Trio's event loop would not survive."""
+    result: Future[T] = Future()
+
+    def run_trio() -> None:
+        try:
+            result.set_result(trio.run(function))
+        except BaseException as error:
+            result.set_exception(error)
+
+    thread = threading.Thread(target=run_trio, name="trio-raft worker's start", daemon=True)  # noqa: TID251
+    thread.start()
+    thread.join()
+    return result.result()
 
 
 def _choice(options: argparse.Namespace, name: str, choices: Sequence[str]) -> str | None:

@@ -1,0 +1,71 @@
+"""This module finds out which cluster a data directory belongs to, so that a command reaches no other."""
+
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from trio_raft._cli.cluster.connection import ask
+from trio_raft._cli.runner import Failure
+from trio_raft._client.expected import ExpectedCluster
+from trio_raft._errors import RaftError
+from trio_raft._recovery.directories import names_in
+from trio_raft._recovery.log import OpenLog
+from trio_raft._storage.files import OsFiles
+from trio_raft._storage.snapshot_files import newest_first
+from trio_raft._types.lineage import Lineage, origin_of
+from trio_raft._types.messages import Incarnation, ServerId
+
+PATIENCE = 5.0
+"""Seconds for the node's answer on its control socket."""
+
+_LOG_READS = 3
+"""A node that writes meanwhile may make its log look damaged."""
+
+
+@attrs.frozen(kw_only=True)
+class Identity:
+    """The result of the control socket's request ``identity``.  A log has the fields without a default."""
+
+    node_id: str
+    cluster_id: str
+    founders: dict[ServerId, Incarnation]
+    """Empty until the node has joined its cluster."""
+    boot_id: str = ""
+    serves_clients: bool = True
+
+    @property
+    def cluster(self) -> ExpectedCluster:
+        boot_ids = {self.node_id: self.boot_id} if self.boot_id else {}
+        return ExpectedCluster(origin=origin_of(self.founders), lineage=Lineage.of(self.founders), boot_ids=boot_ids)
+
+
+def ask_node(directory: Path, verb: str) -> dict[str, Any]:
+    """Raises Failure."""
+    return ask(directory, verb, {}, silence=PATIENCE, limit=PATIENCE, hear=lambda _: None)
+
+
+def identity_of(directory: Path) -> Identity:
+    """From the node, or from the log if the node is stopped or too old to say.  Raises RaftError."""
+    try:
+        answer = ask_node(directory, "identity")
+    except Failure:
+        return _identity_in(_read_log(directory))
+    return Identity(**{name: answer[name] for name in attrs.fields_dict(Identity)})
+
+
+def _read_log(directory: Path, attempts: int = _LOG_READS) -> OpenLog:
+    """Takes no lock."""
+    files = OsFiles()
+    try:
+        return OpenLog(files, directory, snapshot=next(iter(newest_first(names_in(files, directory))), None))
+    except RaftError:
+        if attempts == 1:
+            raise
+    return _read_log(directory, attempts - 1)
+
+
+def _identity_in(log: OpenLog) -> Identity:
+    bootstrap = log.scanned.state.bootstrap
+    founders = dict(bootstrap.incarnations) if bootstrap and bootstrap.done else {}
+    return Identity(node_id=log.identity.node_id, cluster_id=log.identity.cluster_id, founders=founders)
