@@ -125,6 +125,7 @@ async def test_record_of_0_7_0_refuses_a_replay_that_differs(archives, tmp_path)
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", names_in(FENCED))
 async def test_fenced_member_stays_fenced_with_its_state(name, tmp_path):
     """The others serve, and after ``unfence`` it serves what it had (``tests/golden/fenced_programs.py``)."""
