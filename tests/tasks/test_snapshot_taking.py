@@ -122,6 +122,26 @@ async def test_run_by_interval_if_anything_was_applied(autojump_clock: MockClock
     assert setup.newest == 3
 
 
+async def test_run_by_interval_soon_after_an_idle_time(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    """Once the interval has ended, the next entry makes a snapshot due."""
+    setup = await set_up(nursery, Snapshots(threshold_entries=0, threshold_bytes=0, interval=60.0))
+    await trio.sleep(130)
+    await setup.write(b"a")
+    await trio.sleep(1)
+    assert setup.newest == 2
+
+
+async def test_run_when_the_wanted_entry_is_the_last(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    """A snapshot that is wanted before its entry is applied needs no further entry."""
+    setup = await set_up(nursery)
+    await setup.write(b"a")
+    setup.server.snapshots.want(LogIndex(3))
+    await settle()
+    await setup.write(b"b")
+    await trio.sleep(1)
+    assert setup.newest == 3
+
+
 async def test_run_without_triggers(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """No snapshot is taken if all triggers are off or the state machine defines no ``snapshot``."""
     setup = await set_up(nursery)

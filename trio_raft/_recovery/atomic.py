@@ -16,7 +16,16 @@ from pathlib import Path
 
 from trio_raft._errors import ConfigurationError, DirectoryInUse, RecoveryRefused
 from trio_raft._recovery.directories import is_directory, is_there, names_in
-from trio_raft._storage.files import LOCK_NAME, STAGING_NAME, Files, LockHeld, OfflineFiles, OsFiles, storage_errors
+from trio_raft._storage.files import (
+    LOCK_NAME,
+    STAGING_NAME,
+    Files,
+    LockHeld,
+    OfflineFiles,
+    OsFiles,
+    removed_after_failure,
+    storage_errors,
+)
 
 
 def partial_path(path: Path) -> Path:
@@ -87,7 +96,7 @@ def _filled_beside(files: OfflineFiles, path: Path) -> Iterator[Path]:
 def write_file(files: OfflineFiles, path: Path, data: bytes, *, for_owner_of_directory: bool = False) -> None:
     """Create or replace a small file, durably.  Only its owner can read it.  Raises StorageFull, StorageError."""
     partial = partial_path(path)
-    with storage_errors(path, "writing", needed=len(data)):
+    with storage_errors(path, "writing", needed=len(data)), removed_after_failure(files, partial):
         with contextlib.suppress(FileNotFoundError):
             files.remove(partial)  # Of a command that was interrupted.
         descriptor = files.create(partial)

@@ -47,6 +47,7 @@ from trio_raft._server.requests.forwarding import connect_to_leaders, finish_bef
 from trio_raft._server.requests.waiting import serve_waiters
 from trio_raft._server.round_trips import start_measuring
 from trio_raft._server.snapshots.receiving import SnapshotInstaller
+from trio_raft._server.snapshots.restarts import compact_before_closing
 from trio_raft._server.startup import keep_vocabularies
 from trio_raft._server.stores import Stores
 from trio_raft._transport.channel import Channel
@@ -107,6 +108,7 @@ class Services:
                 await finish_before_closing(self._server)
                 if self.keep_state is not None:
                     await apply_before_closing(self._server, last)
+                await compact_before_closing(self._server, self._closing_since)
             self._server.close(None)
             self._work_scope.cancel()
             await self.ended.wait()

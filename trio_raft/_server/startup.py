@@ -32,6 +32,7 @@ from trio_raft._server.machine.lifetime import MachineInfo, ask_next_expiry
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.machine.stored_data import StoredData
 from trio_raft._server.recall import is_recalled
+from trio_raft._server.snapshots.restarts import continue_interval
 from trio_raft._server.stores import Opened, Stores
 from trio_raft._settings.config import Config
 from trio_raft._transport.handshake import Handshake
@@ -134,6 +135,7 @@ async def recover(
     server.rejected = opened.rejected
     host.attach(server)
     server.log_clock.note_entry(newest_time)
+    await continue_interval(server)
     _begin_restored_cluster(server, codec, newest_time)
     _recover_upgrade(server, recovered, found.newest)
     await _recover_standing(server)

@@ -12,13 +12,14 @@ import attrs
 
 from trio_raft._calls.versions import Switch, Versions
 from trio_raft._deprecated import open_log_store
-from trio_raft._errors import ConfigurationError, LogCorrupt, RaftError
+from trio_raft._errors import ConfigurationError, DirectoryInUse, IncompatibleVersion, LogCorrupt, RaftError
 from trio_raft._rules.bootstrap import incarnation_in
 from trio_raft._runtime.environment import Environment, Worker, random_id
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.rejected_entries import REJECTED_NOTES, RejectedEntries, marks_in
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.machine.stored_data import Claim, Owner
+from trio_raft._server.machine.tenant import Tenant
 from trio_raft._settings.config import Config
 from trio_raft._types.messages import Incarnation
 from trio_raft.abc import LogStore, Recovered, SnapshotsFound, SnapshotStore, StoredSnapshot, StoreIdentity
@@ -91,6 +92,20 @@ async def open_stores(config: Config, stores: Stores, machine: MachineInfo, envi
     claim = Claim(owner, notes, recovered.last_index)
     is_new = recovered.incarnation == identity.new_incarnation
     return Opened(found, recovered, versions, rejected, claim, is_new=is_new)
+
+
+async def open_tenant(
+    tenant: Tenant, claim: Claim, machine: MachineInfo, stores: Stores, environment: Environment
+) -> MachineInfo:
+    """Adds ``applied_index``.  A failure removes unfinished snapshots, which may hold the space that was lacking."""
+    try:
+        return attrs.evolve(machine, applied_index=await tenant.open(claim))
+    except (ConfigurationError, DirectoryInUse, IncompatibleVersion):
+        raise  # A refusal changes nothing.
+    except Exception:
+        with suppress(RaftError):
+            await environment.run_blocking(Worker.SNAPSHOT, stores.snapshots.tidy)
+        raise
 
 
 def _new_incarnation(config: Config, stores: Stores, environment: Environment) -> Incarnation:

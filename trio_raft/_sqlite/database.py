@@ -158,8 +158,6 @@ class Database:
         writer.label = writer.label._replace(tried_migrations=tried)
         writer.store(writer.committed)
         writer.commit()
-        with reporting_faults(path):
-            snapshots.remove_leftovers(path)
         self._note_tables()
 
     def _take_file(self, claim: Claim) -> None:
@@ -175,6 +173,7 @@ class Database:
             writer.db.run("rollback")
             label = _label_of(writer.db)
             own_tables.require_owner(writer.db, label, owner)
+            snapshots.remove_leftovers(writer.db.path)  # Before the first write, since they may fill the disk.
             # The node refuses a file that is ahead of its log.  It may have the only copy of those entries.
             if not file.is_whole(label) and label.applied <= claim.last_index:
                 label = self._empty(file, label.owned_by(owner))

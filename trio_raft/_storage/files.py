@@ -156,6 +156,10 @@ class Files(Protocol):
         """Write all of ``data`` at ``offset``.  After an error it is unknown how much was written."""
         ...
 
+    def truncate(self, descriptor: int, *, size: int) -> None:
+        """Cut off what the file has after so many bytes."""
+        ...
+
     def write_durably(self, descriptor: int, data: memoryview, *, offset: int) -> None:
         """Write all of ``data`` at ``offset``, and make this range durable.
 
@@ -304,6 +308,9 @@ class OsFiles:
         # The kernel may write a part of the data.  That is not an error.
         while written < len(data):
             written += os.pwrite(descriptor, memoryview(data)[written:], offset + written)
+
+    def truncate(self, descriptor: int, *, size: int) -> None:
+        os.ftruncate(descriptor, size)
 
     def write_durably(self, descriptor: int, data: memoryview, *, offset: int) -> None:
         if CAN_WRITE_DURABLY:
@@ -544,6 +551,18 @@ def read_file(files: Files, path: Path, *, max_bytes: int) -> bytes:
             return files.read(descriptor, size=min(files.size(descriptor), max_bytes), offset=0)
         finally:
             files.close(descriptor)
+
+
+@contextlib.contextmanager
+def removed_after_failure(files: Files, path: Path) -> Iterator[None]:
+    """For a block that writes a new file.  Half of one is of no use, and may hold the disk's last free bytes."""
+    try:
+        yield
+    except BaseException:
+        with contextlib.suppress(OSError):
+            files.remove(path)
+            files.sync_directory(path.parent)
+        raise
 
 
 @contextlib.contextmanager

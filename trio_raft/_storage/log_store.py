@@ -168,6 +168,8 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         scanned = scan(files, directory, numbers, identity, memory_bytes=memory_bytes)
         start = reconcile_log(scanned, snapshot, directory)
         tail = recent_entries(scanned, memory_bytes=memory_bytes)
+        with storage_errors(directory, "removing unfinished notes"):
+            self._notes.remove_unfinished(directory)
         self._current = self._repair_or_begin(scanned, identity, before_gap)
         self._state = scanned.state
         self._old = OldSegments(directory, oldest=numbers[0] if numbers else 1)
@@ -350,8 +352,9 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
 
     def plan_upkeep(self) -> Upkeep | None:
         removal = self._old.next_removal()
-        # First prepare a segment, since the writer may wait for one.  On a full disk, remove an old one first.
-        if removal and (self._ready or self._full):
+        # First prepare a segment if the writer may soon wait for one.  On a full disk, remove an old one first.
+        has_room = self._ready or 2 * self._active.end < self._active.segment.length
+        if removal and (has_room or self._full):
             return removal
         if self._preparing is None and len(self._ready) < SEGMENTS_READY:
             number = self._active.segment.number + len(self._ready) + 1

@@ -2,13 +2,18 @@
 
 A file stays open once it was written.  So an append, which may be due in the middle of an entry, needs no new
 descriptor.
+
+House rule: a write that fails gives its space back.
 """
 
 from contextlib import suppress
 from pathlib import Path
 
-from trio_raft._storage.files import Files
+from trio_raft._storage.files import Files, removed_after_failure
 from trio_raft._storage.open_files import OpenFiles
+
+_UNFINISHED = ".notes.new", ".notes.partial"
+"""The endings of the temporary files of a node, and of the tools."""
 
 
 class NoteFiles:
@@ -31,31 +36,58 @@ class NoteFiles:
             files.close(descriptor)
 
     def append(self, path: Path, data: bytes, *, sync: bool) -> None:
-        """Append to an existing file."""
+        """After a failure, the file is as long as before."""
         files = self._files
         if path not in self._descriptors:
-            self._descriptors[path] = self._open_files.add(files.open(path, write=True))
+            try:
+                self._descriptors[path] = self._open_files.add(files.open(path, write=True))
+            except FileNotFoundError:
+                self.replace(path, data)
+                return
         descriptor = self._descriptors[path]
-        if data:
-            files.write(descriptor, data, offset=files.size(descriptor))
-        if sync:
-            files.sync(descriptor)
+        size = files.size(descriptor)
+        try:
+            if data:
+                files.write(descriptor, data, offset=size)
+            if sync:
+                files.sync(descriptor)
+        except OSError:
+            with suppress(OSError):
+                files.truncate(descriptor, size=size)
+            raise
 
     def replace(self, path: Path, data: bytes) -> None:
-        """Create or replace the file, atomically and durably."""
-        files = self._files
+        """Create or replace the file, atomically and durably.  Without data, remove it: that needs no free space."""
         if path in self._descriptors:
             self._open_files.close_one(self._descriptors.pop(path))
+        if data:
+            self._descriptors[path] = self._create(path, data)
+        else:
+            with suppress(FileNotFoundError):
+                self._files.remove(path)
+            self._files.sync_directory(path.parent)
+
+    def _create(self, path: Path, data: bytes) -> int:
+        files = self._files
         new = path.with_name(f"{path.name}.new")
         with suppress(FileNotFoundError):
             files.remove(new)
         descriptor = self._open_files.add(files.create(new))
         try:
-            files.write(descriptor, data, offset=0)
-            files.sync(descriptor)
-            files.rename(new, path)
+            with removed_after_failure(files, new):
+                files.write(descriptor, data, offset=0)
+                files.sync(descriptor)
+                files.rename(new, path)
             files.sync_directory(path.parent)
         except BaseException:
             self._open_files.close_one(descriptor)
             raise
-        self._descriptors[path] = descriptor
+        return descriptor
+
+    def remove_unfinished(self, directory: Path) -> None:
+        """At the start: remove what a killed process has left.  Nobody was told that these files are durable."""
+        names = [name for name in self._files.list_directory(directory) if name.endswith(_UNFINISHED)]
+        for name in names:
+            self._files.remove(directory / name)
+        if names:
+            self._files.sync_directory(directory)

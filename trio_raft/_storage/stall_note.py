@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from trio_raft._errors import one_line
-from trio_raft._storage.files import OsFiles
+from trio_raft._storage.files import OsFiles, removed_after_failure
 
 NAME = "trio-raft.stalled"
 LONGEST_NOTE = 16 << 10
@@ -24,7 +24,7 @@ def write_stall_note(directory: Path, text: str) -> None:
         files.remove(directory / NAME)
     if not text:
         return
-    with suppress(OSError):
+    with suppress(OSError), removed_after_failure(files, directory / NAME):
         descriptor = files.create(directory / NAME)
         try:
             files.write(descriptor, f"{text}\n".encode(errors="backslashreplace"), offset=0)

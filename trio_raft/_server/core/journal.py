@@ -133,6 +133,8 @@ class Journal:
         inline_writes: bool = False,
     ) -> None:
         self._store = store
+        self._compacts_at = 0
+        """The position of the last compaction."""
         self._environment = environment
         self._timeouts = timeouts
         self._batch_bytes = limits.journal_batch_bytes
@@ -247,7 +249,13 @@ class Journal:
 
     def compact(self, up_to: LogIndex) -> int:
         """Queue the removal of the entries up to this index.  A durable snapshot covers them.  Returns the position."""
-        return self._enqueue(Compact(up_to))
+        self._compacts_at = self._enqueue(Compact(up_to))
+        return self._compacts_at
+
+    @property
+    def is_removing_entries(self) -> bool:
+        """After a compaction: may files that it has freed still be on the disk?"""
+        return self._compacts_at > 0 and (self.durable_position < self._compacts_at or not self._upkeep_lot)
 
     def _enqueue(self, item: JournalItem) -> int:
         self._queue.append(item)

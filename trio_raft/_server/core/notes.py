@@ -96,6 +96,14 @@ class Notes:
             self._store.write_notes(self._name, data, append=offset > 0, sync=True)
             return offset > 0 or bool(self._store.read_notes(self._name))
 
+    def read_parts(self) -> bytes:
+        """All that ``write_part`` has stored."""
+        return self.read_with(lambda data, _incarnation, _path: data)
+
+    def clear(self) -> None:
+        """Give all space back, durably."""
+        self._write(b"", append=False, sync=True)
+
     def _write(self, data: bytes, *, append: bool, sync: bool) -> int:
         with repeatable(), self._errors():
             self._store.write_notes(self._name, data, append=append, sync=sync)

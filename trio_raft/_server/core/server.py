@@ -915,6 +915,7 @@ class Server:
         elif (link := self.links.current) is not None and link.waiting:
             link.admit_waiting()
         self.change_lot.unpark_all()
+        self.snapshots.wake_if_due()
         self.waiters.note_applied()
         self.host.note_applied()
 

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar, TypeVarTuple
+from typing import Protocol, TypeVar, TypeVarTuple
 
 import attrs
 import trio
@@ -35,6 +35,13 @@ from trio_raft.abc import (
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 UnfinishedT = TypeVar("UnfinishedT", SnapshotWriter, SnapshotReceiver)
+
+
+class Unfinished(Protocol):
+    """Work that holds space on the disk, such as a ``SnapshotWriter``."""
+
+    def abort(self) -> None:
+        """Give the space back.  Does nothing a second time.  Never raises."""
 
 
 class SnapshotIO:
@@ -94,7 +101,7 @@ class SnapshotIO:
 
     # ------------------------------------------------------------------------------------ abandoned files
 
-    def abandon(self, unfinished: SnapshotWriter | SnapshotReceiver) -> None:
+    def abandon(self, unfinished: Unfinished) -> None:
         """This file will not be finished.  ``remove_abandoned`` removes it."""
         self._abandoned.append(unfinished.abort)
 

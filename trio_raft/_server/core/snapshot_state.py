@@ -121,6 +121,8 @@ class ServerSnapshots:
         """Journal position of the marker that the last install queued, or the start after a crash during an install."""
         self.taken = 0
         """Snapshots taken since the start."""
+        self.is_taking_first = False
+        """Is one in progress that was due, and the first since the start?"""
         self.has_failed = False
         """Has the last attempt to take one?"""
         self.asked_for = LogIndex(0)
@@ -193,9 +195,15 @@ class ServerSnapshots:
     def note_applied(self, entries: int, size: int, seconds: float) -> None:
         """The state machine applied so many entries after ``last_applied``, of ``size`` bytes together."""
         was_long = self.timing.replay_is_long
+        is_first = not self.timing.entries
         self._sizes.add(self._state.last_applied, entries, size)
         self.timing.count(entries, size, seconds)
-        if self.snapshot_lot and (self.due or self.timing.replay_is_long != was_long):
+        if self.timing.replay_is_long != was_long or (is_first and self.settings.interval):
+            self.snapshot_lot.unpark_all()
+
+    def wake_if_due(self) -> None:
+        """``last_applied`` has risen.  In an idle cluster, nothing else would wake the task."""
+        if self.snapshot_lot and self.due:
             self.snapshot_lot.unpark_all()
 
     def note_taken(self, snapshot: StoredSnapshot, seconds: float) -> None:

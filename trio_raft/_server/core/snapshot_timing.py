@@ -1,4 +1,7 @@
-"""When the next snapshot is due: by the entries since the newest one, by their bytes, or by the time that they took."""
+"""When the next snapshot is due: by the entries since the newest one, by their bytes, or by time.
+
+A restart resets none of these (``snapshots/restarts.py``).
+"""
 
 import math
 
@@ -18,6 +21,8 @@ class SnapshotTiming:
         """Bytes of these entries."""
         self.seconds = 0.0
         """How long they took to apply, and so about how long a start would replay them."""
+        self.since = 0.0
+        """When the last snapshot was tried or installed, perhaps before the start; seconds on this server's clock."""
         self.replay_seconds = math.inf
         """The threshold for that time.  The machine's host may set one."""
         self.spaces_small_snapshots = False
@@ -53,6 +58,15 @@ class SnapshotTiming:
         if not self.spaces_small_snapshots:
             size = max(size, _DEFAULT_BYTES)
         return max(1.0, newest_size / size)
+
+    @property
+    def interval_ends(self) -> float:
+        """Seconds on this server's clock; infinite without an interval."""
+        return self.since + (self._settings.interval or math.inf)
+
+    def is_old(self, now: float) -> bool:
+        """Has the interval ended, and was anything applied in it, or after it?"""
+        return now >= self.interval_ends and self.entries > 0
 
     @property
     def replay_is_long(self) -> bool:

@@ -1,8 +1,10 @@
 """The machine's state as the header and the pieces of a snapshot.  Its exceptions become SnapshotUnavailable."""
 
-from collections.abc import Callable, Iterator
-from itertools import chain
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import suppress
 from typing import Any
+
+import attrs
 
 from trio_raft._calls.session_table import encode_sessions
 from trio_raft._calls.versions import SECOND_FORMAT
@@ -50,9 +52,27 @@ def capture_pieces(server: Server, machine: StateMachine[Any, Any]) -> Iterator[
     sessions = server.sessions
     try:
         state = iter(machine.snapshot())
-        return chain(encode_sessions(sessions.capture()), state) if sessions else state
+        return _joined(encode_sessions(sessions.capture()), state) if sessions else state
     except Exception as error:
         raise _machine_failed(error) from error
+
+
+def _joined(sessions: Iterable[bytes], state: Iterator[bytes]) -> Iterator[bytes]:
+    """Unlike a ``chain``, it passes a ``close`` on."""
+    yield from sessions
+    yield from state
+
+
+@attrs.frozen
+class UnreadPieces:
+    """Those of a snapshot that has failed.  They may hold a temporary file, and the error's traceback holds them."""
+
+    _pieces: Iterator[bytes]
+
+    def abort(self) -> None:
+        if isinstance(self._pieces, Generator):
+            with suppress(Exception):  # The snapshot has its error already.
+                self._pieces.close()
 
 
 def next_piece(pieces: Iterator[bytes]) -> bytes:

@@ -28,6 +28,7 @@ from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.replay import has_entry
 from trio_raft._server.machine.restoring import ClosingSnapshot
 from trio_raft._server.snapshots.capturing import capture_pieces, meta_at, next_step
+from trio_raft._server.snapshots.restarts import count_skipped
 from trio_raft._types.entry import LogIndex, LogPosition, LogTime, Term
 
 
@@ -75,6 +76,7 @@ class ClosingSnapshots:
                 self._warn(f"skips the snapshot of its close at entry {index}", error)
             else:
                 self._restored = snapshot.meta.position.index
+                await count_skipped(self._server, self._restored)
                 return snapshot
         return None
 
@@ -91,7 +93,7 @@ class ClosingSnapshots:
         position = LogPosition(header.last_index, header.last_term)
         if self._server.snapshots.covers(position.index) or not has_entry(self._server, position):
             with suppress(StorageError, StorageFull):
-                place.notes.replace([])
+                place.notes.clear()
             return None
         place.header = header
         meta = attrs.evolve(

@@ -331,6 +331,7 @@ class SnapshotInstaller:
             while self._server.state.role is not Role.FOLLOWER and not self._is_covered():
                 await self._server.change_lot.park()
             self._server.install_snapshot(stored)
+            snapshots.timing.since = self._clock.now()
             self._receiver, self._key, snapshots.receiving = None, None, None
         except RaftInternalError:
             raise

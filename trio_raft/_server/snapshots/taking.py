@@ -19,6 +19,7 @@ reason, and the pause before the next attempt doubles.  This holds for errors of
 bug in this package ends the node.
 """
 
+import math
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
@@ -34,7 +35,15 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import failure_reason
 from trio_raft._server.machine.copying import Capture, let_commands_pass, machines_turn, report_unsaveable
 from trio_raft._server.machine.history import MachineHistory
-from trio_raft._server.snapshots.capturing import END, STEP_BYTES, capture_pieces, meta_at, next_piece, next_step
+from trio_raft._server.snapshots.capturing import (
+    END,
+    STEP_BYTES,
+    UnreadPieces,
+    capture_pieces,
+    meta_at,
+    next_piece,
+    next_step,
+)
 from trio_raft.abc import (
     SnapshotMeta,
     SnapshotWriter,
@@ -124,19 +133,25 @@ class SnapshotTaker:
         pause = 0.0
         while True:
             await self._wait_until_due(pause)
-            is_due = self._snapshots.due or not self._requests
-            self._current_requests = self._requests
-            self._requests = []
-            outcome: StoredSnapshot | SnapshotUnavailable | None = None
-            with trio.CancelScope() as scope:
-                self._requested_scope = None if is_due else scope
-                outcome = await self._try_to_take()
-            self._requested_scope = None
-            failed = isinstance(outcome, SnapshotUnavailable)
-            self._snapshots.has_failed = failed
-            pause = min(max(2 * pause, 1.0), LONGEST_RETRY_PAUSE) if failed else 0.0
-            self._settle_requests(outcome)
+            await self._attempt()
+            pause = min(max(2 * pause, 1.0), LONGEST_RETRY_PAUSE) if self._snapshots.has_failed else 0.0
             await self._snapshots.io.remove_abandoned()
+
+    async def _attempt(self) -> None:
+        snapshots = self._snapshots
+        is_due = snapshots.due or not self._requests
+        snapshots.is_taking_first = is_due and not snapshots.taken
+        self._current_requests = self._requests
+        self._requests = []
+        outcome: StoredSnapshot | SnapshotUnavailable | None = None
+        with trio.CancelScope() as scope:
+            self._requested_scope = None if is_due else scope
+            outcome = await self._try_to_take()
+        self._requested_scope = None
+        snapshots.is_taking_first = False
+        snapshots.has_failed = isinstance(outcome, SnapshotUnavailable)
+        snapshots.timing.since = self._clock.now()
+        self._settle_requests(outcome)
 
     async def _wait_until_due(self, pause: float) -> None:
         """Wait for a request, or until the settings say that a snapshot is due, but the latter not before ``pause``.
@@ -145,26 +160,23 @@ class SnapshotTaker:
         """
         await trio.lowlevel.checkpoint()
         snapshots = self._snapshots
-        now = self._clock.now()
-        not_before = now + pause
-        interval = snapshots.settings.interval or float("inf")
-        due_at = now + interval
-        spaced_at = now + (snapshots.newest.size / SPACING_BYTES_PER_SECOND if snapshots.newest else 0.0)
+        timing = snapshots.timing
+        not_before = self._clock.now() + pause
         while not self._requests:
             if snapshots.compaction_pending:
                 snapshots.compact()
                 await trio.lowlevel.checkpoint()
                 continue
             now = self._clock.now()
-            by_time = now >= due_at and snapshots.timing.entries > 0
-            by_replay = now >= spaced_at and snapshots.timing.replay_is_long
-            if snapshots.supported and (snapshots.due or by_time or by_replay):
+            spaced_at = timing.since + (snapshots.newest.size / SPACING_BYTES_PER_SECOND if snapshots.newest else 0.0)
+            by_replay = now >= spaced_at and timing.replay_is_long
+            if snapshots.supported and (snapshots.due or timing.is_old(now) or by_replay):
                 if now >= not_before:
                     return
                 wake_at = not_before
             else:
-                wake_at = due_at if now < due_at else now + interval
-                if now < spaced_at and snapshots.timing.replay_is_long:
+                wake_at = timing.interval_ends if now < timing.interval_ends else math.inf
+                if now < spaced_at and timing.replay_is_long:
                     wake_at = min(wake_at, spaced_at)
             with self._clock.move_on_at(wake_at):
                 await snapshots.snapshot_lot.park()
@@ -212,6 +224,7 @@ class SnapshotTaker:
         entries = 0
         size = 0
         seconds = 0.0
+        pieces: Iterator[bytes] | None = None
         try:
             async with machines_turn(server):
                 newest = snapshots.newest
@@ -235,6 +248,8 @@ class SnapshotTaker:
                 await snapshots.io.run(Worker.SNAPSHOT, save_history)
             stored = await self._write(meta, pieces)
         except BaseException:
+            if pieces is not None and self._reads_in is None:
+                snapshots.io.abandon(UnreadPieces(pieces))
             if snapshots.newest is newest:
                 snapshots.timing.count(entries, size, seconds)
             raise

@@ -86,6 +86,13 @@ class PendingWrite:
                 self._units.append(Unit(self.path, "sector", self.offset + start, content))
         return self._units
 
+    def truncate(self, size: int) -> None:
+        """The file now ends after so many bytes."""
+        if self.offset + len(self.content) > size:
+            self.content = self.content[: size - self.offset]
+            self.length = min(self.length, size)
+            self._units = None
+
     def split(self) -> Iterator["PendingWrite"]:
         """One write for each unit."""
         for unit in self.units():
@@ -117,6 +124,15 @@ class File:
         self.pending = [write for write in self.pending if not write.durable]
         if self.unsyncable:
             self.unsyncable = [lost for lost in self.unsyncable if not lost.content or lost.offset not in written]
+
+    def truncate(self, size: int) -> None:
+        """The bytes after these are gone at once, also for a power cut."""
+        del self.visible[size:]
+        del self.durable[size:]
+        self.pending = [write for write in self.pending if write.offset < size]
+        self.unsyncable = [write for write in self.unsyncable if write.offset < size or write.length == size]
+        for write in self.pending + self.unsyncable:
+            write.truncate(size)
 
     def give_up_pending(self) -> None:
         """A sync has failed.  Earlier syncs of a pending call still take effect."""
@@ -532,6 +548,11 @@ class SimDisk:
             if done:
                 self._count("short write")
             raise OSError(fault.number, os.strerror(fault.number), str(path))
+
+    def truncate(self, descriptor: int, *, size: int) -> None:
+        file, path = self._open[descriptor]
+        self._begin("truncate", path)
+        file.truncate(size)
 
     def write_durably(self, descriptor: int, data: memoryview, *, offset: int) -> None:
         self.write(descriptor, bytes(data), offset=offset)
