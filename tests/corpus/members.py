@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 import trio_raft
-from tests.corpus.program import TIME, is_database
+from tests.corpus.program import TIME, new_machine
 from trio_raft._runtime.environment import Environment
 from trio_raft.testing import MemoryNetwork
 from trio_raft.testing._world.environment import VirtualClock, VirtualWorkers
@@ -97,7 +97,7 @@ class Members:
     async def _serve(self, name, task_status):
         home = self._directory / name
         home.mkdir(exist_ok=True)
-        machine = self.machine_class(home / "state.db") if is_database(self.machine_class) else self.machine_class()
+        machine = new_machine(self.machine_class, home / "state.db")
         environment = Environment(
             clock=StoppedDate(),
             random=random.Random(self._random.random()),

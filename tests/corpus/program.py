@@ -29,6 +29,10 @@ def is_database(machine_class):
     return issubclass(machine_class, trio_raft.ReplicatedSQLite)
 
 
+def new_machine(machine_class, path):
+    return machine_class(path) if is_database(machine_class) else machine_class()
+
+
 class Record:
     """The observations of one run, as lines.  UUIDs are numbered, because each run draws others."""
 

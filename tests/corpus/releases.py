@@ -14,6 +14,7 @@ from pathlib import Path
 import trio_raft
 from tests.corpus import on_nodes
 from tests.corpus.comparisons import differences_between
+from tests.corpus.program import new_machine
 from tests.support.releases import ROOT, directory_of
 
 RELEASES = {"0.7.0": "ef95b71f", "0.6.0": "70008683"}
@@ -52,6 +53,9 @@ class Release:
 def report_of(module):
     try:
         program = pkgutil.resolve_name(module)
+        # A release refuses the annotations that it does not support at the first instance.
+        for machine_class in program.MACHINE, getattr(program, "NEXT", program.MACHINE):
+            new_machine(machine_class, ":memory:")
     except Exception as error:
         return {"lacks": f"{type(error).__name__}: {error}"}
     lines = on_nodes.in_both_versions(program)
