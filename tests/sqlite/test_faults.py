@@ -17,26 +17,32 @@ pytestmark = pytest.mark.slow
 without_readers = partial(run_seed, inline_writes=False, has_readers=False)
 """Changes of the reads then leave a seed's faults alone."""
 
+APPLIED_AGAIN = "Committed and durable commands are applied, each once and in order"
+OTHER_INDEX = r"it has the state of entry \d+, but this node has applied entry"
+REBUILT = "A plain restart keeps the file"
+OTHER_STATE = "The same commands lead to the same state"
+LOST_TABLES = "(?s)A command has the same result on every member.*no such table"
+
 CATCHING_SEEDS = {
-    "index-outside-savepoint": (without_readers, 24),
-    "lost-transaction-unnoticed": (only_with("host error"), 5),
-    "index-before-lock": (takeovers.run_seed, 6),
-    "snapshots-before-lock": (takeovers.run_seed, 9),
-    "abandoned-call-unlocked": (takeovers.run_seed, 3),
-    "late-call-runs": (takeovers.run_seed, 0),
-    "abandoned-machine-stays-open": (without_readers, 12),
-    "node-closed-after-release": (takeovers.run_seed, 3),
-    "lost-wal-trusted": (without_readers, 24),
-    "old-file-trusted": (without_readers, 20),
-    "checkpoint-before-note": (without_readers, 2),
-    "checkpoints-by-sqlite": (without_readers, 2),
-    "always-rebuilt": (without_readers, 35),
-    "failed-commit-noted": (without_readers, 26),
-    "replaced-file-unnoticed": (only_with("replaced file"), 0),
-    "replaced-file-read": (without_readers, 34),
-    "overwritten-file-unnoticed": (only_with("replaced file"), 0),
+    "index-outside-savepoint": (without_readers, 24, OTHER_INDEX),
+    "lost-transaction-unnoticed": (only_with("host error"), 5, "a query has missed acknowledged transfers"),
+    "index-before-lock": (takeovers.run_seed, 6, APPLIED_AGAIN),
+    "snapshots-before-lock": (takeovers.run_seed, 9, r"opening of \S+\.snapshot failed: No such file"),
+    "abandoned-call-unlocked": (takeovers.run_seed, 3, APPLIED_AGAIN),
+    "late-call-runs": (takeovers.run_seed, 3, APPLIED_AGAIN),
+    "abandoned-machine-stays-open": (without_readers, 12, "is in use: another node has opened"),
+    "node-closed-after-release": (takeovers.run_seed, 3, APPLIED_AGAIN),
+    "lost-wal-trusted": (without_readers, 24, OTHER_STATE),
+    "old-file-trusted": (without_readers, 20, r"one of the first \d+ migrations of \w+ was edited"),
+    "checkpoint-before-note": (without_readers, 2, REBUILT),
+    "checkpoints-by-sqlite": (without_readers, 2, REBUILT),
+    "always-rebuilt": (without_readers, 35, REBUILT),
+    "failed-commit-noted": (without_readers, 26, REBUILT),
+    "replaced-file-unnoticed": (only_with("replaced file"), 1, OTHER_STATE),
+    "replaced-file-read": (without_readers, 34, LOST_TABLES),
+    "overwritten-file-unnoticed": (only_with("replaced file"), 0, LOST_TABLES),
 }
-"""For each mutant: the run, and a seed that catches it."""
+"""For each mutant: the run, a seed that catches it, and a pattern for the violation."""
 
 FURTHER_SEEDS = 40
 """A change of the code may give a seed other faults.  Then these are tried, and the table should get a new one."""
@@ -54,11 +60,17 @@ def test_each_mutant_has_a_seed():
 @pytest.mark.parametrize("name", CATCHING_SEEDS)
 def test_the_seeds_catch_a_mutant(name):
     """Each takes out one thing that keeps the index and the rows together (S8)."""
-    run, seed = CATCHING_SEEDS[name]
-    with STORAGE_MUTANTS[name].applied(), pytest.raises((SimulationFailed, AssertionError)) as caught:
-        list(map(run, range(seed, seed + 1 + FURTHER_SEEDS)))
-    # So fails a mutant that no longer fits the code.
-    assert not re.search("AttributeError|TypeError|NameError", str(caught.value))
+    run, first, violation = CATCHING_SEEDS[name]
+    others = []
+    with STORAGE_MUTANTS[name].applied():
+        for seed in range(first, first + 1 + FURTHER_SEEDS):
+            try:
+                run(seed)
+            except (SimulationFailed, AssertionError) as error:
+                if re.search(violation, str(error)):
+                    return
+                others.append(str(error).partition("\n")[0])
+    pytest.fail("\n".join([f"no seed has shown {violation!r}. Other failures: {len(others)}", *others]))
 
 
 def test_the_seeds_catch_a_lease_read_without_a_lease():
@@ -71,5 +83,5 @@ def test_the_seeds_catch_a_lease_read_without_a_lease():
 def test_a_database_that_does_not_store_its_index_fails(monkeypatch):
     """A newer snapshot hides this at a restart, so not every seed fails."""
     monkeypatch.setattr(writer, "STORE_INDEX_AND_TIME", "select ?, ?, ?, ?, ?, ?, ?")
-    with pytest.raises(SimulationFailed):
+    with pytest.raises(SimulationFailed, match=OTHER_INDEX):
         list(map(without_readers, range(1, 6)))
