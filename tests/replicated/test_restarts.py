@@ -281,13 +281,33 @@ async def test_a_recovery_keeps_the_past(config, past, tmp_path):
     await refusal(new, DEARER)
 
 
-async def test_a_digest_of_the_programs_own_checks_only_a_class_of_the_same_types(config, one_node):
-    def whole_state(self):
-        return repr(vars(self))
+def whole_state(self):
+    return repr(vars(self))
 
+
+def no_digest(_self):
+    raise ValueError("no digest")
+
+
+async def test_a_digest_of_the_programs_own_checks_only_a_class_of_the_same_types(config, one_node):
     async with one_node(hotel(state_digest=whole_state)()) as node:
         await make_past(node)
     lose_closing_snapshot(config)
     await refusal(config, hotel(fee=1, state_digest=whole_state))
     grown = hotel(state_digest=whole_state, __annotations__={"name": str}, name="")
     assert await shown(config, grown) == PAST
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"__annotations__": {"name": str}, "name": ""}, {"state_version": 2}, {"state_digest": no_digest}],
+    ids=["other types", "other version", "failed digest"],
+)
+async def test_the_outcomes_decide_a_replay_whose_digest_cannot_be_compared(config, one_node, change):
+    """A changed outcome is refused, and equal ones pass (V2)."""
+    async with one_node(hotel(state_digest=whole_state)()) as node:
+        await make_past(node)
+    lose_closing_snapshot(config)
+    body = {"state_digest": whole_state, **change}
+    assert "entry 3 has another outcome" in str(await refusal(config, hotel(gap=0, **body)))
+    assert await shown(config, hotel(**body)) == PAST

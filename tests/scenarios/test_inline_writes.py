@@ -103,6 +103,20 @@ async def test_a_disk_that_turns_slow_blocks_the_loop_once(autojump_clock, secon
         await hang(cluster, leader, leader.node_id)
 
 
+@pytest.mark.parametrize("command", [b"short", bytes(16 << 10)], ids=["inline", "in the thread"])
+async def test_after_one_slow_write_the_thread_writes_for_some_seconds(autojump_clock, command):
+    """However many quick ones follow, because a disk that stutters would block the loop again and again."""
+    async with quick_cluster() as (cluster, leader):
+        workers = cluster.workers[leader.node_id]
+        workers.stall(0.3, Worker.JOURNAL)
+        await cluster.write(leader, command)
+        await write_alone(cluster, leader, 60)
+        workers.stall(0.3, Worker.JOURNAL)
+        leader.submit_nowait(b"slow again")
+        await trio.sleep(0.01)
+        assert not cluster.members[leader.node_id].paused
+
+
 @pytest.mark.parametrize("commands", [[bytes(6000)] * 3, [bytes(16 << 10)]], ids=["batch", "entry"])
 async def test_long_writes_are_left_to_the_thread(autojump_clock, commands):
     """So a hang there is handled as without the setting (S9)."""

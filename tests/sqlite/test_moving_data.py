@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 import shlex
 import shutil
 import sqlite3
@@ -45,6 +46,13 @@ pragma user_version = 12;
 """
 LATER = "alter table users add column email"
 FREE_PAGES = "create table junk (data); insert into junk values (zeroblob(2000000)); drop table junk;"
+HALF_WRITTEN = """
+pragma cache_size = 1;
+begin;
+update notes set body = 'uncommitted';
+insert into tags values (1, zeroblob(99999));
+"""
+"""The insert pushes the changed page of the notes out of the cache, into the file."""
 NOTES = "select rowid, body from notes"
 
 
@@ -177,19 +185,21 @@ async def test_what_is_imported_is_exported(application, source, one_node, path,
 
 
 @pytest.mark.parametrize(
-    ("script", "companion"),
+    ("script", "companion", "alone"),
     [
-        (f"pragma journal_mode = wal; {SCHEMA} {ROWS}", "-wal"),
-        (f"{SCHEMA} {ROWS} pragma cache_size = 1; begin; update notes set body = zeroblob(99999);", "-journal"),
+        (f"{SCHEMA} pragma journal_mode = wal; {ROWS}", "-wal", []),
+        (f"{SCHEMA} {ROWS} {HALF_WRITTEN}", "-journal", [(5, "uncommitted"), (9, "uncommitted")]),
     ],
     ids=["wal", "journal"],
 )
-def test_the_file_of_a_killed_program_has_what_was_committed(source, script, companion):
+def test_the_file_of_a_killed_program_has_what_was_committed(source, script, companion, alone):
+    """``alone``: the notes of the main file without its companion."""
     with other_process(source, script):
         pass
     Path(f"{source}-shm").unlink(missing_ok=True)
     before = files_in(source.parent)
     assert source.name + companion in before
+    assert plain_rows(shutil.copy(source, "alone.db"), NOTES) == alone
     Path("link.db").symlink_to(source)
     assert (import_file("link.db"), export()) == (0, 0)
     assert files_in(source.parent) == before
@@ -266,6 +276,24 @@ def test_a_file_in_use_is_refused(capsys, source, script):
     make(source)
     with other_process(source, script):
         assert_refused(capsys, source, "is in use")
+
+
+@pytest.mark.parametrize("script", ["", "pragma wal_checkpoint(restart)"], ids=["appended", "overwritten"])
+def test_a_write_to_the_wal_during_the_copy_is_refused(capsys, source, monkeypatch, script):
+    """An import that may only read the file cannot lock a writer out.  Neither can it one of its own process."""
+
+    def write(_bar, what, _done, _total):
+        if what.startswith("copying"):
+            db.execute("insert or ignore into notes (rowid, body) values (1, 'late')")
+
+    make(source, f"pragma journal_mode = wal; {SCHEMA}")
+    with closing(sqlite3.connect(source, isolation_level=None)) as db:
+        db.executescript(f"pragma synchronous = off; {ROWS} {script}")
+        os.utime(f"{source}-wal", (0, 0))  # The clock of a file system is coarse.
+        monkeypatch.setattr(Bar, "__call__", write)
+        assert import_file(source) == 1
+    assert "has written to it" in capsys.readouterr().err
+    assert list(Path().glob("n1*")) == []
 
 
 def test_a_missing_file_and_a_small_disk_are_refused(capsys, source, monkeypatch):

@@ -6,6 +6,7 @@ import itertools
 import signal
 import sqlite3
 import threading
+import time
 from contextlib import asynccontextmanager, closing
 
 import pytest
@@ -14,6 +15,7 @@ import trio
 import trio_raft
 import trio_raft.aio
 import trio_raft.sync
+from tests.sqlite.machines import plain_rows
 from tests.sqlite.test_queries import ENDLESS, PATIENCE, PATIENT, config, has_settled
 from tests.support.scenario import running_scenario
 from trio_raft._runtime.environment import TrioClock
@@ -278,6 +280,35 @@ async def test_those_of_one_turn_share_no_attribute(config, path):
     """Such as the cache of a descriptor."""
     async with opened(config, path) as node:
         assert [await node.query(Items.cached(number), consistency="lease") for number in range(9)] == [*range(9)]
+
+
+async def test_later_one_of_a_turn_sees_a_commit_of_that_turn(config, path):
+    """A reader in a thread may have seen it already, and reads must not go backwards."""
+    has_begun, may_go_on, seen = threading.Event(), threading.Event(), []
+
+    class Held(Items):
+        @trio_raft.command
+        def add_later(self) -> None:
+            has_begun.set()
+            may_go_on.wait(PATIENCE)
+            self.add("a")
+
+    async def query_and_hold_the_loop_for_the_commit():
+        seen.append(await node.query(Items.last(), consistency="stale"))
+        may_go_on.set()
+        ends = time.monotonic() + PATIENCE
+        while plain_rows(path, "select id from items") != [(1,)]:
+            assert time.monotonic() < ends
+            time.sleep(0.001)  # noqa: ASYNC251
+
+    async with opened(config, path, Held) as node:
+        ticket = await node.submit(Held.add_later())
+        assert await trio.to_thread.run_sync(has_begun.wait, PATIENCE)
+        async with trio.open_nursery() as nursery:
+            for _ in range(2):
+                nursery.start_soon(query_and_hold_the_loop_for_the_commit)
+        assert (seen, places()) == ([0, 1], ["loop", "loop"])
+        await ticket.wait()
 
 
 async def test_fenced_member_answers_none(config, path):

@@ -10,6 +10,7 @@ import trio
 
 import trio_raft
 from tests.replicated.conftest import config, short_first_start
+from tests.replicated.deploys import DEARER, OLD, three_members
 from tests.storage.support import commands
 from tests.tools.faults import FailingFiles
 from tests.tools.support import add_snapshot, contents, flip, make_directory, start_of
@@ -120,6 +121,26 @@ async def test_the_replay_is_still_checked(config):
         await add(node, Numbers, 2)
     with pytest.raises(StateMachineError, match="would change what was acknowledged"):
         await numbers_in(go_back(config, good), Changed)
+
+
+@pytest.mark.slow
+async def test_a_fenced_member_stays_fenced(tmp_path):
+    """A state differs before a comparison finds that, so also at an entry before the comparison (V4)."""
+    async with three_members(tmp_path, OLD) as members:
+        await members.deploy("n1", DEARER)
+        await members["n1"].propose(OLD.pay(10))
+        before = members["n1"].last_applied
+        assert (await members["n1"].verify()).diverged == ("n1",)
+        await members.until("fenced", "n1")
+        after = members["n1"].last_applied
+    config = members.configs["n1"]
+    alone = attrs.evolve(config, members={"n1": config.members["n1"]})
+    for name, as_of in ("before", before), ("after", after):
+        async with trio_raft.open_node(go_back(alone, as_of, name), DEARER()) as node:
+            with pytest.raises(trio_raft.NoLeader, match="n1 is fenced"):
+                await node.query(OLD.show())
+            await node.unfence()
+            assert await node.query(OLD.show()) == ([], 11)
 
 
 @pytest.mark.slow
