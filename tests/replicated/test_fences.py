@@ -9,8 +9,10 @@ import trio
 import trio_raft
 from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, lose_closing_snapshot, make_past, three_members
 from trio_raft import recovery
+from trio_raft._server.machine import record
 from trio_raft._server.status import verifying
 from trio_raft.monitoring._readiness import readiness
+from trio_raft.testing import ClusterSettings
 
 pytestmark = pytest.mark.slow
 
@@ -118,6 +120,89 @@ async def test_a_tie_fences_nobody_and_an_equal_comparison_lifts_a_fence(tmp_pat
         await members["n1"].propose(OLD.pay(10))
         assert (await members["n1"].verify()).diverged == ()
         assert await members["n3"].query(OLD.show()) == ([], 20)
+
+
+async def differ_beside(cluster, absent):
+    """n3 gets another income.  Returns the leader, after a comparison that these members have missed."""
+    cluster.expect_divergence()
+    await cluster.deploy(DEARER, "n3", orderly=True)
+    await cluster.kill(*absent)
+    leader = await cluster.wait_leader()
+    await leader.propose(OLD.pay(10))
+    assert "n3" in (await leader.verify()).diverged
+    await trio.sleep(5)
+    return leader
+
+
+async def require_fenced_on_return(cluster, leader, name):
+    """n3 serves until this member makes a quorum against it."""
+    assert await cluster.nodes["n3"].query(OLD.show()) == ([], 11)
+    await cluster.deploy(OLD, name)
+    await cluster.start(name)
+    await cluster.nodes[name].wait_applied(leader.last_applied)
+    await leader.verify()
+    with pytest.raises(trio_raft.NoLeader, match="n3 is fenced"):
+        await cluster.nodes["n3"].query(OLD.show())
+
+
+async def test_two_of_five_voters_fence_nobody(raft_cluster):
+    """They are a majority of those who answer, but the absent ones may agree with the third (V4)."""
+    async with raft_cluster(OLD, size=5) as cluster:
+        leader = await differ_beside(cluster, absent=["n4", "n5"])
+        await require_fenced_on_return(cluster, leader, "n4")
+
+
+async def test_a_member_without_a_vote_decides_no_tie(raft_cluster):
+    async with raft_cluster(OLD) as cluster:
+        leader = await cluster.wait_leader()
+        new = await cluster.start_new()
+        await leader.add_member(new, f"{new}:1", voter=False)
+        leader = await differ_beside(cluster, absent=["n2"])
+        await require_fenced_on_return(cluster, leader, "n2")
+
+
+@pytest.mark.parametrize("late", ["n2", "n3"])
+async def test_one_late_answer_leaves_no_member_out_of_a_comparison(raft_cluster, late):
+    """Or a short pause would hide a difference, or make it a tie, until the next comparison (V4)."""
+
+    async def pause_at_mark():
+        mark = leader.last_applied + 1
+        await cluster.nodes[late].wait_applied(mark)
+        cluster.block(late, 1.2)
+
+    async with raft_cluster(OLD) as cluster:
+        cluster.expect_divergence()
+        await cluster.deploy(DEARER, "n3", orderly=True)
+        await (await cluster.wait_leader()).transfer_leadership("n1")
+        leader = await cluster.wait_leader()
+        await leader.propose(OLD.pay(10))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(pause_at_mark)
+            verification = await leader.verify()
+        assert (verification.diverged, verification.missing) == (("n3",), ())
+        with pytest.raises(trio_raft.NoLeader, match="n3 is fenced"):
+            await cluster.nodes["n3"].query(OLD.show())
+
+
+async def test_a_comparison_from_before_the_difference_lifts_no_fence(raft_cluster, monkeypatch):
+    """After a crash, the replay passes the earlier mark again, and the others still have their digests of it (V4)."""
+    monkeypatch.setattr(record, "RECORD_SECONDS", 3600)  # The crash comes before the marks are recorded.
+    async with raft_cluster(OLD, ClusterSettings(snapshots=trio_raft.Snapshots())) as cluster:
+        cluster.expect_divergence()
+        await cluster.deploy(DEARER, "n3", orderly=True)
+        leader = await cluster.wait_leader()
+        assert (await leader.verify()).diverged == ()
+        # So many that the replay pauses between the marks.
+        tickets = [leader.submit_nowait(OLD.pay(1)) for _ in range(300)]
+        await tickets[-1].wait()
+        assert (await leader.verify()).diverged == ("n3",)
+        cluster.members["n3"].drops_commit_index = True
+        await cluster.restart("n3")
+        await trio.sleep(3)
+        n3 = cluster.nodes["n3"]
+        assert not any(isinstance(each, trio_raft.events.FenceLifted) for _, each in n3.recent_events())
+        with pytest.raises(trio_raft.NoLeader, match="n3 is fenced"):
+            await n3.query(OLD.show())
 
 
 async def test_a_member_whose_replay_differs_takes_the_leaders_state(tmp_path):

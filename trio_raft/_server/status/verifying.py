@@ -100,7 +100,7 @@ class Verifier:
         with self._clock.move_on_after(FENCING_TIMEOUTS * timeouts.heartbeat_timeout):
             while any(self._is_fence_due(answers, member, index) for member in answers.reports):
                 await self._clock.sleep(timeouts.heartbeat_interval)
-                answers = await self._gatherer.gather()
+                answers = await self._gather_patiently()
         return verification
 
     async def _gather_digests(self, index: LogIndex) -> tuple[Answers, LogIndex]:
@@ -110,13 +110,20 @@ class Verifier:
         while True:
             await self._clock.sleep(pause)
             self._server.check_open()
-            answers = await self._gatherer.gather()
+            answers = await self._gather_patiently()
             waited = self._clock.now() - began
             if waited < LONGEST_SECONDS:
                 index = _surviving_mark(answers, index)
             if not any(self._is_due(answers, member, index, waited) for member in answers.reports):
                 return answers, index
             pause = min(2 * pause, self._server.config.timeouts.heartbeat_timeout)
+
+    async def _gather_patiently(self) -> Answers:
+        """A silent member gets a second round.  Or one short pause would hide a difference until the next mark."""
+        answers = await self._gatherer.gather()
+        if all(map(answers.is_gone, answers.failures)):
+            return answers
+        return await self._gatherer.gather()
 
     def _is_due(self, answers: Answers, member: ServerId, index: LogIndex, waited: float) -> bool:
         """Will this member have a digest soon?"""
