@@ -16,6 +16,9 @@ from trio_raft.testing import ClusterSettings
 
 pytestmark = pytest.mark.slow
 
+WITH_LOG = ClusterSettings(snapshots=trio_raft.Snapshots())
+"""A simulated member that returns runs the commands itself, and gets no snapshot."""
+
 
 async def make_differ(members, name):
     await members.deploy(name, DEARER)
@@ -147,13 +150,13 @@ async def require_fenced_on_return(cluster, leader, name):
 
 async def test_two_of_five_voters_fence_nobody(raft_cluster):
     """They are a majority of those who answer, but the absent ones may agree with the third (V4)."""
-    async with raft_cluster(OLD, size=5) as cluster:
+    async with raft_cluster(OLD, WITH_LOG, size=5) as cluster:
         leader = await differ_beside(cluster, absent=["n4", "n5"])
         await require_fenced_on_return(cluster, leader, "n4")
 
 
 async def test_a_member_without_a_vote_decides_no_tie(raft_cluster):
-    async with raft_cluster(OLD) as cluster:
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
         leader = await cluster.wait_leader()
         new = await cluster.start_new()
         await leader.add_member(new, f"{new}:1", voter=False)
@@ -187,7 +190,7 @@ async def test_one_late_answer_leaves_no_member_out_of_a_comparison(raft_cluster
 async def test_a_comparison_from_before_the_difference_lifts_no_fence(raft_cluster, monkeypatch):
     """After a crash, the replay passes the earlier mark again, and the others still have their digests of it (V4)."""
     monkeypatch.setattr(record, "RECORD_SECONDS", 3600)  # The crash comes before the marks are recorded.
-    async with raft_cluster(OLD, ClusterSettings(snapshots=trio_raft.Snapshots())) as cluster:
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
         cluster.expect_divergence()
         await cluster.deploy(DEARER, "n3", orderly=True)
         leader = await cluster.wait_leader()
