@@ -52,6 +52,7 @@ def add_old_names(*, ticket: Any) -> None:
     _accept_durable_mark(Append)
     _accept_no_configurations(Recovered)
     _accept_packed_meta(StoredSnapshot)
+    _accept_fewer_fields(SnapshotMeta)
     export("trio_raft.abc", SnapshotPoint=LogPosition, SnapshotConfiguration=SnapshotConfiguration)
 
 
@@ -224,6 +225,15 @@ def begin_snapshot(store: SnapshotStore, meta: SnapshotMeta) -> SnapshotWriter:
 
 def _with_incarnations(meta: SnapshotMeta, incarnations: Mapping[ServerId, Incarnation]) -> SnapshotMeta:
     return attrs.evolve(meta, configuration=attrs.evolve(meta.configuration, incarnations=incarnations))
+
+
+def _accept_fewer_fields(cls: Any) -> None:
+    """A program's own store may have serialised the object itself under an earlier release."""
+
+    def set_state(self: object, state: Mapping[str, object]) -> None:
+        cls.__init__(self, **state)
+
+    cls.__setstate__ = set_state
 
 
 def _accept_packed_meta(cls: Any) -> None:
