@@ -6,6 +6,7 @@ import sys
 import time
 from contextlib import contextmanager
 
+import attrs
 import pytest
 import trio
 
@@ -107,3 +108,21 @@ def test_node_in_the_programs_own_run_goes_on_without_timers_and_warns(tmp_path,
     deadline = real_time.real_seconds() + PATIENCE
     with held_ports(1) as [port]:
         soon(lambda: trio.run(use))
+
+
+@pytest.mark.slow
+def test_close_in_the_programs_own_run_finishes_a_due_snapshot_without_timers(tmp_path):
+    async def use():
+        snapshots = trio_raft.Snapshots(threshold_entries=10, trailing_entries=0)
+        config = attrs.evolve(config_of(tmp_path, port), snapshots=snapshots)
+        async with trio_raft.open_node(config, Pair()) as node:
+            await node.wait_leader()
+            await node.propose(Pair.add())
+            with frozen(time.perf_counter()):
+                while node.last_applied < 10:
+                    await node.propose(Pair.add())
+                await node.aclose()
+
+    with held_ports(1) as [port]:
+        soon(lambda: trio.run(use))
+    assert list(tmp_path.rglob("*.snapshot"))

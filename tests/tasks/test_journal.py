@@ -46,6 +46,9 @@ class Owner:
     def write_ended(self) -> None:
         pass
 
+    def note_removal_ended(self) -> None:
+        pass
+
     def note_slow_write(self) -> None:
         pass
 

@@ -110,6 +110,9 @@ class JournalOwner(Protocol):
     def note_slow_write(self) -> None:
         """The write that has just ended was slow.  Called before the next one starts."""
 
+    def note_removal_ended(self) -> None:
+        """``Journal.is_removing_entries`` may have become false."""
+
     def step_down(self, reason: str) -> None:
         """The disk is stalled."""
 
@@ -135,6 +138,8 @@ class Journal:
         self._store = store
         self._compacts_at = 0
         """The position of the last compaction."""
+        self._tidied_at = 0
+        """The durable position when the upkeep last had nothing left to do."""
         self._environment = environment
         self._timeouts = timeouts
         self._batch_bytes = limits.journal_batch_bytes
@@ -254,8 +259,8 @@ class Journal:
 
     @property
     def is_removing_entries(self) -> bool:
-        """After a compaction: may files that it has freed still be on the disk?"""
-        return self._compacts_at > 0 and (self.durable_position < self._compacts_at or not self._upkeep_lot)
+        """After a compaction: may files that it has freed still be on the disk?  False while the disk is full."""
+        return self._tidied_at < self._compacts_at and self.full is None
 
     def _enqueue(self, item: JournalItem) -> int:
         self._queue.append(item)
@@ -425,7 +430,7 @@ class Journal:
         self._note_disk_answered(write.started)
         self._note_durable(write.batch, owner)
         # Check here, once per write: waking the upkeep task for nothing costs more.
-        if self._upkeep_lot and self._store.plan_upkeep() is not None:
+        if self._upkeep_lot and (self._tidied_at < self._compacts_at or self._store.plan_upkeep() is not None):
             self._upkeep_lot.unpark_all()
         owner.write_ended()
         # Only entries count, because followers write the same.
@@ -526,6 +531,9 @@ class Journal:
         while True:
             work = self._store.plan_upkeep()
             if work is None:
+                if self._tidied_at < self._compacts_at:
+                    owner.note_removal_ended()
+                self._tidied_at = self.durable_position
                 await self._upkeep_lot.park()
                 continue
             try:
@@ -553,6 +561,7 @@ class Journal:
             self._events.publish(DiskHasRoom())
         elif before is None or is_about_descriptors(before) != is_about_descriptors(full):
             self._events.publish(DiskFull(str(full)))
+            owner.note_removal_ended()
             owner.hand_over(
                 "too many files are open" if is_about_descriptors(full) else "the disk is full", urgent=True
             )

@@ -861,6 +861,10 @@ class Server:
             queue.send_ready()
         self.apply_now()
 
+    def note_removal_ended(self) -> None:
+        """A close may wait for that."""
+        self.change_lot.unpark_all()
+
     def note_slow_write(self) -> None:
         """Hand over if the disk stays slow and the followers are faster.  If that fails, this server leads on (S9)."""
         now = self.environment.clock.now()

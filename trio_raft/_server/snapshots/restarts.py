@@ -13,8 +13,6 @@ from trio_raft._types.entry import NO_TIME, LogIndex, LogTime, seconds_of, times
 CLOSING_SHARE = 0.25
 """Of ``close_timeout``, counted from the beginning of the close.  The rest is for the closing snapshot."""
 
-POLL_SECONDS = 0.005
-
 FIRST_ENTRIES = 100
 """So many are searched for a log time.  A cluster's first entries may have none."""
 
@@ -59,7 +57,7 @@ async def compact_before_closing(server: Server, since: float) -> None:
     clock = server.environment.clock
     with clock.move_on_at(since + CLOSING_SHARE * server.config.timeouts.close_timeout):
         while _is_compacting_first(server):
-            await clock.sleep(POLL_SECONDS)
+            await server.change_lot.park()  # No timer, because a test may have frozen the clock.
 
 
 def _is_compacting_first(server: Server) -> bool:

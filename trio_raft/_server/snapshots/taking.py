@@ -152,6 +152,7 @@ class SnapshotTaker:
         snapshots.has_failed = isinstance(outcome, SnapshotUnavailable)
         snapshots.timing.since = self._clock.now()
         self._settle_requests(outcome)
+        self._server.change_lot.unpark_all()  # A close may wait for this attempt.
 
     async def _wait_until_due(self, pause: float) -> None:
         """Wait for a request, or until the settings say that a snapshot is due, but the latter not before ``pause``.
@@ -165,6 +166,7 @@ class SnapshotTaker:
         while not self._requests:
             if snapshots.compaction_pending:
                 snapshots.compact()
+                self._server.change_lot.unpark_all()
                 await trio.lowlevel.checkpoint()
                 continue
             now = self._clock.now()
