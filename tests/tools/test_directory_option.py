@@ -100,20 +100,12 @@ def test_store_without_clients_is_refused(addresses, capsys):
     assert "serves only its own program" in capsys.readouterr().err
 
 
-def test_stopped_directory_leads_nowhere(addresses, monkeypatch):
+def test_stopped_directory_leads_nowhere(addresses):
     with running(config("own", addresses[0])):
         pass
     with running(config("other", addresses[0])) as other:
         assert main(["put", "-d", "own", "mode", "new"]) == 5
-        monkeypatch.setenv("TRIO_RAFT_DATA_DIRECTORY", "own")
-        assert main(["put", "mode", "new"]) == 5
-        assert main(["backup", "saved"]) == 5
         assert modes([other]) == ["old"]
-
-        assert main(["put", "--address", addresses[0], "mode", "new"]) == 0
-        for path in ("other", "missing"):
-            monkeypatch.setenv("TRIO_RAFT_DATA_DIRECTORY", path)
-            assert main(["put", "mode", path]) == 0
 
 
 def test_jobs_of_a_worker_stay_with_its_store_and_follow_its_restore(addresses, tmp_path, monkeypatch, warm_starts):

@@ -16,7 +16,7 @@ from trio_raft._recovery.directories import absolute
 from trio_raft._settings.mistakes import must_be, require
 from trio_raft._settings.names import is_wildcard, split_address
 from trio_raft._settings.paths import as_path
-from trio_raft._settings.variables import as_boolean, read_variable, store_cluster_id
+from trio_raft._settings.variables import as_boolean, read_variable
 
 POLL_SECONDS = 0.1
 
@@ -33,7 +33,7 @@ async def locate_store(options: argparse.Namespace, patience: float) -> Expected
     # An exported TRIO_RAFT_CONFIG describes this machine's node, not a store at another address.
     if options.config is not None or _is_open(options, "address"):
         _take_from_file(options)
-    return _cluster_of_variable(options) if _is_open(options, "address") else None
+    return None
 
 
 async def _take_from_node(options: argparse.Namespace, patience: float) -> ExpectedCluster:
@@ -58,18 +58,6 @@ async def _take_from_node(options: argparse.Namespace, patience: float) -> Expec
         advice = "Open it with a Config that sets max_clients, or stop its program and run trio-raft serve there"
         raise Failure("Unavailable", f"the node in {directory} serves only its own program. {advice}")
     return identity.cluster
-
-
-def _cluster_of_variable(options: argparse.Namespace) -> ExpectedCluster | None:
-    """The variable names no address, but the default address must not lead to a namesake of its cluster."""
-    if not (directory := read_variable("data_directory")):
-        return None
-    try:
-        identity = identity_of(absolute(directory))
-    except RaftError:
-        return None
-    is_namesake = identity.cluster_id == (options.cluster_id or store_cluster_id())
-    return identity.cluster if is_namesake and identity.founders else None
 
 
 def _take_from_file(options: argparse.Namespace) -> None:
