@@ -66,9 +66,11 @@ async def test_a_rebuild_under_changed_code_is_refused_and_commits_nothing_wrong
     assert await amounts_after_start(config, Fees(path)) == [(5,), (7,)]
 
 
-async def test_a_rebuild_after_a_refactoring_passes(config, path, charged):
+async def test_a_rebuild_after_a_refactoring_names_that_cause_and_can_be_accepted(config, path, charged):
     path.unlink()
-    assert await amounts_after_start(config, Refactored(path)) == [(5,), (7,)]
+    with pytest.raises(trio_raft.StateMachineError, match=f"harmless rewrite.*accept_replay={charged}"):
+        await amounts_after_start(config, Refactored(path))
+    assert await amounts_after_start(attrs.evolve(config, accept_replay=charged), Refactored(path)) == [(5,), (7,)]
 
 
 async def test_a_rebuild_passes_a_command_that_a_deferred_key_has_refused(one_node, config, path):

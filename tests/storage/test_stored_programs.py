@@ -7,7 +7,7 @@ from tests.golden.programs import Basket, Hamper, OddBasket, OddShelf, Shelf
 from tests.golden.sample import config_of
 from tests.support.samples import ARCHIVES, opened, unpack
 from tests.tasks.conftest import without_syncs
-from trio_raft import CommandKey, MethodFailed, NoLeader, RaftError, Rejected, command, open_node, recovery
+from trio_raft import CommandKey, MethodFailed, NoLeader, RaftError, Rejected, Snapshots, command, open_node, recovery
 from trio_raft.testing._world.network import MemoryNetwork
 
 __all__ = ["without_syncs"]
@@ -109,20 +109,27 @@ class LenientHamper(Hamper):
         self.add(owner, "accepted")
 
 
-class LenientShelf(Shelf):
-    @command
-    def refuse(self, owner: str) -> None:
-        self.add(owner, "accepted")
-
-
-@pytest.mark.parametrize("archives", [CLASSES, DATABASES], ids=["class", "database"])
-async def test_record_of_0_7_0_refuses_a_replay_that_differs(archives, tmp_path):
-    unpack("ef95b71f_killed", tmp_path, archives)
-    if archives == DATABASES:
-        remove(tmp_path, "n1.db*")
+async def test_record_of_0_7_0_refuses_a_replay_that_differs(tmp_path):
+    unpack("ef95b71f_killed", tmp_path, CLASSES)
     with pytest.raises(RaftError, match="accept_replay"):
-        async with opened(tmp_path, LenientHamper() if archives == CLASSES else LenientShelf(tmp_path / "n1.db")):
+        async with opened(tmp_path, LenientHamper()):
             pass
+
+
+async def test_database_of_0_7_0_warns_of_its_triggers_until_a_snapshot_covers_their_entries(tmp_path, caplog):
+    async def warns_in_rebuild(**settings):
+        remove(tmp_path, "n1.db*")
+        caplog.clear()
+        async with opened(tmp_path, Shelf(tmp_path / "n1.db"), **settings) as node:
+            await check_contents(node, facts, MethodFailed)
+        return "applied them with triggers" in caplog.text
+
+    facts = unpack("ef95b71f_killed", tmp_path, DATABASES)
+    never = Snapshots(threshold_entries=0, threshold_bytes=0, interval=0)
+    assert [await warns_in_rebuild(snapshots=never) for _ in range(2)] == [True, True]
+    async with opened(tmp_path, Shelf(tmp_path / "n1.db"), snapshots=Snapshots()) as node:
+        await node.wait_for(lambda node: node.statistics().snapshots.taken > 0)
+    assert not await warns_in_rebuild()
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ import json
 import tarfile
 from pathlib import Path
 
+import attrs
 import trio
 
 import trio_raft
@@ -25,9 +26,9 @@ def unpack(name, root, archives=ARCHIVES):
 
 
 @contextlib.asynccontextmanager
-async def opened(root, machine):
+async def opened(root, machine, **settings):
     """The node, with everything applied.  It has no sockets, since the stored addresses are not ours any more."""
-    config = config_of(root, "n1", members={"n1": "n1:7000"})
+    config = attrs.evolve(config_of(root, "n1", members={"n1": "n1:7000"}), **settings)
     with trio.fail_after(60):
         async with trio_raft.open_node(config, machine, transport=MemoryNetwork().transport("n1")) as node:
             await node.wait_leader()

@@ -7,7 +7,7 @@
 * ``owned_file.py``: its lock, its checkpoints, and the proof that it is whole.  ``backfill.py`` compares its pages.
 * ``writer.py``: commands as savepoints in a shared transaction.
 * ``results.py`` and ``result_codec.py``: a result must fit its annotation.
-* ``changes.py``: the checksum of the rows that a command changes.
+* ``changes.py``: the checksum of what a command writes.  ``old_triggers.py``: entries of release 0.7.0.
 * ``descriptors.py``: waits when SQLite cannot open a temporary file.
 * ``full_disks.py`` and ``outdated_indexes.py``: when "full" and "malformed" are no faults of the disk.
 * ``migrations.py``: runs the new ones, and refuses edited ones.

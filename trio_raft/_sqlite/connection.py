@@ -27,7 +27,7 @@ from trio_raft._classes.failures import is_of_this_host
 from trio_raft._sqlite import functions
 from trio_raft._sqlite.callbacks import reporting, reporting_aggregate
 from trio_raft._sqlite.descriptors import lacks_descriptors
-from trio_raft._sqlite.refused_sql import NO_SETTINGS, NO_TRANSACTIONS, OWN_PREFIX
+from trio_raft._sqlite.refused_sql import NO_SETTINGS, NO_TRANSACTIONS
 from trio_raft._sqlite.script_text import BYTE_ORDER_MARK
 from trio_raft._sqlite.scripts import statements_in
 from trio_raft._sqlite.steps import CALL_STEPS, DATE_STEPS, ROW_STEPS, STATEMENT_STEPS, Steps
@@ -278,8 +278,14 @@ class Connection(sqlite3.Connection):
             self.failure = self.failure or self.steps.error()
             raise self.failure
 
-    def count_row(self, row: object) -> object:
-        """Of ``executemany``."""
+    def note_executed(self, sql: str, parameters: Any, *, has_rows: bool) -> None:
+        """``execute`` has raised no error."""
+
+    def counted_rows(self, sql: str, rows: Iterable[Any]) -> Iterable[Any]:  # noqa: ARG002
+        """What ``executemany`` takes in place of these."""
+        return map(self._count_row, rows)
+
+    def _count_row(self, row: object) -> object:
         self.spend(ROW_STEPS)
         return row
 
@@ -358,11 +364,11 @@ class Connection(sqlite3.Connection):
         sqlite3.Connection.set_authorizer(self, self._authorize)
 
     def _authorize(
-        self, action: int, first: str | None, second: str | None, schema: str | None, trigger: str | None
+        self, action: int, first: str | None, second: str | None, schema: str | None, _trigger: str | None
     ) -> int:
         if action == sqlite3.SQLITE_PRAGMA and not self._is_set_up:
             return self._authorize_pragma_of_hook((first or "").lower(), (second or "").lower())
-        if self._is_trusted or (trigger or "").startswith(OWN_PREFIX):
+        if self._is_trusted:
             return sqlite3.SQLITE_OK
         if schema == "temp" and first == "sqlite_master":  # As for ``create table temp.x``.
             first = "sqlite_temp_master"
@@ -552,8 +558,10 @@ class Cursor(sqlite3.Cursor):
             try:
                 if is_many:
                     connection.check_before_rows(sql)
-                    parameters = map(connection.count_row, parameters)
-                method(self, sql, parameters)
+                    method(self, sql, connection.counted_rows(sql, parameters))
+                else:
+                    method(self, sql, parameters)
+                    connection.note_executed(sql, parameters, has_rows=self.description is not None)
             except Exception as error:
                 raise connection.error_of_statement(sql, error)  # noqa: B904  # Mostly the same one.
         except (sqlite3.Error, MemoryError) as error:

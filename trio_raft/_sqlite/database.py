@@ -344,7 +344,6 @@ class Database:
         contents = contents_of(state, name, scripts)
         label = writer.label._replace(format=contents.format, applied=state.index)
         with reporting_faults(path):
-            writer.db.changes.unwatch()  # The snapshot may have other tables.
             snapshots.restore(writer.db, contents.file, label)
             writer.continue_from(label)
             self.readers.is_damaged = False

@@ -58,6 +58,8 @@ class DatabaseHost(ClassHost):
     prefers_switch_first = True
     """After a deploy that has stopped all members, a command without its guard would otherwise halt them all."""
     notes_changes = True
+    checksum_scheme = 2
+    """See ``changes.py``."""
 
     def __init__(self, machine: "ReplicatedSQLite", *, has_own_digest: bool) -> None:
         super().__init__(machine, machine.__raft_declaration__, has_own_digest=has_own_digest, has_own_snapshot=True)
@@ -89,7 +91,7 @@ class DatabaseHost(ClassHost):
 
     async def require_readable(self, stored: "StoredData") -> None:
         """Also refuses to build the database again with another SQLite or Python."""
-        from trio_raft._sqlite import new_commands, runtimes
+        from trio_raft._sqlite import new_commands, old_triggers, runtimes
 
         version = type(self._machine).state_version
         commands = [each.method.name for each in self._declaration.commands.values()]
@@ -97,6 +99,9 @@ class DatabaseHost(ClassHost):
         await super().require_readable(stored)
         await new_commands.note_first_versions(stored, self._first_versions)
         self._snapshot_due = await runtimes.note_start(stored)
+        if self.guards_state:
+            with_triggers = await old_triggers.note_start(stored, self._machine._raft_open().writer.db.format)
+            self._snapshot_due = max(self._snapshot_due, with_triggers)
         self._accepts_replay = stored.accepts_replay
         notes = stored.notes(old_failures.NOTES_NAME)
         self._old_failures = await stored.run_blocking(Worker.JOURNAL, old_failures.OldFailures, notes)

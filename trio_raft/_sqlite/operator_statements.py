@@ -14,9 +14,8 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from trio_raft._sqlite.changes import is_behind
 from trio_raft._sqlite.connection import Connection
-from trio_raft._sqlite.schema import SchemaRow, schema_rows
+from trio_raft._sqlite.schema import SchemaRow, is_behind, schema_rows
 from trio_raft._sqlite.scripts import without_comments
 from trio_raft._sqlite.steps import Steps
 from trio_raft._sqlite.write_connection import WriteConnection

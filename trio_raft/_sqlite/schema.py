@@ -15,6 +15,13 @@ RTREE_MODULES = ("rtree", "rtree_i32", "geopoly")
 RTREE_SUFFIXES = ("_node", "_parent", "_rowid")
 """Of the tables behind an R-tree."""
 
+_SHADOWS = {
+    **dict.fromkeys(("fts3", "fts4"), ("content", "docsize", "segdir", "segments", "stat")),
+    "fts5": ("config", "content", "data", "docsize", "idx"),
+    **dict.fromkeys(("rtree", "rtree_i32", "geopoly"), ("node", "parent", "rowid")),
+}
+"""By module, the suffixes of the tables behind a virtual one."""
+
 _DATE_CALL = re.compile(rf"""\b({"|".join(TIME_ARGUMENTS)})["`\]]?\s*\(""", re.IGNORECASE)
 _GENERATED_COLUMN = re.compile(r"\bas\s*\(", re.IGNORECASE)
 _DEFERRED = re.compile(r"\bdeferred\b", re.IGNORECASE)
@@ -56,6 +63,12 @@ class SchemaRow(NamedTuple):
 def schema_rows(db: Connection) -> list[SchemaRow]:
     rows = map(SchemaRow._make, db.run(_ROWS))
     return [row._replace(sql=without_comments(row.sql)) for row in rows]
+
+
+def is_behind(name: str, virtual: SchemaRow) -> bool:
+    """Does the virtual table keep its data in the table with this name, which is in lower case?"""
+    owner, _, suffix = name.rpartition("_")
+    return owner == virtual.name.lower() and suffix in _SHADOWS.get(virtual.module, [suffix])
 
 
 def rowid_name(db: Connection, table: str) -> str | None:

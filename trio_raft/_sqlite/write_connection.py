@@ -16,14 +16,14 @@ Beside the refusals in ``refused_sql.py``, it prevents these:
 import logging
 import sqlite3
 import threading
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
 from trio_raft._errors import text_of
 from trio_raft._sqlite import functions
-from trio_raft._sqlite.changes import MOST_HASHES, MOST_HASHES_OF_MANY, RowChanges, Unwatched, meets_triggers
+from trio_raft._sqlite.changes import Writes
 from trio_raft._sqlite.connection import Connection, code_of, host_error, is_from_module
 from trio_raft._sqlite.full_disks import has_room
 from trio_raft._sqlite.own_tables import time_of_state
@@ -81,11 +81,7 @@ class WriteConnection(Connection):
         self._recorded: set[int] | None = None
         self._builds_index = False
         self._changes_before = 0
-        self.changes = RowChanges(self)
-        self._total_before = 0
-        """That of ``changes``, before the running statement."""
-        self._written: set[str] = set()
-        """The tables that the running method may have written."""
+        self._writes = Writes()
         self.sql = ""
         """The statement that has begun last."""
         self.mistake: tuple[sqlite3.Error, str] | None = None
@@ -112,9 +108,7 @@ class WriteConnection(Connection):
         self.defers_all_keys = False
         self._draws = draws
         self._changes_before = super().total_changes
-        self.changes.total = 0
-        self.changes.room = MOST_HASHES
-        self._written.clear()
+        self._writes.total = 0
         self.mistake = None
 
     def bound_method(self) -> None:
@@ -122,12 +116,15 @@ class WriteConnection(Connection):
         self.steps.begin(has_budget=self.has_second_format)
 
     def checksum(self) -> int:
-        """Of what the method has changed (``changes.py``).  Raises sqlite3.Error."""
-        if not self.changes.is_watching:
-            if not self.current_schema().has_virtual_tables:  # The upkeep of their indexes would count, too.
-                self.changes.total += self.total_changes
-            self.changes.add_sample(self._written)
-        return self.changes.checksum
+        """Of what the method has written (``changes.py``).  Raises sqlite3.Error."""
+        has_virtual_tables = self.current_schema().has_virtual_tables  # The upkeep of their indexes would count, too.
+        return self._writes.checksum(0 if has_virtual_tables else self.total_changes)
+
+    def note_executed(self, sql: str, parameters: Any, *, has_rows: bool) -> None:
+        self._writes.add_statement(sql, parameters, has_rows=has_rows)
+
+    def counted_rows(self, sql: str, rows: Iterable[Any]) -> Iterable[Any]:
+        return self._writes.add_rows(sql, super().counted_rows(sql, rows))
 
     def finish_method(self) -> None:
         super().finish_method()
@@ -216,8 +213,6 @@ class WriteConnection(Connection):
         self.current_schema()
         self._builds_index = False
         self.sql = sql
-        self._total_before = self.changes.total
-        self.changes.room = MOST_HASHES
         return sql
 
     @contextmanager
@@ -231,7 +226,6 @@ class WriteConnection(Connection):
 
     def check_before_rows(self, sql: str) -> None:
         """Without a row, SQLite would not notice that the table of a cached statement is gone."""
-        self.changes.room = MOST_HASHES_OF_MANY
         if self.has_second_format and self.statement not in self._checked_statements:
             self.prepare(sql)
             if len(self._checked_statements) < MOST_STATEMENTS:
@@ -253,7 +247,6 @@ class WriteConnection(Connection):
             raise self.failure
 
     def fail(self, error: sqlite3.Error | MemoryError) -> NoReturn:
-        self.changes.total = self._total_before  # How far the statement has come depends on the order of its rows.
         if code_of(error) == sqlite3.SQLITE_FULL and self.run("select last_insert_rowid()") == [(HIGHEST_ROWID,)]:
             self.failure = sqlite3.DataError(_NO_HIGHEST_ROWID)
         if code_of(error) == sqlite3.SQLITE_INTERRUPT and self.steps.is_counting:
@@ -287,7 +280,6 @@ class WriteConnection(Connection):
         tables = self._tables_by_statement.get(self.statement)
         if not tables:
             return
-        self._written |= tables
         try:
             checks = self.current_schema().rowid_checks[self.has_second_format]
             for table in tables:
@@ -305,9 +297,6 @@ class WriteConnection(Connection):
     def _judge(self, action: int, first: str, second: str) -> str:
         if self._is_in_probe and (refusal := self._judge_in_probe(action, first, second)):
             return refusal
-        if self.changes.is_watching and not self._is_in_probe and meets_triggers(self.sql, action, first, second):
-            self.failure = Unwatched()
-            return "it must run without triggers"
         if action == sqlite3.SQLITE_ANALYZE:
             self._has_new_statistics = True
         if _changes_schema(action, first):

@@ -6,7 +6,6 @@
     raises                                        its savepoint is rolled back
     has made SQLite roll back the transaction     the commands before it run again, and are committed
     lacks a file descriptor                       the commands before it run again; then it does (``patiently``)
-    must run without triggers (``changes.py``)    its savepoint is rolled back, they are dropped, and it runs again
     is told "full" (``full_disks.py``)            the commands before it run again; then it does, in memory
     is told "malformed"                           the same, after computed indexes are rebuilt (``outdated_indexes.py``)
     meets a fault of this host                    the transaction is rolled back, and StorageError stops the node
@@ -26,7 +25,6 @@ from typing import Any, NoReturn, TypeVar
 
 from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, ReplayDiffers, StorageError
 from trio_raft._sqlite import full_disks, migrations, outdated_indexes
-from trio_raft._sqlite.changes import Unwatched
 from trio_raft._sqlite.connection import code_of, extended_code_of, host_error, is_callers_mistake
 from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
 from trio_raft._sqlite.functions import Draws
@@ -54,7 +52,7 @@ class _SeemsDamaged(StorageError):
     """SQLite says so, but an index may only be outdated.  Otherwise like ``_SeemsFull``."""
 
 
-_OBSTACLES = (NoTemporaryFile, Unwatched, _SeemsFull, _SeemsDamaged)
+_OBSTACLES = (NoTemporaryFile, _SeemsFull, _SeemsDamaged)
 
 
 class Writer:
@@ -77,7 +75,6 @@ class Writer:
         """The commands of the open transaction, each with a function that calls it again."""
         self.note_change: Callable[[int, int], object] | None = None
         """A node's.  It gets the index and the checksum of each command, which is rolled back if it raises."""
-        self._may_watch = True
         db.run("pragma synchronous = normal")
         migrations.enforce_stored_setting(db)
 
@@ -111,7 +108,7 @@ class Writer:
         """Repeat it while it lacks file descriptors, and once without each other obstacle that it meets."""
         try:
             return patiently(method)
-        except (Unwatched, _SeemsFull, _SeemsDamaged) as obstacle:
+        except (_SeemsFull, _SeemsDamaged) as obstacle:
             return self._overcome([obstacle], method)
 
     def _overcome(self, obstacles: list[BaseException], method: Callable[[], T]) -> T:
@@ -119,7 +116,7 @@ class Writer:
         with self._without(obstacles[-1]):
             try:
                 return patiently(method)
-            except (Unwatched, _SeemsFull, _SeemsDamaged) as obstacle:
+            except (_SeemsFull, _SeemsDamaged) as obstacle:
                 if type(obstacle) in map(type, obstacles):
                     raise _as_fault(obstacle) from obstacle.__cause__
                 return self._overcome([*obstacles, obstacle], method)
@@ -129,13 +126,12 @@ class Writer:
             return self._in_memory()
         if isinstance(obstacle, _SeemsDamaged):
             return self._with_rebuilt_indexes(obstacle)
-        return self._unwatched() if isinstance(obstacle, Unwatched) else nullcontext()
+        return nullcontext()
 
     @contextmanager
     def _in_memory(self) -> Iterator[None]:
         db = self.db
         with reporting_faults(db.path):
-            db.changes.unwatch()
             usual = full_disks.keep_in_memory(db)
         db.is_in_memory = True
         try:
@@ -144,7 +140,6 @@ class Writer:
             db.is_in_memory = False
             self.commit()
             with reporting_faults(db.path):
-                db.changes.unwatch()
                 full_disks.configure(db, usual)
 
     @contextmanager
@@ -182,15 +177,6 @@ class Writer:
                 f"Undo that change, or drop the index in a migration"
             )
         self.commit()
-
-    @contextmanager
-    def _unwatched(self) -> Iterator[None]:
-        may_watch = self._may_watch
-        self._may_watch = False
-        try:
-            yield
-        finally:
-            self._may_watch = may_watch
 
     def _call(self, entry: Committed[Any], call: Callable[[], Any], *, is_bounded: bool = True) -> Any:
         """As ``method``, which is slower, and notes no change."""
@@ -282,7 +268,7 @@ class Writer:
             with reporting_faults(self.db.path):
                 add_time(self.db)
             self._has_time = True
-        if self.db.needs_reload or self.db.changes.is_watching != self._must_watch():
+        if self.db.needs_reload:
             self._reload()
         self.begin()
         self._run("savepoint _trio_raft")
@@ -292,17 +278,9 @@ class Writer:
             self._run(STORE_INDEX, self._row_at(entry.index))
         self.db.begin_entry(entry.time, Draws(entry.index, entry.time, purpose))
 
-    def _must_watch(self) -> bool:
-        """Triggers may change the order of a statement's rows, and release 0.6.0 has none."""
-        return self._may_watch and self.note_change is not None and self.db.has_second_format
-
     def _reload(self) -> None:
         self.commit()
         with reporting_faults(self.db.path):
-            if self._must_watch():
-                self.db.changes.watch()
-            else:
-                self.db.changes.unwatch()
             self.db.reload()
 
     def _finish_method(self) -> None:
@@ -342,7 +320,7 @@ class Writer:
             return passes(self.db, "integrity_check")
 
     def _note_change(self, index: int) -> None:
-        if self.note_change is None or not self.db.has_second_format:
+        if self.note_change is None:
             return
         try:
             checksum = self.db.checksum()
@@ -426,7 +404,7 @@ class Writer:
         self.commit()
         self._run("pragma foreign_keys = off")
         try:
-            with self._unwatched(), self.method(entry, "migration"):
+            with self.method(entry, "migration"):
                 yield
             self.commit()
         finally:

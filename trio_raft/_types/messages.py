@@ -140,7 +140,7 @@ class Feature(enum.IntFlag):
     """The second format of classes and databases, and the switch that begins it (``_calls/versions.py``)."""
 
     THIRD_FORMAT = 512
-    """Likewise their third format."""
+    """Likewise their third format.  A database also has the second scheme of checksums."""
 
 
 # ---------------------------------------------------------------------------------------------- handshake

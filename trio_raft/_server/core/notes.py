@@ -17,6 +17,7 @@ Each note is a msgpack value behind its size and checksum.  The first one names 
                             finished (``_sqlite/owned_file.py``)
     failed-switch           the index, the hash of the migrations and the error of the last failed trial
     runtimes                which SQLite and Python have applied which entries (``_sqlite/runtimes.py``)
+    triggers                the last entry that release 0.7.0 has applied to a database (``_sqlite/old_triggers.py``)
     commands                each command's first version (``_sqlite/new_commands.py``)
     failures                the statements that have failed (``_sqlite/old_failures.py``)
 

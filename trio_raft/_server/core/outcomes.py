@@ -1,6 +1,6 @@
 """Checksums of what the newest commands have done here (V3).  Only for a machine that guards its state.
 
-Each entry has two.  That of its *change* is what a database has changed, and for other machines whether the command was
+Each entry has two.  That of its *change* is what a database has written, and for other machines whether the command was
 rejected.  That of its *result* is what its caller gets.  Both are 0 for an entry without a command.
 
     who uses them        which            a difference

@@ -17,6 +17,9 @@ from trio_raft._values.digest_parts import packed, unpacked
 
 MOST_ENTRIES = 1 << 21
 
+FIRST_SCHEME = 1
+"""See ``MachineHost.checksum_scheme``."""
+
 _CHANGES, _STATE = range(2)
 
 
@@ -40,6 +43,8 @@ class ReplayRecord:
     changes: "array[int]" = attrs.field(factory=no_checksums)
     """Of the entries up to that one."""
     state: RecordedState | None = None
+    scheme: int = FIRST_SCHEME
+    """Of the checksums."""
 
     @classmethod
     def read(cls, notes: Notes) -> "ReplayRecord":
@@ -57,7 +62,9 @@ class ReplayRecord:
             scheme, total, parts, code = rest
             self.state = RecordedState(position, Digest(scheme, total, unpacked(parts)), code)
             return
-        changes = array("I", zlib.decompress(rest[0]))
+        scheme, data = (FIRST_SCHEME, rest[0]) if len(rest) == 1 else rest[1:]
+        self.keep_only(scheme)
+        changes = array("I", zlib.decompress(data))
         gap = position.index - len(changes) - self.last.index
         if gap < 0:
             del self.changes[gap:]
@@ -66,6 +73,12 @@ class ReplayRecord:
         self.changes += changes
         self.last = position
         self.forget_through(position.index - MOST_ENTRIES)
+
+    def keep_only(self, scheme: int) -> None:
+        """Forget the checksums of any other scheme."""
+        if scheme != self.scheme:
+            self.scheme = scheme
+            del self.changes[:]
 
     def change_at(self, index: int) -> int:
         back = self.last.index - index
@@ -79,10 +92,14 @@ class ReplayRecord:
 
     def notes(self) -> Iterator[object]:
         if self.changes:
-            yield note_of_changes(self.last, self.changes)
+            yield note_of_changes(self.last, self.changes, self.scheme)
         if self.state is not None:
             yield self.state.note()
 
 
-def note_of_changes(last: LogPosition, changes: "array[int]") -> object:
-    return _CHANGES, last.index, last.term, zlib.compress(changes, 1)
+def note_of_changes(last: LogPosition, changes: "array[int]", scheme: int) -> object:
+    data = zlib.compress(changes, 1)
+    if scheme == FIRST_SCHEME:
+        return _CHANGES, last.index, last.term, data
+    # Release 0.7.0 finds no checksums in this note, and ignores the further items.
+    return _CHANGES, last.index, last.term, zlib.compress(b""), scheme, data

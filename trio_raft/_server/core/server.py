@@ -82,6 +82,7 @@ from trio_raft._types.messages import (
     AppendEntriesReply,
     Confirm,
     ConfirmReply,
+    Feature,
     Heartbeat,
     HeartbeatReply,
     Incarnation,
@@ -333,6 +334,12 @@ class Server:
         leadership.no_op_index = self.append_no_op(leadership, data)
         if self.fence.reason:
             self._lead_only_to_hand_over(leadership)
+
+    def compares_outcomes(self, peer: ServerId) -> bool:
+        """Can this server's checksums of outcomes be compared with that member's now (V3)?"""
+        if not self.host.guards_state or self.fence.reason or self.snapshots.restore_due:
+            return False
+        return self.host.checksum_scheme == 1 or not self.features.lacking(Feature.THIRD_FORMAT, [peer])
 
     def common_format(self, leadership: Leadership) -> int:
         """The latest format of the machine that all members know."""
@@ -623,8 +630,7 @@ class Server:
         clock = self.environment.clock.wall_time()
         # A switch would close the way back.
         version = FIRST_VERSION if self.fence.reason else self.versions.code.announced
-        is_compared = self.host.guards_state and not self.fence.reason and not self.snapshots.restore_due
-        span = self.outcomes.next_span(self.state.last_applied) if is_compared else None
+        span = self.outcomes.next_span(self.state.last_applied) if self.compares_outcomes(request.leader) else None
         return HeartbeatReply(
             self.state.current_term,
             request.round,

@@ -139,6 +139,8 @@ class MachineHost:
     """So long, a follower without callers lets entries gather between two batches in the machine's thread."""
     notes_changes = False
     """Does each command call ``server.outcomes.note_change`` before its changes are kept?"""
+    checksum_scheme = 1
+    """Of those changes.  Only checksums of one scheme are compared, and release 0.7.0 knows only the first."""
 
     seed = ""
     """Of the entries' random values (``_types/draws.py``)."""

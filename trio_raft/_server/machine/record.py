@@ -97,9 +97,10 @@ class Recorder:
 
     async def _record_changes(self, last: LogIndex) -> None:
         outcomes = self._server.outcomes
+        scheme = self._server.host.checksum_scheme
         first = max(self._changes_through + 1, outcomes.first)
         if first <= last:
-            note = note_of_changes(self._position(last), outcomes.changes(first, last))
+            note = note_of_changes(self._position(last), outcomes.changes(first, last), scheme)
             if await self._write(note):
                 self._changes_through = last
 

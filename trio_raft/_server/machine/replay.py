@@ -84,12 +84,15 @@ class ReplayCheck:
     def _error(self, problem: str) -> ReplayDiffers:
         server = self._server
         term = server.state.log.term_at(max(self.last, server.state.log.base_index))
+        if server.host.notes_changes:
+            problem += " (the check compares statements and parameters, so a harmless rewrite of SQL can be the cause)"
         return ReplayDiffers(server.versions.code.name, self._first, self.last, term, problem, is_alone=server.is_alone)
 
 
 def _forget_invalid(server: Server, record: ReplayRecord) -> None:
     """What the operator has accepted, and what is not about this log.  A repair may have cut it."""
     accepted = server.config.accept_replay
+    record.keep_only(server.host.checksum_scheme)
     if record.state is not None and not has_entry(server, record.state.position):
         record.state = None
     if not has_entry(server, record.last):

@@ -180,7 +180,7 @@ class HeartbeatTask:
 
     def _compare_outcomes(self, reply: HeartbeatReply) -> None:
         server = self._server
-        if server.host.guards_state and not server.fence.reason and not server.snapshots.restore_due:
+        if server.compares_outcomes(self._follower.id):
             span = reply.outcomes if len(reply.outcomes) == 3 else None
             server.mismatches.compare(self._follower.id, span, server.state.last_applied)
 
