@@ -9,6 +9,7 @@ import trio
 import trio_raft
 from tests.sqlite.machines import Sql, with_migrations
 from tests.sqlite.test_migrations import refusal_of
+from trio_raft._calls.versions import SECOND_FORMAT
 from trio_raft._sqlite.migrations import MigrationFailed
 from trio_raft._transport import handshake
 from trio_raft._types.messages import Feature
@@ -55,6 +56,10 @@ def dump_of(script):
         [f"V{number}__a.sql" for number in ("1", "1.2", "1_10", "2", *range(3, 12))],
         ["V2024.01.31__a.sql", "V2026.1.1__b.sql"],
         ["1_2fa.sql", "2_scale_down.sql"],
+        [f"{name}/migration.sql" for name in ("0_init", "20240131120000_a", "20240131120000_b", "20240201_c")],
+        [f"{name}/up.sql" for name in ("00000000000000_a", "00000000000001_b", "20240131120000_c", "2024-02-01_d")],
+        [f"2024-01-{name}/up.sql" for name in ("01-120000_a", "01-120000-0001_b", "01-130000-0000_c", "02-090000_d")],
+        [f"{number}/up.sql" for number in range(1, 12)],
     ],
 )
 def test_files_run_in_the_order_of_their_numbers(tmp_path, names):
@@ -81,7 +86,14 @@ def test_down_files_and_backups_are_no_migrations(tmp_path):
         ({"1_a.up.sql": "", "2_b.down.sql": ""}, "2_b.down.sql undoes a migration that is missing"),
         ({"V1__a.sql": "", "R__views.sql": ""}, "R__views.sql has no number"),
         ({"1_a.sql": "", "2_b.go": ""}, "2_b.go is no .sql file"),
-        ({"1_a/up.sql": ""}, "the folder 1_a has .sql files"),
+        ({"1_a/up.sql": "", "2_b.sql": ""}, "the folder 1_a has .sql files, but 2_b.sql is in none"),
+        ({"1_a/up.sql": "", "3_c/up.sql": ""}, "number 2 is missing before 3_c/up.sql"),
+        ({"2024-01-31-120000_a/up.sql": "", "20240131120000_b/up.sql": ""}, "same number"),
+        ({"1_a/up.sql": "", "2_b/down.sql": ""}, "the folder 2_b has no script"),
+        ({"1_a/up.sql": "", "2_b/mod.rs": ""}, "the folder 2_b has no script"),
+        ({"1_a/up.sql": "", "1_a/seed.sql": ""}, "the folder 1_a has seed.sql and up.sql"),
+        ({"sqlite/1_a.sql": ""}, "the folder sqlite has no number"),
+        ({"1_a/up.sql": b"\xe9"}, "line 1 of 1_a/up.sql is not UTF-8"),
         ({}, "there is no .sql file"),
         ({"1_a.sql": "\nselect 'é'".encode("cp1252")}, "line 2 of 1_a.sql is not UTF-8"),
         ({"1_a.sql": "select 1".encode("utf-16-le")}, "line 1 of 1_a.sql has a null character"),
@@ -90,6 +102,13 @@ def test_down_files_and_backups_are_no_migrations(tmp_path):
 def test_a_folder_that_is_unclear_is_refused(tmp_path, files, text):
     with pytest.raises(trio_raft.ConfigurationError, match=text):
         of_folder(tmp_path, files)
+
+
+def test_other_files_of_tools_are_no_migrations(tmp_path):
+    others = ["1_a/down.sql", "1_a/metadata.toml", "1_a/._up.sql", "migration_lock.toml", "meta/_journal.json"]
+    files = {"1_a/up.sql": "create table t (n)", "2_b/up.sql": ""} | dict.fromkeys(others, "drop table t")
+    assert of_folder(tmp_path / "subfolders", files).migrations == ["create table t (n)", ""]
+    assert of_folder(tmp_path / "files", {"1_a.sql": "", "2_b/notes.txt": ""}).migrations == [""]
 
 
 def test_a_missing_folder_is_refused(tmp_path):
@@ -107,10 +126,23 @@ def test_line_ends_and_byte_order_marks_change_nothing(tmp_path, end, encoding):
         assert machine.rows(EVERYTHING) == migrated("create table t (n)", NOTES).rows(EVERYTHING)
 
 
-def test_the_script_of_a_command_may_have_a_byte_order_mark():
+@pytest.mark.parametrize("word", ["-- It's", "create", "trigger", "end;", "insert into", "one", "n = "])
+def test_the_script_of_a_command_may_have_byte_order_marks(word):
+    script = "create table t (n);" + NOTES.replace(word, "\ufeff\ufeff" + word) + "\ufeff"
+    machine = migrated("create table u (n)")
+    machine.script(script)
+    with closing(sqlite3.connect(":memory:")) as plain:
+        plain.executescript(script)
+        for sql in ("select n from t", "select sql from sqlite_master where tbl_name = 't'"):
+            assert machine.rows(sql) == plain.execute(sql).fetchall()
+
+
+def test_in_the_second_format_a_later_byte_order_mark_hides_a_trigger():
     machine = migrated("create table t (n)")
+    machine.db.format = SECOND_FORMAT
     machine.script("\ufeff" + NOTES)
-    assert machine.rows("select n from t") == [("one\ntwo!",)]
+    with pytest.raises(sqlite3.OperationalError, match="incomplete input"):
+        machine.script("select 1;\ufeff" + NOTES)
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@
 * ``migrations.py``: runs the new ones, and refuses edited ones.
 * ``migration_files.py``: reads a folder of them.
 * ``script_text.py`` and ``script_statements.py``: their line ends, and which of their statements run.
+* ``temporary_tables.py``: those of a script end with it.
 * ``switching.py``: a switch of the version, and its trials.
 * ``failed_switch.py``: what a member remembers of one that has failed.
 * ``guards.py`` and ``new_commands.py``: a command that needs a later migration.

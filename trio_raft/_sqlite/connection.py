@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 import trio
 
-from trio_raft._calls.versions import LATEST_FORMAT, SECOND_FORMAT
+from trio_raft._calls.versions import LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._sqlite import functions
 from trio_raft._sqlite.callbacks import reporting, reporting_aggregate
@@ -543,7 +543,7 @@ class Cursor(sqlite3.Cursor):
     def executescript(self, script: str, /) -> Self:
         if self.connection.has_second_format:
             script = script.removeprefix(BYTE_ORDER_MARK)  # It would hide that a trigger begins.
-        for statement in statements_in(script):
+        for statement in statements_in(script, skips_marks=self.connection.format >= THIRD_FORMAT):
             for _ in self.execute(statement):
                 pass
         return self

@@ -23,6 +23,7 @@ from trio_raft._sqlite.script_statements import (
     has_down_statements,
 )
 from trio_raft._sqlite.script_text import file_of, is_same_but_for_line_ends
+from trio_raft._sqlite.temporary_tables import ending_temporary_tables
 from trio_raft._sqlite.write_connection import WriteConnection
 
 _QUOTED_TABLE_EXISTS = re.compile(r"""table ['"].*_[a-z]+['"] already exists""")
@@ -80,7 +81,8 @@ def run(db: WriteConnection, migrations: Sequence[str], numbers: Iterable[int], 
                 logging.getLogger("trio_raft").warning(
                     "the down section of %s runs, as it does with trio_raft 0.6.0", _title(number, script)
                 )
-            _run_statements(db, number, script, reading)
+            with ending_temporary_tables(db):
+                _run_statements(db, number, script, reading)
             db.run("insert into _trio_raft_migrations values (?, ?, ?)", (number, reading.text, db.has_foreign_keys))
     finally:
         db.is_migrating = False

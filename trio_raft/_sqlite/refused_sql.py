@@ -21,6 +21,7 @@ NO_TRANSACTIONS_IN_QUERIES = (
     "begin, commit and rollback are refused, and so is `with self.db`: each query is one transaction already. "
     "Leave them out"
 )
+NO_TEMPORARY_TABLES_YET = "trio_raft 0.7 refuses temporary tables, views and triggers. Upgrade all members first"
 NO_WRITES = "a query must not change the database. Use @trio_raft.command"
 NO_SETTINGS = "would change the connection of this member alone. Do that in connection_opened"
 NO_WRITES_IN_PROBES = (

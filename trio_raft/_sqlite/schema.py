@@ -30,7 +30,7 @@ _AUTOINCREMENT = re.compile(r"\bautoincrement\b", re.IGNORECASE)
 _HOLDERS_OF_ROWIDS = ("_content", "_docsize", "_rowid")
 """The tables behind a virtual one, in which full-text search and R-trees choose their rowids."""
 
-_SEQUENCE_CHECK = f"select 1 from sqlite_sequence where cast(seq as integer) = {HIGHEST_ROWID}"
+_SEQUENCE_CHECK = f"select 1 from main.sqlite_sequence where cast(seq as integer) = {HIGHEST_ROWID}"
 
 _ROWS = """
     select type, name, tbl_name, type = 'table' and not rootpage,
@@ -73,7 +73,7 @@ def is_behind(name: str, virtual: SchemaRow) -> bool:
 
 def rowid_name(db: Connection, table: str) -> str | None:
     """For use in SQL.  Columns may hide all three of SQLite's names; then only an integer primary key is left."""
-    columns = db.run("select name, pk from pragma_table_xinfo(?)", [table])
+    columns = db.run("select name, pk from pragma_table_xinfo(?, 'main')", [table])
     taken = {name.lower() for name, _ in columns}
     for name in ("_rowid_", "rowid", "oid"):
         if name not in taken:
@@ -141,6 +141,6 @@ def _rowid_checks(rows: Collection[SchemaRow], other_names: Mapping[str, str | N
 def _rowid_check(table: SchemaRow, rowid: str, has_sequence: bool) -> str:
     if table.name == "sqlite_sequence":
         return _SEQUENCE_CHECK
-    check = f"select 1 from {quoted(table.name)} where {rowid} = {HIGHEST_ROWID}"
+    check = f"select 1 from main.{quoted(table.name)} where {rowid} = {HIGHEST_ROWID}"
     # An insert that is ignored moves the sequence all the same.
     return f"{check} union all {_SEQUENCE_CHECK}" if _AUTOINCREMENT.search(table.sql) and has_sequence else check

@@ -10,15 +10,19 @@ _QUOTE_OR_MODULE = re.compile(
     r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|(?<![\w$])using\b\s*['"`[]?(?P<module>\w+)""", re.IGNORECASE
 )
 
+_MARKS_BEFORE_TOKEN = re.compile(r"(?<![\w$\x80-\U0010ffff])\ufeff+")
+"""SQLite's parser takes these byte order marks for spaces, but ``complete_statement`` for letters."""
 
-def statements_in(script: str) -> Iterator[str]:
+
+def statements_in(script: str, *, skips_marks: bool = False) -> Iterator[str]:
     """For ``executescript``, because Python's commits first.  The last one may be only a comment."""
     start = 0
     for token in _QUOTE_COMMENT_OR_SEMICOLON.finditer(script):
         if token.group() != ";":
             continue
         statement = script[start : token.end()]
-        if sqlite3.complete_statement(statement):  # Not inside a trigger.
+        words = _MARKS_BEFORE_TOKEN.sub(" ", statement) if skips_marks else statement
+        if sqlite3.complete_statement(words):  # Not inside a trigger.
             yield statement
             start = token.end()
     if rest := script[start:].strip():

@@ -21,6 +21,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
+from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._errors import text_of
 from trio_raft._sqlite import functions
 from trio_raft._sqlite.changes import Writes
@@ -28,7 +29,7 @@ from trio_raft._sqlite.connection import Connection, code_of, host_error, is_fro
 from trio_raft._sqlite.full_disks import has_room
 from trio_raft._sqlite.own_tables import time_of_state
 from trio_raft._sqlite.pragmas import FOREIGN_KEYS_ADVICE, advice_for, is_in_vain
-from trio_raft._sqlite.refused_sql import WRITES, refusal_in_command, refusal_in_probe
+from trio_raft._sqlite.refused_sql import NO_TEMPORARY_TABLES_YET, WRITES, refusal_in_command, refusal_in_probe
 from trio_raft._sqlite.schema import HIGHEST_ROWID, Schema, schema_rows
 from trio_raft._sqlite.steps import CALL_STEPS, RANDOM_BYTES_PER_STEP
 
@@ -309,6 +310,8 @@ class WriteConnection(Connection):
             self.defers_all_keys = True
         elif action == sqlite3.SQLITE_PRAGMA and first == "foreign_keys" and second:
             return self._set_foreign_keys(second in ("on", "yes", "true", "1"))
+        if action == sqlite3.SQLITE_INSERT and first == "sqlite_temp_master" and self.is_migrating:
+            return "" if self.format >= THIRD_FORMAT else NO_TEMPORARY_TABLES_YET
         return refusal_in_command(action, first, second, has_second_format=self.has_second_format)
 
     def _judge_in_probe(self, action: int, first: str, second: str) -> str:
