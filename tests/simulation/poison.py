@@ -20,7 +20,7 @@ import trio
 from tests.simulation.hotel_runs import HotelRun, ledger_of
 from tests.simulation.hotels import HOTEL, INN
 from tests.store.simulated import main
-from trio_raft import ConfigurationError, RaftError, StateMachineError, StorageError, StorageFull
+from trio_raft import RaftError, StateMachineError, StorageError, StorageFull
 from trio_raft.testing import run
 
 POISON = 13
@@ -72,7 +72,7 @@ class PoisonRun(HotelRun):
     async def run(self):
         async with self.running() as cluster:
             for member in cluster.ids:
-                cluster.expect_failure(member, StateMachineError, ConfigurationError)
+                cluster.expect_failure(member, StateMachineError)
             self.nursery.start_soon(self.operate)
             await cluster.until(lambda: self.past, "a first call, for which a database needs all members")
             async with trio.open_nursery() as nursery:
@@ -99,7 +99,7 @@ class PoisonRun(HotelRun):
             await self.poison_perhaps_without_a_member()
 
     async def deploy_with_a_duplicate(self):
-        """It is written while the last member is down, so the trial at that one's start does not see it."""
+        """It is written while the last member is down, so the leader's trial finds it."""
         cluster = self.cluster
         if self.new is self.old:
             return
@@ -217,12 +217,6 @@ class PoisonRun(HotelRun):
                     with self.nemesis.reserve(member):
                         self.reject(member, failure)
                         await cluster.start(member)
-                elif isinstance(failure, ConfigurationError) and not self.nemesis.is_reserved(member):
-                    assert "in a trial on" in str(failure), failure
-                    self.counts["starts that refuse the migration"] += 1
-                    with self.nemesis.reserve(member):
-                        await cluster.deploy(self.old, member)
-                        await cluster.start(member)
 
     def reject(self, member, failure):
         assert "MemoryError" in str(failure), failure
@@ -241,7 +235,7 @@ class PoisonRun(HotelRun):
             while not self.are_current():
                 idle = [member for member in cluster.ids if not self.nemesis.is_reserved(member)]
                 for member in idle:
-                    if not isinstance(cluster.failures.get(member), StateMachineError | ConfigurationError):
+                    if not isinstance(cluster.failures.get(member), StateMachineError):
                         await cluster.start(member)
                 await trio.sleep(0.1)
             return

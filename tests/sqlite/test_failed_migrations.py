@@ -36,7 +36,7 @@ class Mended(Faulty):
 
 
 async def fail_to_deploy(cluster, machine=NEW, change=DUPLICATE):
-    """Each member's own trial passes, because the row comes later."""
+    """The row comes just before the last member."""
     await cluster.deploy(machine, "n1", "n2")
     await cluster.kill("n3")
     await cluster.client(session_lifetime=60).propose(change)
@@ -76,6 +76,19 @@ async def test_the_old_version_stays_until_the_operator_asks_again(raft_cluster)
         assert await cluster.nodes["n1"].migrate() == 3
         with pytest.raises(trio_raft.MethodFailed, match="UNIQUE"):
             await cluster.nodes["n3"].propose(DUPLICATE)
+
+
+@pytest.mark.slow
+async def test_a_member_starts_although_its_own_rows_do_not_fit(raft_cluster):
+    async with raft_cluster(OLD) as cluster:
+        client = cluster.client(session_lifetime=60)
+        await client.propose(DUPLICATE)
+        await settled(cluster)
+        await cluster.kill("n1")
+        await client.propose(REPAIR)
+        await cluster.deploy(NEW)
+        await cluster.start("n1")
+        assert await settled(cluster) == (3, {})
 
 
 @pytest.mark.slow

@@ -78,9 +78,9 @@ async def test_a_database_that_has_filled_every_page_goes_on(one_node, path):
 async def test_a_migration_that_overflows_a_rowid_is_no_fault_of_the_disk(one_node, path):
     async with one_node(Limited(path)) as node:
         await node.propose(add(0))
-    with pytest.raises(trio_raft.ConfigurationError, match="not the disk"):
-        async with one_node(type("Limited", (Limited,), {"migrations": [*Limited.migrations, UPSERT]})(path)):
-            pass
+    async with one_node(type("Limited", (Limited,), {"migrations": [*Limited.migrations, UPSERT]})(path)) as node:
+        with pytest.raises(ValueError, match="not the disk"):
+            await node.migrate()
 
 
 async def test_an_error_at_the_end_of_a_command_is_a_rejection(one_node, path):

@@ -124,15 +124,15 @@ async def test_a_class_without_a_migration_that_has_run_is_too_old(one_node, pat
     ("migration", "text"),
     [
         ("create tabel u (n)", "syntax error"),
-        ("create table u (n); create unique index once on t (n)", "UNIQUE constraint failed"),
         ("create table u (n); commit", "one transaction already"),
-        (
-            "pragma foreign_keys = on; create table v (m unique, k references v (m)); insert into v values (1, 2)",
-            "violates a foreign key",
-        ),
+        ("create table u (n); update t set m = 1", "no such column: m"),
+        ("alter table u add m", "no such table: u"),
+        ("create table t (m)", "already exists"),
     ],
 )
-async def test_a_failing_migration_ends_the_deploy_at_its_first_member(one_node, path, stored, migration, text):
+async def test_wrong_syntax_or_a_wrong_name_ends_the_deploy_at_its_first_member(
+    one_node, path, stored, migration, text
+):
     before = plain_rows(path, "select * from sqlite_master")
     refusal = await refusal_of(one_node, with_migrations(FIRST, migration)(path))
     assert "migration 2" in refusal
@@ -142,18 +142,70 @@ async def test_a_failing_migration_ends_the_deploy_at_its_first_member(one_node,
         await node.propose(Sql.run("insert into t values (1)"))
 
 
-@pytest.mark.slow
-async def test_the_trial_of_a_long_migration_is_cut_short(one_node, path, stored, monkeypatch):
-    monkeypatch.setattr(switching, "TRIAL_STEPS", 1000)
-    long = """
-        with recursive c (n) as (select 1 union all select n + 1 from c limit (select 500 * count(*) from t))
-        insert into t select n from c
-    """
-    assert "no such column: m" in await refusal_of(one_node, with_migrations(FIRST, long, "update t set m = 1")(path))
-    needs_rows = "create table u (n not null); insert into u select max(n) from t"
-    async with one_node(with_migrations(FIRST, f"{needs_rows}; {long}")(path)) as node:
-        await node.read(lambda machine: machine.state_version == 3 or not_yet())
-        assert await node.query(Sql.rows("select count(*) from t")) == [(1002,)]
+@pytest.mark.parametrize(
+    ("migration", "text"),
+    [
+        ("create table u (n); create unique index once on t (n)", "UNIQUE constraint failed"),
+        (
+            "pragma foreign_keys = on; create table v (m unique, k references v (m)); insert into v values (1, 2)",
+            "violates a foreign key",
+        ),
+    ],
+)
+async def test_rows_that_do_not_fit_leave_the_old_version_in_force(one_node, path, stored, migration, text):
+    async with one_node(with_migrations(FIRST, migration)(path)) as node:
+        with pytest.raises(ValueError, match=f"migration 2.*{text}"):
+            await node.migrate()
+        assert await node.read(lambda machine: machine.state_version) == 2
+
+
+@pytest.mark.parametrize(
+    "migration",
+    [
+        "create table u (n not null); insert into u select max(n) from t",
+        "create table u as select json(ifnull(max(n), 'no json')) as n from t",
+        "create table u as select n from t limit (select max(n) from t)",
+        """create table u as with recursive c (n) as (
+            select 0 union all select n + 1 from c where n is not (select max(n) from t)
+        ) select max(n) as n from c""",
+    ],
+)
+async def test_a_script_that_needs_rows_is_not_refused(one_node, path, stored, monkeypatch, migration):
+    monkeypatch.setattr(switching, "CHECK_STEPS", 1000)
+    async with one_node(with_migrations(FIRST, migration, "update u set n = 2")(path)) as node:
+        assert await node.migrate() == 4
+
+
+async def test_only_syntax_counts_after_a_call_of_switch_version(one_node, path, stored):
+    class Making(Sql):
+        migrations = [FIRST, "", "alter table made add m"]
+
+        def switch_version(self, entry):
+            if self.state_version < 3 <= entry.version:
+                self.db.execute("create table made (n)")
+
+    class Mistyped(Making):
+        migrations = [FIRST, "", "alter tabel made add m"]
+
+    assert "syntax error" in await refusal_of(one_node, Mistyped(path))
+    async with one_node(Making(path)) as node:
+        assert await node.migrate() == 4
+
+
+async def test_a_script_may_name_what_the_empty_tables_lack(one_node, path):
+    indexed = f"{FIRST}; create index sorted on t (n collate own); analyze"
+
+    class Sorting(with_migrations(indexed)):
+        def connection_opened(self, db):
+            db.create_collation("own", lambda one, other: 0)
+
+    async with one_node(Sorting(path)) as node:
+        await node.barrier()
+    scripts = [indexed]
+    for script in ("drop index sorted", "delete from sqlite_stat1"):
+        scripts.append(script)
+        async with one_node(with_migrations(*scripts)(path)) as node:
+            assert await node.migrate() == len(scripts) + 1
 
 
 def not_yet():

@@ -1,9 +1,11 @@
 """A switch passes through each version, and brings the second format."""
 
 import pytest
+import trio
 
 import trio_raft
 from tests.sqlite.machines import Sql, plain_rows, with_migrations
+from trio_raft._server.core.server import Server
 from trio_raft._transport import handshake
 from trio_raft._types.messages import Feature
 from trio_raft.testing import check_machine
@@ -65,9 +67,9 @@ async def test_a_hook_that_fails_in_the_trial_ends_the_deploy(one_node, path):
 
     async with one_node(First(path)) as node:
         await node.propose(Sql.run("insert into people values ('ada')"))
-    with pytest.raises(trio_raft.ConfigurationError, match="switch_version has raised KeyError"):
-        async with one_node(Wrong(path)):
-            pass
+    async with one_node(Wrong(path)) as node:
+        with pytest.raises(ValueError, match="switch_version has raised KeyError"):
+            await node.migrate()
 
 
 async def test_a_hook_that_needs_the_last_tables_still_works(one_node, path, caplog):
@@ -93,9 +95,61 @@ async def test_the_old_way_hides_no_mistake_of_a_step(one_node, path, mistake, i
 
     async with one_node(First(path)) as node:
         await node.propose(Sql.run("insert into people values ('ada')"))
-    with pytest.raises(trio_raft.ConfigurationError, match="switch_version has raised OperationalError"):
-        async with one_node(Wrong(path)):
-            pass
+    async with one_node(Wrong(path)) as node:
+        with pytest.raises(ValueError, match="switch_version has raised OperationalError"):
+            await node.migrate()
+
+
+NOTES = """
+    pragma foreign_keys = on;
+    create table users (id integer primary key);
+    create table notes (owner references users on delete cascade);
+    insert into users values (1);
+    insert into notes values (1);
+"""
+
+
+def deleting(script, *, at, versions):
+    class Deleting(Sql):
+        migrations = [NOTES] + [""] * (versions - 2)
+
+        def switch_version(self, entry):
+            if self.state_version < at <= entry.version:
+                self.db.executescript(script)
+
+    return Deleting
+
+
+@pytest.mark.parametrize("has_third_format", [True, False])
+@pytest.mark.parametrize(("at", "versions"), [(3, 3), (3, 4), (4, 4)])
+async def test_a_hook_that_leaves_orphans_fails_the_trial(one_node, path, monkeypatch, has_third_format, at, versions):
+    if not has_third_format:
+        monkeypatch.setattr(Server, "common_format", lambda *_: 2)
+    async with one_node(with_migrations(NOTES)(path)) as node:
+        await node.barrier()
+    async with one_node(deleting("delete from users", at=at, versions=versions)(path)) as node:
+        with pytest.raises(ValueError, match=r"a row violates a foreign key: \('notes', 'users'\)"):
+            await node.migrate()
+        assert await node.query(Sql.rows("select * from users")) == [(1,)]
+    async with one_node(deleting("delete from users; delete from notes", at=at, versions=versions)(path)) as node:
+        assert await node.migrate() == versions
+
+
+async def test_a_hook_that_leaves_orphans_stops_a_new_cluster(one_node, path):
+    with pytest.raises(trio_raft.StateMachineError, match="violates a foreign key"):
+        async with one_node(deleting("delete from users", at=2, versions=2)(path)):
+            await trio.sleep_forever()
+
+
+async def test_a_logged_switch_of_the_second_format_keeps_its_orphans(one_node, path, monkeypatch):
+    machine = deleting("delete from users", at=2, versions=2)
+    with monkeypatch.context() as older:
+        older.setattr(Server, "common_format", lambda *_: 2)
+        async with one_node(machine(path)) as node:
+            await node.barrier()
+    path.unlink()
+    async with one_node(machine(path)) as node:
+        assert await node.query(Sql.rows("select * from notes left join users on id = owner")) == [(1, None)]
 
 
 @pytest.mark.slow

@@ -164,6 +164,45 @@ def test_the_status_of_a_machine_in_a_thread_has_the_place_and_the_command(confi
         assert problem.remedy.endswith(stall.reject_command)
 
 
+@pytest.mark.parametrize("is_in_script", [False, True])
+@pytest.mark.parametrize(
+    ("run", "text", "remedy"), [(1, "the leader's trial", "kill this member"), (2, "the real run", "cannot start")]
+)
+def test_the_status_tells_a_trial_from_the_real_migration(config, tmp_path, caplog, is_in_script, run, text, remedy):
+    runs = []
+
+    def pause(is_due):
+        if is_due:
+            runs.append(None)
+            if len(runs) == run:
+                hang()
+
+    class Old(trio_raft.ReplicatedSQLite):
+        migrations = ["create table t (n); insert into t values (1)"]
+
+        @trio_raft.command
+        def nothing(self) -> None:
+            pass
+
+    class New(Old):
+        migrations = [*Old.migrations, "select pause() from t"]
+
+        def connection_opened(self, db):
+            db.create_function("pause", 0, lambda: pause(is_in_script))
+
+        def switch_version(self, entry):
+            pause(not is_in_script)
+
+    with serving(config, Old(tmp_path / "n1.db")):
+        pass
+    with sync.open_node(config, New(tmp_path / "n1.db")) as node:
+        logged(caplog)
+        [problem] = [each for each in node.status().problems if each.code == "machine_stalled"]
+        RELEASED.set()
+    assert problem.text.startswith(text)
+    assert remedy in problem.remedy
+
+
 @pytest.mark.parametrize("machine", [ByHand, InThread])
 def test_a_hung_expiry_is_named_with_its_entry_but_cannot_be_rejected(config, caplog, machine):
     with serving(config, machine()) as node:

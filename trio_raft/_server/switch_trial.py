@@ -21,6 +21,9 @@ from trio_raft._server.core.server import Server
 from trio_raft._types.entry import LogIndex, seconds_of
 from trio_raft.abc import Committed
 
+TRIAL = "the trial of the migration"
+"""The name of its call in the machine's thread."""
+
 
 class SwitchTrial:
     """Begins at once, with an entry that has this data.  What is due expires there, and commands wait from then on."""
@@ -58,7 +61,7 @@ class SwitchTrial:
         thread = cast("MachineThread", server.machine_thread)
         entry = Committed(self._index, self._leadership.term, None, seconds_of(self._time), version, server.host.seed)
         async with thread.turn:
-            return await thread.run("switch_version", server.host.try_switch, entry)
+            return await thread.run(TRIAL, server.host.try_switch, entry)
 
     def is_void(self) -> bool:
         return self._server.state.log.last_index >= self._index

@@ -13,7 +13,7 @@ import attrs
 
 from trio_raft._calls.arguments import CONSTANTS, copy_of
 from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION
-from trio_raft._errors import ConfigurationError, MethodFailed, Rejected, StorageError, error_text
+from trio_raft._errors import ConfigurationError, MethodFailed, Rejected
 from trio_raft._server.machine.stored_data import Claim
 from trio_raft._sqlite import guards, migrations, own_tables, snapshots
 from trio_raft._sqlite.connection import Connection, host_error
@@ -22,10 +22,10 @@ from trio_raft._sqlite.digest import DatabaseDigest
 from trio_raft._sqlite.owned_file import OwnedFile, keeping_wal
 from trio_raft._sqlite.quick import QuickConnection, QuickReaders
 from trio_raft._sqlite.readers import LastingPin, Pin, QueryRun, ReadConnection, Readers
-from trio_raft._sqlite.switching import Hook, Switch
+from trio_raft._sqlite.switching import Hook, Switch, check_scripts
 from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft._sqlite.writer import Writer, reporting_faults
-from trio_raft._types.entry import LogIndex, Term
+from trio_raft._types.entry import LogIndex
 from trio_raft.abc import Committed, SavedState
 
 IN_MEMORY = Path(":memory:")
@@ -35,6 +35,8 @@ OLDEST_SQLITE = (3, 33)
 
 _SCHEMA = "select sql from sqlite_master where sql not null order by type = 'table' and not rootpage desc, rowid"
 """Virtual tables come first, because they make the tables behind them."""
+
+_NAMES = "select name from sqlite_master where name not glob 'sqlite_*'"
 
 
 class Definition(NamedTuple):
@@ -138,7 +140,7 @@ class Database:
         with reporting_faults(self._definition.path):
             return LogIndex(_label_of(self.writer.db).applied)
 
-    def claim(self, claim: Claim, tried: str, hook: Hook) -> None:
+    def claim(self, claim: Claim, tried: str, *, has_hook: bool) -> None:
         """``tried``: the hash of the class's migrations.  Raises ConfigurationError and DirectoryInUse."""
         name, path, scripts, *_ = self._definition
         if path == IN_MEMORY:
@@ -154,7 +156,7 @@ class Database:
         except ValueError as error:
             raise ConfigurationError("", f"{path} was left as it is: {error}") from None
         if writer.committed and writer.label.tried_migrations != tried:
-            self._try_migrations(range(len(done) + 1, len(scripts) + 1), hook)
+            self._check_scripts(range(len(done) + 1, len(scripts) + 1), has_hook=has_hook)
         writer.label = writer.label._replace(tried_migrations=tried)
         writer.store(writer.committed)
         writer.commit()
@@ -197,37 +199,23 @@ class Database:
         file.trust(label.applied)
         return label
 
-    def _try_migrations(self, numbers: range, hook: Hook) -> None:
-        """So a deploy ends at its first member.  Otherwise only the leader would find the failure, after the last."""
+    def _check_scripts(self, numbers: range, *, has_hook: bool) -> None:
+        """So a typing error ends a deploy at its first member.  Its rows may be outdated, and prove nothing."""
         if not numbers:
             return
-        entry = Committed(LogIndex(self.writer.committed), Term(0), None)
-        switch = Switch(self.writer, self._definition.migrations, numbers, entry, hook)
-        try:
-            if not switch.try_out():
-                self._try_without_rows(switch)
-        except (StorageError, MemoryError):
-            raise
-        except Exception as error:
-            is_of_script = isinstance(error, migrations.MigrationFailed)
-            problem = str(error) if is_of_script else f"switch_version has raised {error_text(error)}"
-            raise ConfigurationError(
-                "",
-                f"in a trial on {self._definition.path}, which was left as it is, {problem}. Correct the migration, or "
-                f"start the earlier class and correct the data",
-            ) from (None if is_of_script else error)
-
-    def _try_without_rows(self, switch: Switch) -> None:
-        """That still finds wrong syntax and wrong names.  Raises MigrationFailed."""
-        logging.getLogger("trio_raft").warning(
-            "the new migrations of %s take long, so they were tried only without rows", self._definition.name
-        )
-        with self._without_rows() as empty:
+        _, path, scripts, *_ = self._definition
+        with reporting_faults(path), self._without_rows() as empty:
+            certain = 1 if has_hook else len(numbers)  # ``switch_version`` may make tables for the next script.
+            if not set(self.writer.db.run(_NAMES)) <= set(empty.db.run(_NAMES)):  # One needs a function that is gone.
+                certain = 0
             try:
-                attrs.evolve(switch, writer=empty, hook=None).try_out()
+                check_scripts(empty, scripts, numbers, certain=certain)
             except migrations.MigrationFailed as error:
-                if not isinstance(error.__cause__, sqlite3.IntegrityError | None):  # These may need the rows.
-                    raise
+                raise ConfigurationError(
+                    "",
+                    f"{path} was left as it is, because on empty tables, {error}. Correct the migration. If it needs a "
+                    f"table that a command has made, let this member catch up with the earlier class",
+                ) from None
 
     @contextmanager
     def _without_rows(self) -> Iterator[Writer]:

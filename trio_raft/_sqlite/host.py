@@ -17,6 +17,7 @@ from trio_raft._calls.machine_types import Asking
 from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION, Code
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.host import ClassHost
+from trio_raft._classes.machine import Replicated
 from trio_raft._errors import CannotApply, StorageError
 from trio_raft._log_text import with_log_text
 from trio_raft._runtime.environment import Worker
@@ -87,7 +88,8 @@ class DatabaseHost(ClassHost):
 
     def _claim(self, claim: "Claim") -> None:
         tried = self._migration_hash(type(self._machine).state_version)
-        self._machine._raft_open().claim(claim, tried, self._call_switch_version)
+        has_hook = type(self._machine).switch_version is not Replicated.switch_version
+        self._machine._raft_open().claim(claim, tried, has_hook=has_hook)
 
     async def require_readable(self, stored: "StoredData") -> None:
         """Also refuses to build the database again with another SQLite or Python."""

@@ -132,14 +132,21 @@ def _failure(number: int, script: str, line: int, problem: str) -> MigrationFail
 
 def check_foreign_keys(db: WriteConnection, number: int) -> None:
     """After the last migration of a switch, if they are enforced.  Raises as ``run``."""
-    if not db.has_foreign_keys:
-        return
     try:
-        violation = db.execute('select "table", parent from pragma_foreign_key_check').fetchone()
+        violation = violated_key(db)
     except sqlite3.Error as error:
         raise with_log_text(MigrationFailed(f"after migration {number}, a foreign key is wrong: {error}")) from error
     if violation is not None:
         raise with_log_text(MigrationFailed(f"after migration {number}, a row violates a foreign key: {violation}"))
+
+
+def violated_key(db: WriteConnection) -> object:
+    """The two tables of an enforced foreign key that a row violates, or None.  Raises sqlite3.Error."""
+    if not db.has_foreign_keys:
+        return None
+    cursor = db.cursor()
+    cursor.row_factory = None
+    return cursor.execute('select "table", parent from pragma_foreign_key_check').fetchone()
 
 
 def enforce_stored_setting(db: WriteConnection) -> None:

@@ -1,4 +1,4 @@
-"""The switch of a database to a later version, and its trials: a short one at a member's start, and the leader's.
+"""The switch of a database to a later version, the leader's trial of it, and the check of its scripts at a start.
 
 A switch is one transaction.  It passes through each version: first that version's migration, then ``switch_version``.
 So each of them finds the tables and the rows that it was written for.
@@ -10,29 +10,39 @@ House rule: the old way counts only if it runs every statement that the new one 
 """
 
 import logging
+import re
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 
 import attrs
 
+from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._errors import StorageError
-from trio_raft._log_text import foreign_log_text, log_text
+from trio_raft._log_text import foreign_log_text, log_text, with_log_text
 from trio_raft._sqlite import migrations
-from trio_raft._sqlite.connection import Connection
+from trio_raft._sqlite.script_statements import Unreadable
 from trio_raft._sqlite.writer import Writer
+from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Committed
 
-TRIAL_STEPS = 100_000_000
-"""Instructions of SQLite in one statement, some seconds.  A trial ends there."""
+CHECK_STEPS = 10_000_000
+"""Instructions of SQLite in one statement.  The check at a start ends there."""
+
+_WRONG_SYNTAX = re.compile(r'near ".*": syntax error|incomplete input|unrecognized token: .*', re.DOTALL)
+_WRONG_NAME = re.compile(r"no such \w+|has no column named|(duplicate|ambiguous) column name|already exists")
 
 Hook = Callable[[int, Committed[None]], object]
 """Calls ``switch_version``, from this version to the entry's."""
 
 
+class HookViolatesKey(Exception):
+    """``switch_version`` has left a row that violates a foreign key.  The old way is no remedy for that."""
+
+
 @attrs.frozen
 class Switch:
-    """Its methods raise MigrationFailed, StorageError, and what the hook raises."""
+    """Its methods raise MigrationFailed, HookViolatesKey, StorageError, and what the hook raises."""
 
     writer: Writer
     scripts: Sequence[str]
@@ -42,13 +52,10 @@ class Switch:
     hook: Hook | None
     """None for a database without rows, which the machine does not have."""
     is_trial: bool = False
-    """At a start: it leaves out the last call of the hook."""
-    is_kept: bool = True
 
     @property
     def _has_first_format(self) -> bool:
-        """A trial at a start expects the second: the same deploy may bring it."""
-        return not (self.is_trial or self.writer.db.has_second_format)
+        return not self.writer.db.has_second_format
 
     def run(self) -> None:
         if len(self.numbers) == 1 or self._has_first_format:
@@ -74,18 +81,7 @@ class Switch:
         if self._has_first_format:
             migrations.require_no_down_statements(self.scripts, self.numbers)
         with suppress(_Undo):
-            attrs.evolve(self, is_kept=False).run()
-
-    def try_out(self) -> bool:
-        """Run the migrations, and roll them back.  False if that was cut short."""
-        with _bounded(self.writer.db) as was_cut_short:
-            try:
-                with suppress(_Undo):
-                    self.writer.persist(attrs.evolve(self, is_trial=True, is_kept=False).run)
-            except StorageError:
-                if not was_cut_short():
-                    raise
-        return not was_cut_short()
+            attrs.evolve(self, is_trial=True).run()
 
     def _run_stepwise(self) -> None:
         *earlier, last = self.numbers
@@ -105,7 +101,7 @@ class Switch:
                 self._call_hook(self.numbers.start, self.numbers.stop)
                 if not tried <= done:
                     raise migrations.MigrationFailed("a statement was left out")
-                self._undo_unless_kept()
+                self._end()
         except (sqlite3.Error, migrations.MigrationFailed):
             return False
         return True
@@ -122,12 +118,17 @@ class Switch:
         migrations.run(self.writer.db, self.scripts, numbers, is_as_written=self._has_first_format)
 
     def _finish(self, before: int) -> None:
-        if not self.is_trial:  # No migration needs the last call of the hook.
-            self._call_hook(before, self.numbers.stop)
-        self._undo_unless_kept()
+        self._call_hook(before, self.numbers.stop)
+        self._end()
 
-    def _undo_unless_kept(self) -> None:
-        if not self.is_kept:
+    def _end(self) -> None:
+        """The keys held before the last call of the hook.  A logged switch of an earlier format may break them."""
+        db = self.writer.db
+        is_checked = self.hook is not None and (self.is_trial or db.format >= THIRD_FORMAT)
+        if is_checked and (violation := migrations.violated_key(db)):
+            problem = f"after switch_version, a row violates a foreign key: {violation}"
+            raise with_log_text(HookViolatesKey(f"{problem}. Keys do not cascade there, so change those rows, too"))
+        if self.is_trial:
             raise _Undo
 
     def _call_hook(self, before: int, after: int) -> None:
@@ -137,7 +138,7 @@ class Switch:
 
 def problem_of(error: Exception) -> str:
     """Why a switch has failed, without the program's data."""
-    if isinstance(error, migrations.MigrationFailed | StorageError):
+    if isinstance(error, migrations.MigrationFailed | HookViolatesKey | StorageError):
         return log_text(error)
     text = f": {error}" if hasattr(error, "sqlite_errorcode") else ""
     return f"switch_version has raised {foreign_log_text(error)}{text}"
@@ -147,18 +148,26 @@ class _Undo(BaseException):
     """Rolls a trial back."""
 
 
-@contextmanager
-def _bounded(db: Connection) -> Iterator[Callable[[], bool]]:
-    """Interrupts a long statement.  Yields a function that tells whether it has."""
-    is_cut_short = False
+def check_scripts(empty: Writer, scripts: Sequence[str], numbers: range, *, certain: int) -> None:
+    """Run them without rows, until one fails.  Raises MigrationFailed if it would fail on any rows.
 
-    def cut_short() -> bool:
-        nonlocal is_cut_short
-        is_cut_short = True
-        return True
-
-    sqlite3.Connection.set_progress_handler(db, cut_short, TRIAL_STEPS)
+    ``certain``: so many of them find the tables here that they will find at the switch.
+    """
+    sqlite3.Connection.set_progress_handler(empty.db, lambda: True, CHECK_STEPS)
+    number = numbers.start
     try:
-        yield lambda: is_cut_short
-    finally:
-        db.steps.install()
+        with empty.migrating(Committed(LogIndex(0), Term(0), None)):
+            for number in numbers:
+                migrations.run(empty.db, scripts, [number], is_as_written=False)
+    except Exception as error:  # The leader's trial decides about all others.
+        knows_tables = number in numbers[:certain]
+        if isinstance(error, migrations.MigrationFailed) and _is_mistake(error.__cause__, knows_tables=knows_tables):
+            raise
+
+
+def _is_mistake(cause: BaseException | None, *, knows_tables: bool) -> bool:
+    text = str(cause)
+    if isinstance(cause, Unreadable | sqlite3.NotSupportedError) or _WRONG_SYNTAX.fullmatch(text):
+        return True
+    is_of_name = isinstance(cause, sqlite3.OperationalError) and _WRONG_NAME.search(text) is not None
+    return knows_tables and is_of_name and "sqlite_" not in text  # SQLite makes its own tables as it needs them.

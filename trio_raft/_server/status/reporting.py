@@ -19,6 +19,7 @@ from trio_raft._server.core.quick_writes import INLINE_WRITE
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import Statistics, take_statistics, why_no_leader
 from trio_raft._server.status.figures import Figures
+from trio_raft._server.switch_trial import TRIAL
 from trio_raft._transport.chain import Validity
 from trio_raft._transport.channel import Channel, expect
 from trio_raft._transport.client_list import send_list
@@ -338,6 +339,15 @@ class Reporter:
                     "Wait if the call is only slow. If it never ends, a restart applies that entry again. So unless "
                     f"another member has applied it, stop this member and run: {stall.reject_command}"
                 )
+            elif (call := self.server.machine_calls.oldest()) and call.name == TRIAL:
+                text = f"the leader's trial of the migration takes long: {text}"
+                remedy = (
+                    "Wait if it is only slow; the real run then takes as long again. Nothing is logged yet, so to "
+                    "give up, kill this member and start it with the earlier class"
+                )
+            elif self.server.versions.code.scripts and stall.call == "switch_version":
+                text = f"the real run of the migration takes long: {text}"
+                remedy = "Wait. The switch is logged, so a restart begins it again, and the earlier class cannot start"
             yield self._own("machine_stalled", text, remedy)
 
     def _slow_links(self) -> Iterator[Problem]:
