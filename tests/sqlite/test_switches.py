@@ -100,6 +100,55 @@ async def test_the_old_way_hides_no_mistake_of_a_step(one_node, path, mistake, i
             await node.migrate()
 
 
+class Prices(Sql):
+    migrations = ["create table prices (amount); create table steps (before, after)"]
+
+
+class UnguardedPrices(Prices):
+    migrations = [*Prices.migrations, "", ""]
+
+    def switch_version(self, entry):
+        self.db.execute("insert into steps values (?, ?)", (self.state_version, entry.version))
+        self.db.execute("update prices set amount = amount * 100")
+
+
+class UnguardedMany(UnguardedPrices):
+    def switch_version(self, entry):
+        self.db.executemany("update prices set amount = amount * ? where rowid = ?", [(100, 1), (100, 2)])
+
+
+class GuardedPrices(UnguardedPrices):
+    def switch_version(self, entry):
+        self.db.execute("create table if not exists other (n)")
+        self.db.execute("select * from prices")
+        self.db.execute("insert into steps values (?, ?)", (self.state_version, entry.version))
+        if self.state_version < 3 <= entry.version:
+            self.scale()
+        if self.state_version < 4 <= entry.version:
+            self.scale()
+
+    def scale(self):
+        self.db.execute("update prices set amount = amount * 100")
+
+
+@pytest.mark.parametrize(("machine", "count"), [(UnguardedPrices, 1), (UnguardedMany, 1), (GuardedPrices, 0)])
+async def test_the_trial_warns_of_a_repeated_write(one_node, path, caplog, machine, count):
+    async with one_node(Prices(path)) as node:
+        await node.propose(Sql.run("insert into prices values (5)"))
+    async with one_node(machine(path)) as node:
+        assert await node.query(Sql.rows("select * from prices")) == [(50_000,)]
+    assert caplog.text.count(f"switch_version repeats the write at {__file__}:") == count
+
+
+@pytest.mark.slow
+def test_check_machine_warns_of_a_repeated_write(hash_seeds):
+    hash_seeds(0)
+    commands = [Sql.run("insert into prices values (5)")]
+    check_machine(GuardedPrices, commands)
+    with pytest.warns(UserWarning, match="switch_version repeats the write"):
+        check_machine(UnguardedPrices, commands)
+
+
 NOTES = """
     pragma foreign_keys = on;
     create table users (id integer primary key);

@@ -16,6 +16,7 @@
 * ``temporary_tables.py``: those of a script end with it.
 * ``switching.py``: a switch of the version, and its trials.
 * ``failed_switch.py``: what a member remembers of one that has failed.
+* ``repeated_writes.py``: a ``switch_version`` without guards.
 * ``guards.py`` and ``new_commands.py``: a command that needs a later migration.
 * ``old_failures.py``: statements that an earlier class has failed at too.
 * ``runtimes.py``: an upgrade of SQLite or Python.

@@ -70,6 +70,8 @@ class Database:
         """The migrations as the file has recorded them, once a node has it.  Any thread may read this."""
         self.check_rejection: Callable[[Committed[Any], Exception], object] = lambda _entry, _rejection: None
         """A node's.  It may raise another error."""
+        self.switch_warnings: list[str] = []
+        """For ``check_machine``.  A trial logs its own."""
         self.note_copied: Callable[[int], object] = lambda _size: None
         """A node's.  It gets the bytes that a snapshot copies, with the free pages."""
 
@@ -262,21 +264,21 @@ class Database:
 
     def switch(self, entry: Committed[None], hook: Hook | None) -> None:
         """Run the migrations of the entry's version.  Raises as ``Switch``."""
-        switch = self._switch_at(entry, hook)
+        switch = self._switch_at(entry, hook, self.switch_warnings.append)
         if switch.numbers:
             self.writer.persist(switch.run)
             self._note_scripts()
 
     def rehearse(self, entry: Committed[None], hook: Hook) -> None:
         """As ``switch``, but without an effect."""
-        switch = self._switch_at(entry, hook)
+        switch = self._switch_at(entry, hook, logging.getLogger("trio_raft").warning)
         if switch.numbers:
             self.writer.persist(switch.rehearse)
 
-    def _switch_at(self, entry: Committed[None], hook: Hook | None) -> Switch:
+    def _switch_at(self, entry: Committed[None], hook: Hook | None, warn: Callable[[str], object]) -> Switch:
         with reporting_faults(self._definition.path):
             due = migrations.due_at(entry.version, self.writer.db)
-        return Switch(self.writer, self._definition.migrations, due, entry, hook)
+        return Switch(self.writer, self._definition.migrations, due, entry, hook, warn)
 
     def take_format(self, number: int, entry: Committed[None]) -> None:
         writer = self.writer

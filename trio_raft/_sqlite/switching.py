@@ -21,6 +21,7 @@ from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._errors import StorageError
 from trio_raft._log_text import foreign_log_text, log_text, with_log_text
 from trio_raft._sqlite import migrations
+from trio_raft._sqlite.repeated_writes import RepeatedWrites
 from trio_raft._sqlite.script_statements import Unreadable
 from trio_raft._sqlite.writer import Writer
 from trio_raft._types.entry import LogIndex, Term
@@ -51,6 +52,8 @@ class Switch:
     entry: Committed[None]
     hook: Hook | None
     """None for a database without rows, which the machine does not have."""
+    warn: Callable[[str], object]
+    """Gets the text about a write that the hook repeats."""
     is_trial: bool = False
 
     @property
@@ -60,7 +63,8 @@ class Switch:
     def run(self) -> None:
         if len(self.numbers) == 1 or self._has_first_format:
             with self._all_migrations():
-                self._finish(self.numbers.start)
+                self._call_hook(self.numbers.start, self.numbers.stop)
+                self._end()
             return
         tried: set[int] = set()
         try:
@@ -84,14 +88,17 @@ class Switch:
             attrs.evolve(self, is_trial=True).run()
 
     def _run_stepwise(self) -> None:
-        *earlier, last = self.numbers
+        repeats = RepeatedWrites(self.writer.db)
         with self.writer.migrating(self.entry):
-            for number in earlier:
+            for number in self.numbers:
                 self._migrate([number])
-                self._call_hook(number, number + 1)
-            self._migrate([last])
-            migrations.check_foreign_keys(self.writer.db, last)
-            self._finish(last)
+                if number == self.numbers[-1]:
+                    migrations.check_foreign_keys(self.writer.db, number)
+                with repeats.watching(number + 1):
+                    self._call_hook(number, number + 1)
+            if repeats.warning:
+                self.warn(repeats.warning)
+            self._end()
 
     def _run_in_old_way(self, tried: set[int]) -> bool:
         """False, and without an effect, if SQL fails again, or one of these statements is left out."""
@@ -116,10 +123,6 @@ class Switch:
 
     def _migrate(self, numbers: Sequence[int]) -> None:
         migrations.run(self.writer.db, self.scripts, numbers, is_as_written=self._has_first_format)
-
-    def _finish(self, before: int) -> None:
-        self._call_hook(before, self.numbers.stop)
-        self._end()
 
     def _end(self) -> None:
         """The keys held before the last call of the hook.  A logged switch of an earlier format may break them."""

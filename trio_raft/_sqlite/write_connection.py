@@ -83,6 +83,8 @@ class WriteConnection(Connection):
         self._builds_index = False
         self._changes_before = 0
         self._writes = Writes()
+        self._report_write: Callable[[int], object] | None = None
+        self._reported_total = 0
         self.sql = ""
         """The statement that has begun last."""
         self.mistake: tuple[sqlite3.Error, str] | None = None
@@ -225,6 +227,16 @@ class WriteConnection(Connection):
         finally:
             self._recorded = None
 
+    @contextmanager
+    def reporting_writes(self, report: Callable[[int], object]) -> Iterator[None]:
+        """It gets the checksum of the text and the parameters of each write in the block."""
+        self._report_write = report
+        self._reported_total = self._writes.total
+        try:
+            yield
+        finally:
+            self._report_write = None
+
     def check_before_rows(self, sql: str) -> None:
         """Without a row, SQLite would not notice that the table of a cached statement is gone."""
         if self.has_second_format and self.statement not in self._checked_statements:
@@ -243,6 +255,9 @@ class WriteConnection(Connection):
         return error
 
     def end_statement(self) -> None:
+        if self._report_write is not None and self._writes.total != self._reported_total:
+            self._report_write(self._writes.total - self._reported_total)
+            self._reported_total = self._writes.total
         self._check_tables()
         if self.failure is not None:
             raise self.failure

@@ -144,7 +144,8 @@ def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_t
 
     For a ``Replicated``, the first command that leaves a value that cannot be saved is reported, with the value's path.
 
-    A warning names the first result or rejection that would not reach a session or a client unchanged.
+    A warning names the first result or rejection that would not reach a session or a client unchanged.  Another
+    names a write that a database's ``switch_version`` repeats for several versions.
 
     Raises MachineCheckFailed, whose message names the first command with a wrong result or state, and the probable
     mistake; TypeError and ValueError if a command cannot be encoded, or if there is none; ValueError for a
@@ -192,7 +193,7 @@ def _check(make_machine: MakeMachine, commands: list[Any], watchdog: Watchdog) -
             ]
             _compare_runs(checks, stops)
             if not stops:
-                return [_compare_processes(checks), checks[0].warning]
+                return [_compare_processes(checks), checks[0].warning, *checks[0].switch_warnings]
     raise messages.of_stops(stops if watchdog.stuck is None else [*stops, watchdog.stuck])
 
 
@@ -243,6 +244,7 @@ class _Check:
     def __init__(self, replicas: Replicas, messages: Messages) -> None:
         self.replicas = replicas
         self.warning = ""
+        self.switch_warnings: list[str] = []
         replica = replicas.new()
         first = replica.machine
         self._messages = messages
@@ -303,6 +305,8 @@ class _Check:
         self._check_expiries(plain, len(self._steps))
         if hooks_of(plain.machine).check:
             self._compare_with_leader()
+        if isinstance(plain.machine, ReplicatedSQLite):
+            self.switch_warnings = plain.machine._raft_open().switch_warnings  # noqa: SLF001
         if not sees_state:
             self.warning = UNSEEN
 
