@@ -216,7 +216,7 @@ async def test_the_second_format_waits_for_all_members(raft_cluster, monkeypatch
             await cluster.restart("n1", disk="wiped")
             for node in cluster.nodes.values():
                 await node.barrier()
-                assert await node.query(version) == [(2,)]
+                assert await node.query(version) == [(3,)]
 
 
 async def test_a_database_without_migrations_and_its_snapshot_have_the_latest_format(one_node, path):

@@ -14,7 +14,7 @@
 * ``migration_files.py``: reads a folder of them.
 * ``script_text.py`` and ``script_statements.py``: their line ends, and which of their statements run.
 * ``temporary_tables.py``: those of a script end with it.
-* ``switching.py``: a switch of the version, and its trials.
+* ``switching.py``: a switch of the version, its trial, and the check of new scripts at a start.
 * ``failed_switch.py``: what a member remembers of one that has failed.
 * ``repeated_writes.py``: a ``switch_version`` without guards.
 * ``guards.py`` and ``new_commands.py``: a command that needs a later migration.

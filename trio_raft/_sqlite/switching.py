@@ -122,7 +122,13 @@ class Switch:
             yield
 
     def _migrate(self, numbers: Sequence[int]) -> None:
-        migrations.run(self.writer.db, self.scripts, numbers, is_as_written=self._has_first_format)
+        db = self.writer.db
+        try:
+            migrations.run(db, self.scripts, numbers, is_as_written=self._has_first_format)
+        except migrations.MigrationFailed as error:
+            if db.failure is error.__cause__:
+                db.failure = error  # The method ends with that, and only this one names the script.
+            raise
 
     def _end(self) -> None:
         """The keys held before the last call of the hook.  A logged switch of an earlier format may break them."""
