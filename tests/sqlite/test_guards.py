@@ -1,5 +1,7 @@
 """New code on old tables: a command that lacks its guard is no rejection."""
 
+import dataclasses
+import json
 import sqlite3
 from contextlib import suppress
 
@@ -150,7 +152,7 @@ def goes_on_and_rejects(db):
         running("drop trigger kept"),
         lambda db: db.executemany("insert into tags values (?)", [(1,)]),
         lambda db: db.executescript(f"delete from posts; {INSERT}"),
-        *(wrapped, wrapped_after_cleaning_up, key_of_row, key_of_dict),
+        *(wrapped, wrapped_after_cleaning_up),
     ],
 )
 def test_a_failure_that_a_later_migration_cures_lacks_a_guard(body):
@@ -166,7 +168,7 @@ def test_a_failure_that_a_later_migration_cures_lacks_a_guard(body):
         running("select json('{') from posts"),
         running("insert into posts values (0, 'again')"),
         lambda _db: {}["title"],
-        *(computed_key, falls_back_and_fails, goes_on_and_rejects),
+        *(key_of_row, key_of_dict, computed_key, falls_back_and_fails, goes_on_and_rejects),
     ],
 )
 def test_any_other_failure_stays_a_rejection(body):
@@ -181,6 +183,148 @@ def test_a_statement_that_the_caller_has_sent_stays_a_rejection():
 def test_check_machine_names_the_missing_guard():
     with pytest.raises(MachineCheckFailed, match=r"has no column named slug(.|\n)*if self.entry.version < 3"):
         check_machine(Unguarded, [Unguarded.add("a"), Unguarded.add("b")])
+
+
+@dataclasses.dataclass
+class Post:
+    id: int
+    title: str
+    slug: str
+
+
+def first_post(db, table="posts"):
+    db.row_factory = sqlite3.Row
+    return db.execute(f"select * from {table}").fetchone()
+
+
+def unpacks(db):
+    _id, _title, _slug = first_post(db)
+
+
+def wraps_key(db):
+    try:
+        key_of_dict(db)
+    except KeyError:
+        raise trio_raft.Rejected("it has failed") from None
+
+
+def seeded_post(db):
+    db.row_factory = sqlite3.Row
+    return db.execute("select * from posts where id = 7").fetchone()["title"]
+
+
+FILLED = "alter table posts add slug text; update posts set slug = title"
+SEEDED = f"{FILLED}; insert into posts values (7, 'seeded', 'seeded')"
+REBUILT = """
+    create table new (id integer primary key, slug text not null, title text);
+    insert into new select id, title, title from posts;
+    drop table posts;
+    alter table new rename to posts;
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("body", "script"),
+    [
+        *((body, SLUG) for body in (key_of_row, key_of_dict, computed_key, unpacks, wraps_key)),
+        (lambda db: first_post(db)[2], SLUG),
+        (lambda db: Post(**first_post(db)), SEEDED),
+        (lambda db: Post(*first_post(db)).slug.upper(), FILLED),
+        (lambda db: key_of_dict(db).upper(), REBUILT),
+        (lambda db: key_of_dict(db).upper(), "alter table posts rename title to slug"),
+        (lambda db: dict(first_post(db)).get("likes") + 1, "alter table posts add likes default 0"),
+        (lambda db: divmod(*first_post(db), 2), "drop view named; alter table posts drop title"),
+        (lambda db: dict(first_post(db, "named"))["id"], "drop view named; create view named as select id from posts"),
+    ],
+)
+def test_check_machine_finds_a_missing_column_however_the_row_is_read(body, script):
+    kind = new_class(body, [f"{TABLE} create view named as select 1", script])
+    with pytest.raises(MachineCheckFailed, match=r"in version 2: it needs version 3(.|\n)*if self.entry.version < 3"):
+        check_machine(kind, [kind.add("a")])
+
+
+class Careful(Old):
+    migrations = [TABLE, SEEDED]
+
+    @trio_raft.command
+    def guarded(self) -> str:
+        return "" if self.entry.version < 3 else key_of_row(self.db)
+
+    @trio_raft.command
+    def new(self) -> str:
+        if self.entry.version < 3:
+            raise trio_raft.Rejected("not yet")
+        return key_of_row(self.db)
+
+    @trio_raft.command
+    def lenient(self) -> str:
+        return dict(first_post(self.db)).get("slug", "")
+
+    @trio_raft.command
+    def broken(self) -> str:
+        return first_post(self.db)["slag"]
+
+    @trio_raft.command
+    def moved_out_of_json(self) -> str:
+        if self.entry.version < 3:
+            _id, _title = first_post(self.db)
+            return json.loads("{}")["slug"]
+        return key_of_row(self.db)
+
+    @trio_raft.command
+    def seeded(self) -> str:
+        return seeded_post(self.db)
+
+    @trio_raft.command
+    def field(self, name: str) -> str:
+        return first_post(self.db)[name]
+
+
+def warnings_about(*commands):
+    class Local(Careful):
+        """No other process can import it, which saves time."""
+
+    with pytest.warns(UserWarning, match="did not check other hash seeds|only before version 3") as caught:
+        check_machine(Local, commands)
+    return [each for each in caught if "only before version 3" in str(each.message)]
+
+
+@pytest.mark.slow
+def test_check_machine_passes_commands_that_need_no_further_guard():
+    assert not warnings_about(Careful.guarded(), Careful.new(), Careful.lenient(), Careful.broken())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", [Careful.moved_out_of_json(), Careful.seeded(), Careful.field("slug")])
+def test_check_machine_only_warns_if_the_earlier_class_may_fail_too(command):
+    assert warnings_about(command)
+
+
+@pytest.mark.slow
+def test_check_machine_finds_a_missing_column_that_stays_empty_in_old_rows():
+    class Shouting(Guarded):
+        @trio_raft.command
+        def shout(self) -> str:
+            return dict(first_post(self.db, "posts order by id desc"))["slug"].upper()
+
+    with pytest.raises(MachineCheckFailed, match=r"it needs version 3 \(KeyError"):
+        check_machine(Shouting, [Shouting.add("a"), Shouting.shout()])
+
+
+@pytest.mark.slow
+async def test_a_key_error_that_names_a_later_column_halts_nobody(raft_cluster):
+    def read(_db):
+        return json.loads("{}")["slug"]
+
+    earlier = new_class(read, [TABLE])
+    async with raft_cluster(earlier) as cluster:
+        await cluster.client().propose(Old.run("select 1"))
+        await cluster.deploy(new_class(read), "n1", "n2")
+        with pytest.raises(trio_raft.MethodFailed, match="KeyError"):
+            await cluster.client().propose(earlier.add("a"))
+        for node in cluster.nodes.values():
+            assert await node.query(Old.titles()) == ["first"]
 
 
 @pytest.mark.slow

@@ -23,10 +23,17 @@ from trio_raft._recovery.directories import names_in
 from trio_raft._recovery.guarded import read_marks, read_notes
 from trio_raft._recovery.snapshots import lineage_in, whole_snapshot, whole_snapshot_at
 from trio_raft._recovery.survey import OpenSurvivor
-from trio_raft._server.core.notes import APPLIED_NOTES, CLOSING_NOTES, FENCE_NOTES, RECORD_NOTES, Notes
+from trio_raft._server.core.notes import (
+    APPLIED_NOTES,
+    CLOSING_NOTES,
+    COMMAND_NOTES,
+    FAILURE_NOTES,
+    FENCE_NOTES,
+    RECORD_NOTES,
+    Notes,
+)
 from trio_raft._server.core.rejected_entries import REJECTED_NOTES, note_of
 from trio_raft._server.core.replay_record import ReplayRecord
-from trio_raft._sqlite import new_commands, old_failures
 from trio_raft._storage.files import Files, ReportProgress
 from trio_raft._storage.snapshot_files import newest_first
 from trio_raft._types.entry import LOG_START, NO_TIME, Entry, LogIndex, LogPosition, LogTime, seconds_of
@@ -189,7 +196,7 @@ class RewoundLog:
         yield RECORD_NOTES, list(self._record().notes())
         # A state differs before a comparison finds that, so a later fence stays too.  The other two let a database
         # reject again what it had rejected before a migration.
-        for name in (FENCE_NOTES, new_commands.NOTES_NAME, old_failures.NOTES_NAME):
+        for name in (FENCE_NOTES, COMMAND_NOTES, FAILURE_NOTES):
             yield name, history.notes(name)
         yield APPLIED_NOTES, [(self.last.index, self.last.term)] if history.known_committed() >= self.last.index else []
         marks = read_marks(history.files, log.directory, log.identity.new_incarnation)

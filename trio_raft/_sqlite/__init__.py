@@ -17,8 +17,7 @@
 * ``switching.py``: a switch of the version, its trial, and the check of new scripts at a start.
 * ``failed_switch.py``: what a member remembers of one that has failed.
 * ``repeated_writes.py``: a ``switch_version`` without guards.
-* ``guards.py`` and ``new_commands.py``: a command that needs a later migration.
-* ``old_failures.py``: statements that an earlier class has failed at too.
+* ``guards.py``: a command that needs a later migration.
 * ``runtimes.py``: an upgrade of SQLite or Python.
 * ``probes.py``: ``next_expiry`` and ``status_figures``.
 * ``readers.py``: the connections of queries, beside the commands.

@@ -248,12 +248,13 @@ class Database:
         if entry.version >= FIRST_VERSION + len(scripts) or not self.has_tables():
             return None
         with reporting_faults(self._definition.path):
-            need = guards.need_of(self.writer.db, entry, rejection)
-            if need is None:
+            failed = guards.failed_statement(self.writer.db, entry, rejection)
+            if failed is None:
                 return None
+            error, sql = failed
             with self._without_rows() as empty:
-                version = guards.version_with(need, empty.db, scripts, entry.version)
-        return None if version is None else guards.MissingGuard(need.problem, version)
+                version = guards.version_with(sql, empty.db, scripts, entry.version)
+        return None if version is None else guards.MissingGuard(str(error), version)
 
     @contextmanager
     def hook(self, entry: Committed[None]) -> Iterator[None]:

@@ -1,28 +1,31 @@
-"""Finds the missing guard: a command has failed only because its code expects a migration that has not run yet.
+"""Finds the missing guard: a command has failed at a statement that SQLite can prepare only after a later migration.
 
-Earlier code may have accepted the same entry, on another member or before a restart.  So that is no rejection.
+An earlier class may have accepted the same entry, on another member or before a restart.  So that failure is no
+rejection, unless the member knows that the earlier class would have failed too (``EarlierClasses``).
 
-    the command has failed with                    and it lacks a guard if
-    an error of a statement, perhaps wrapped       SQLite can prepare that statement only after a later migration
-    a KeyError or an IndexError, as in row["x"]    the key is a literal, and a later migration adds such a column
-
-House rule: a mistake that no migration cures stays a rejection, and so does a statement that the caller has sent.
+House rule: every other failure is a rejection, and so is that of a statement that the caller has sent.
 """
 
-import dis
 import re
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+import zlib
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any, NamedTuple, cast
 
 from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._classes import evolution
+from trio_raft._errors import RaftError
+from trio_raft._server.core.notes import COMMAND_NOTES, FAILURE_NOTES
+from trio_raft._server.machine.stored_data import StoredData
 from trio_raft._sqlite.connection import Connection
 from trio_raft._sqlite.script_statements import Unreadable, as_meant
 from trio_raft._sqlite.scripts import without_comments
 from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft.abc import Committed
+
+MOST_FAILURES = 100
+"""Failed statements that a member remembers."""
 
 MOST_LINKS = 100
 """Exceptions that are followed from a rejection."""
@@ -32,7 +35,6 @@ _CHANGES_SCHEMA = re.compile(r"\s*(create|alter|drop)\b", re.IGNORECASE)
 
 class MissingGuard(NamedTuple):
     problem: str
-    """As SQLite says it."""
     version: int
     """The first in which the command would not have it."""
 
@@ -43,35 +45,74 @@ class MissingGuard(NamedTuple):
         )
 
 
-class Need(NamedTuple):
-    """Something that a command has missed."""
+class EarlierClasses:
+    """What a member knows of the classes that it has run: which commands they had, and which statements failed.
 
-    problem: str
-    is_met: Callable[[Connection], bool]
-    """In this database?"""
+    Its methods block, and never raise.  If the notes do not tell, an earlier class may have accepted a command.
+    """
+
+    def __init__(self, stored: StoredData, commands: Iterable[str], version: int) -> None:
+        """For a class with these commands and this version.  Make this before its outline is noted."""
+        self._stored = stored
+        self._failures: set[tuple[int, int]] = set(self._read(FAILURE_NOTES))
+        known = dict.fromkeys(self._outlined_commands(), FIRST_VERSION) | dict(self._read(COMMAND_NOTES))
+        otherwise = version if known else FIRST_VERSION
+        self._first_versions = {name: min(version, known.get(name, otherwise)) for name in commands}
+
+    def may_have_accepted(self, method: str, sql: str, version: int, missing: MissingGuard) -> bool:
+        """False if the command has come with that migration, or has failed at this statement in this version before."""
+        return self._first_versions[method] < missing.version and _key(version, method, sql) not in self._failures
+
+    def note_commands(self) -> None:
+        if self._first_versions != dict(self._read(COMMAND_NOTES)):
+            self._write(COMMAND_NOTES, self._first_versions.items())
+
+    def note_failure(self, method: str, sql: str, version: int) -> None:
+        """Forgets those of other versions."""
+        key = _key(version, method, sql)
+        known = {each for each in self._failures if each[0] == version}
+        if len(known) < MOST_FAILURES and key not in known:
+            self._failures = {*known, key}
+            self._write(FAILURE_NOTES, sorted(self._failures))
+
+    def _outlined_commands(self) -> list[str]:
+        """Release 0.6.0 has noted only the outline of its class."""
+        with suppress(RaftError):
+            for outline in self._read("class")[-1:]:
+                groups = evolution._outline_in(outline).groups  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+                return [name.removesuffix("()") for name in groups if name.endswith("()")]
+        return []
+
+    def _read(self, name: str) -> list[Any]:
+        with suppress(RaftError):
+            return list(self._stored.notes(name).read())
+        return []
+
+    def _write(self, name: str, notes: Iterable[Any]) -> None:
+        with suppress(RaftError):
+            self._stored.notes(name).replace(notes)
 
 
-def need_of(db: WriteConnection, entry: Committed[Any], rejection: Exception) -> Need | None:
-    """Right after the command has failed.  None if the schema cannot be the reason."""
-    linked = list(_linked(rejection, with_context=True))
-    if db.mistake is not None:
-        error, sql = db.mistake
-        # If further statements have run in its handler, the method may have failed for a reason of its own.
-        causes = linked if sql is db.sql else _linked(rejection, with_context=False)
-        if error in causes and not _is_sent(sql, entry.command.__dict__):
-            return Need(str(error), partial(_can_prepare, sql))
-    keys = [_literal_key(error) for error in linked if isinstance(error, LookupError)]
-    key = next(filter(None, keys), "")
-    if not key:
+def _key(version: int, method: str, sql: str) -> tuple[int, int]:
+    return version, zlib.crc32(f"{method} {sql}".encode(errors="replace"))
+
+
+def failed_statement(
+    db: WriteConnection, entry: Committed[Any], rejection: Exception
+) -> tuple[sqlite3.Error, str] | None:
+    """The error and the SQL that have just made the command fail.  None if the schema cannot be the reason."""
+    if db.mistake is None:
         return None
-    names = [name for (name,) in db.run("select name from sqlite_master where type in ('table', 'view')")]
-    lacking = [name for name in names if not _has_column(db, name, key)]
-    return Need(f"no such column: {key}", partial(_any_has_column, lacking, key))
+    error, sql = db.mistake
+    # If further statements have run in its handler, the method may have failed for a reason of its own.
+    is_cause = error in linked(rejection, with_context=sql is db.sql)
+    is_sent = any(sql in text for text in texts_in(entry.command.__dict__))
+    return db.mistake if is_cause and not is_sent else None
 
 
-def version_with(need: Need, empty: Connection, scripts: Sequence[str], version: int) -> int | None:
-    """The first version after this one that meets the need.  ``empty`` has the schema of this one, and is changed."""
-    if need.is_met(empty):
+def version_with(sql: str, empty: Connection, scripts: Sequence[str], version: int) -> int | None:
+    """The first later version that can prepare the statement.  ``empty`` has the schema of this one, and is changed."""
+    if _can_prepare(sql, empty):
         return None
     for later, script in enumerate(scripts[version - FIRST_VERSION :], start=version + 1):
         try:
@@ -82,12 +123,12 @@ def version_with(need: Need, empty: Connection, scripts: Sequence[str], version:
             if _CHANGES_SCHEMA.match(without_comments(statement)):
                 with suppress(sqlite3.Error):  # It may need rows, or a table that ``switch_version`` makes.
                     empty.run(statement)
-        if need.is_met(empty):
+        if _can_prepare(sql, empty):
             return later
     return None
 
 
-def _linked(rejection: BaseException, *, with_context: bool) -> Iterator[BaseException]:
+def linked(rejection: BaseException, *, with_context: bool) -> Iterator[BaseException]:
     """The exceptions that have led to it."""
     # A method's own ``Rejected`` is the context of the copy that its caller gets.
     found = [rejection, *filter(None, [rejection.__context__])]
@@ -99,13 +140,15 @@ def _linked(rejection: BaseException, *, with_context: bool) -> Iterator[BaseExc
                 found += cast("BaseExceptionGroup[BaseException]", error).exceptions
 
 
-def _is_sent(sql: str, value: object) -> bool:
-    """Is the statement in these arguments?"""
+def texts_in(value: object) -> Iterator[str]:
+    """The strings in a command's arguments."""
     if isinstance(value, str):
-        return sql in value
-    if isinstance(value, dict):
-        return _is_sent(sql, list(cast("dict[object, object]", value).values()))
-    return isinstance(value, list | tuple) and any(_is_sent(sql, each) for each in cast("Sequence[object]", value))
+        yield value
+    elif isinstance(value, dict):
+        yield from texts_in(list(cast("dict[object, object]", value).values()))
+    elif isinstance(value, list | tuple):
+        for each in cast("Sequence[object]", value):
+            yield from texts_in(each)
 
 
 def _can_prepare(sql: str, db: Connection) -> bool:
@@ -114,25 +157,3 @@ def _can_prepare(sql: str, db: Connection) -> bool:
     except sqlite3.Error:
         return False
     return True
-
-
-def _literal_key(error: LookupError) -> str:
-    """Empty unless the code has it between the brackets.  ``sqlite3.Row`` does not say which key it lacks."""
-    place = error.__traceback__
-    if place is None:
-        return ""
-    while place.tb_next is not None:
-        place = place.tb_next
-    before = [each for each in dis.get_instructions(place.tb_frame.f_code) if each.offset < place.tb_lasti]
-    is_literal = bool(before) and before[-1].opname == "LOAD_CONST" and isinstance(before[-1].argval, str)
-    return str(before[-1].argval) if is_literal else ""
-
-
-def _any_has_column(tables: list[str], column: str, db: Connection) -> bool:
-    return any(_has_column(db, table, column) for table in tables)
-
-
-def _has_column(db: Connection, table: str, column: str) -> bool:
-    with suppress(sqlite3.OperationalError):  # A view may have lost its table.
-        return bool(db.run("select 1 from pragma_table_xinfo(?) where name = ? collate nocase", [table, column]))
-    return False

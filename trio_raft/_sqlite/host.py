@@ -23,7 +23,7 @@ from trio_raft._log_text import with_log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._sqlite import failed_switch, old_failures
+from trio_raft._sqlite import failed_switch
 from trio_raft._sqlite.script_text import normalized
 from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
 from trio_raft._values.method_calls import OperatorCommand
@@ -65,8 +65,6 @@ class DatabaseHost(ClassHost):
     def __init__(self, machine: "ReplicatedSQLite", *, has_own_digest: bool) -> None:
         super().__init__(machine, machine.__raft_declaration__, has_own_digest=has_own_digest, has_own_snapshot=True)
         self._machine = machine
-        self._first_versions: dict[str, int] = {}
-        """See ``new_commands.py``."""
         self._accepts_replay: Callable[[LogIndex], bool] = lambda _index: False
         self._snapshot_due = LogIndex(0)
         """A snapshot should cover this entry.  The machine's thread raises it."""
@@ -93,20 +91,18 @@ class DatabaseHost(ClassHost):
 
     async def require_readable(self, stored: "StoredData") -> None:
         """Also refuses to build the database again with another SQLite or Python."""
-        from trio_raft._sqlite import new_commands, old_triggers, runtimes
+        from trio_raft._sqlite import guards, old_triggers, runtimes
 
         version = type(self._machine).state_version
         commands = [each.method.name for each in self._declaration.commands.values()]
-        self._first_versions = await new_commands.first_versions(stored, commands, version)
+        self._earlier = await stored.run_blocking(Worker.JOURNAL, guards.EarlierClasses, stored, commands, version)
         await super().require_readable(stored)
-        await new_commands.note_first_versions(stored, self._first_versions)
+        await stored.run_blocking(Worker.JOURNAL, self._earlier.note_commands)
         self._snapshot_due = await runtimes.note_start(stored)
         if self.guards_state:
             with_triggers = await old_triggers.note_start(stored, self._machine._raft_open().writer.db.format)
             self._snapshot_due = max(self._snapshot_due, with_triggers)
         self._accepts_replay = stored.accepts_replay
-        notes = stored.notes(old_failures.NOTES_NAME)
-        self._old_failures = await stored.run_blocking(Worker.JOURNAL, old_failures.OldFailures, notes)
         notes = stored.notes(failed_switch.NOTES_NAME)
         scripts = self._migration_hash(version)
         self._failure_memory = await stored.run_blocking(Worker.JOURNAL, failed_switch.FailureMemory, notes, scripts)
@@ -173,13 +169,11 @@ class DatabaseHost(ClassHost):
         method = self._declaration.commands[type(entry.command)].method
         _, sql = database.writer.db.mistake or (None, "")
         if sql and entry.version == type(self._machine).state_version:
-            self._old_failures.add(entry.version, method.name, sql)
-        if self._old_failures.has(entry.version, method.name, sql) or self._accepts_replay(entry.index):
-            return
+            self._earlier.note_failure(method.name, sql, entry.version)
         missing = database.missing_guard(entry, rejection)
-        if missing is None or self._is_new_to_all(entry):
+        if missing is None or self._accepts_replay(entry.index) or self._is_new_to_all(entry):
             return
-        if self._first_versions[method.name] < missing.version:
+        if self._earlier.may_have_accepted(method.name, sql, entry.version, missing):
             raise CannotApply(
                 f"{method.title} needs version {missing.version} ({missing.problem}), but entry {entry.index} is of "
                 f"version {entry.version}, and an earlier class may have accepted it",

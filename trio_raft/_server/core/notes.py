@@ -18,8 +18,8 @@ Each note is a msgpack value behind its size and checksum.  The first one names 
     failed-switch           the index, the hash of the migrations and the error of the last failed trial
     runtimes                which SQLite and Python have applied which entries (``_sqlite/runtimes.py``)
     triggers                the last entry that release 0.7.0 has applied to a database (``_sqlite/old_triggers.py``)
-    commands                each command's first version (``_sqlite/new_commands.py``)
-    failures                the statements that have failed (``_sqlite/old_failures.py``)
+    commands                each command's first version (``_sqlite/guards.py``)
+    failures                the statements that have failed (``_sqlite/guards.py``)
 
 House rule: a note is a fact about committed entries, so it stays true.  But it may be missing.
 """
@@ -47,6 +47,10 @@ CLOSING_NOTES = "closing-1", "closing-2"
 RECORD_NOTES = "replay"
 FENCE_NOTES = "fence"
 """These are of a machine that guards its state.  A recovery carries them over."""
+
+COMMAND_NOTES = "commands"
+FAILURE_NOTES = "failures"
+"""These are of a database.  A rewind carries them over."""
 
 APPLIED_NOTES = "applied"
 

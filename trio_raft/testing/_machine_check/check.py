@@ -10,7 +10,7 @@ applied in several ways, and all results and states must be equal:
 In addition, each snapshot is read after further commands were applied, as a node's thread does; a new machine must
 start empty; and a result must not change after it was returned.  Commands and results must survive their encoding
 (``round_trips``), and a machine with its own storage its crashes (``restarts``).  All this is repeated with
-the switch of the version at several places (``timelines``).  No call may raise what would stop a node
+the switch of the version at several places (``timelines``, ``old_tables``).  No call may raise what would stop a node
 (``stops``, ``survey``), or hang (``watchdog``).
 
 House rule: a machine that is correct passes.  So every difference that can be harmless is ignored, and each message
@@ -80,6 +80,8 @@ OTHER_PIECES = "restore() gets the same bytes in different chunks. Join them fir
 OLDER_STATE = "A member that is behind restores a snapshot into the state that it has. Replace all of it."
 LIVE_RESULT = "Probably apply() returns a part of the live state. Return a copy: callers look at it later."
 OLD_TABLES = "In a deploy, new code runs on the old tables. A member would stop applying entries at this command."
+OLD_ROWS = "In a deploy, new code runs on the old tables. A member would reject what the earlier class accepts."
+IF_ACCEPTED = "That is harmless if the earlier class fails there too, or lacks the command. Otherwise:"
 PROCESS = (
     "Probably apply() uses the order of a set, or hash(), which differ between processes. Use sorted(...), or a dict "
     "in place of the set; and hashlib in place of hash()."
@@ -134,7 +136,8 @@ def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_t
     A class whose ``state_version`` is above 1 switches to it before the first command, as in a new cluster.  Further
     runs stay in version 1 for half of the commands, and for all.  They leave out those that raise an exception there.
     For a ``ReplicatedSQLite``, pass the class.  Its further runs begin with all migrations but the last.  There a
-    command must not fail for lack of a table or a column.
+    command must not fail for lack of a table or a column, however it reads its rows.  If the migration cures another
+    exception, a warning says so.
 
     Up to ten exceptions that would stop a node are reported together, each with its command and its line.  So is a
     command that uses up a database's ``max_command_steps``.  The check ends at the first call of a command or a hook
@@ -193,7 +196,8 @@ def _check(make_machine: MakeMachine, commands: list[Any], watchdog: Watchdog) -
             ]
             _compare_runs(checks, stops)
             if not stops:
-                return [_compare_processes(checks), checks[0].warning, *checks[0].switch_warnings]
+                doubts = dict.fromkeys(each.doubt for each in checks)
+                return [_compare_processes(checks), checks[0].warning, *checks[0].switch_warnings, *doubts]
     raise messages.of_stops(stops if watchdog.stuck is None else [*stops, watchdog.stuck])
 
 
@@ -245,6 +249,8 @@ class _Check:
         self.replicas = replicas
         self.warning = ""
         self.switch_warnings: list[str] = []
+        self.doubt = ""
+        """A warning about the first command that may lack a guard."""
         replica = replicas.new()
         first = replica.machine
         self._messages = messages
@@ -321,7 +327,22 @@ class _Check:
         if missing := outcome.missing_guard:
             problem = f"it needs version {missing.version} ({missing.problem})"
             raise self._fail(index, problem, OLD_TABLES, f"{missing.advice(type(command).__qualname__)}.")
+        if isinstance(plain.machine, ReplicatedSQLite):
+            self._check_old_tables(index, command, outcome)
         return outcome
+
+    def _check_old_tables(self, index: int, command: object, outcome: ApplyOutcome) -> None:
+        from trio_raft.testing._machine_check.old_tables import suspicion_of  # noqa: PLC0415  # It needs sqlite3.
+
+        suspicion = suspicion_of(self.replicas, index, command, outcome)
+        if suspicion is None:
+            return
+        missing = suspicion.missing
+        advice = f"{missing.advice(type(command).__qualname__)}."
+        if suspicion.is_certain:
+            raise self._fail(index, f"it needs version {missing.version} ({missing.problem})", OLD_ROWS, advice)
+        problem = f"it has this failure only before version {missing.version} ({missing.problem})"
+        self.doubt = self.doubt or str(self._fail(index, problem, IF_ACCEPTED, advice))
 
     def _check_saveable(self, index: int, replica: Replica) -> None:
         """Before the comparisons, which such a value may disturb.  The snapshot of a class changes nothing."""

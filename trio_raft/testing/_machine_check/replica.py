@@ -168,9 +168,9 @@ class Replica:
         """The state is that of this index, or is about to be."""
         host_of(self.machine).set_version(self._replicas.timeline.version_at(index))
 
-    def apply(self, index: int, step: Step) -> ApplyOutcome:
-        """Apply a command or the switch, as a node does.  Raises Interrupted."""
-        time, version = FIRST_TIME + index, self._replicas.timeline.version_at(index)
+    def apply(self, index: int, step: Step, version: int | None = None) -> ApplyOutcome:
+        """Apply a command or the switch, as a node does.  By default in the timeline's version.  Raises Interrupted."""
+        time, version = FIRST_TIME + index, version or self._replicas.timeline.version_at(index)
         entry = Committed[Any](LogIndex(index), Term(1), None, time, version)
         self.here.begin()
         with self._calling(index, step, step.method) as call:
