@@ -3,9 +3,12 @@
 import sqlite3
 
 import pytest
+import trio
 
 from tests.sqlite.machines import Sql, with_migrations
 from tests.sqlite.test_scripts import migrated
+from trio_raft._transport import handshake
+from trio_raft._types.messages import Feature
 
 FIRST = "create table t (n integer primary key autoincrement); insert into t values (1);"
 COPY = "create temp table saved as select n + 1 from t; insert into t select * from saved;"
@@ -60,3 +63,39 @@ def test_those_of_connection_opened_stay():
             db.execute("create temp view answer as select 42")
 
     assert Opened(":memory:").run(LEFT_OVER) == [("answer",)]
+
+
+@pytest.mark.slow
+async def test_a_trial_that_fails_leaves_none(raft_cluster):
+    script = "create temp table t (n check (n < 2)); insert into t select n from main.t"
+    async with raft_cluster(with_migrations(FIRST)) as cluster:
+        await (await cluster.wait_leader()).propose(Sql.run("insert into t values (2)"))
+        await cluster.deploy(with_migrations(FIRST, script))
+        await trio.sleep(5)
+        leader = await cluster.wait_leader()
+        assert "migration_failed" in {each.code for each in (await leader.status()).problems}
+        assert await leader.propose(Sql.run("delete from t where n = 2 returning n")) == [(2,)]
+        assert await leader.migrate() == 3
+        assert await leader.propose(Sql.run(LEFT_OVER)) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_early", [False, True])
+async def test_they_wait_for_the_third_format(raft_cluster, monkeypatch, is_early):
+    with monkeypatch.context() as older:
+        older.setattr(handshake, "FEATURES", handshake.FEATURES & ~Feature.THIRD_FORMAT)
+        async with raft_cluster(with_migrations(FIRST)) as cluster:
+            await (await cluster.wait_leader()).query(Sql.rows("select 1"))
+            if is_early:
+                await cluster.deploy(with_migrations(FIRST, COPY))
+                await trio.sleep(5)
+                problems = {each.code: each.text for each in (await (await cluster.wait_leader()).status()).problems}
+                assert "Upgrade all members first" in problems["migration_failed"]
+            older.undo()
+            await cluster.deploy(with_migrations(FIRST, COPY))
+            await trio.sleep(5)
+            leader = await cluster.wait_leader()
+            if is_early:
+                await leader.migrate()
+            assert await leader.query(Sql.rows("select n from t")) == [(1,), (2,)]
+            assert len(set((await leader.verify()).digests.values())) == 1
