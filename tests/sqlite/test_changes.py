@@ -54,6 +54,12 @@ def test_the_order_of_statements_rows_and_parameters_does_not_count():
     assert checksum_of(lambda db: write(db, ["one", "two"])) == checksum_of(lambda db: write(db, ["two", "one"]))
 
 
+def test_a_list_of_rows_counts_like_a_generator():
+    rows = [("one",), [2.5], (Day(2030, 1, 1),), (Size.SMALL,)]
+    of_list = checksum_of(lambda db: db.executemany(INSERT, rows))
+    assert of_list == checksum_of(lambda db: db.executemany(INSERT, iter(rows)))
+
+
 def test_white_space_and_unused_names_do_not_count():
     plain = of_statement("update t set b = :new", {"new": 1})
     assert plain == of_statement("update t\n    set b=:new", {"new": 1, "started": uuid.uuid4()})

@@ -14,6 +14,7 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
+from itertools import chain
 from typing import Any, cast
 from zlib import crc32
 
@@ -26,6 +27,12 @@ _LARGE_BYTES = 1 << 20
 _FIRST_WORD = re.compile(r"(?:[\s\ufeff;]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
 
 _WRITING_WORDS = ("insert", "update", "delete", "replace")
+
+_PLAIN_SEQUENCES = {list, tuple}
+"""They can be read twice."""
+
+_UNKNOWN_VALUE = (TypeError, ValueError, OverflowError, BufferError, LookupError)
+"""The errors for a value that only an adapter knows."""
 
 
 class Writes:
@@ -44,9 +51,15 @@ class Writes:
         if text := _hash_of_write(sql, has_rows):
             self.total += text + self._hash_of_row(sql, parameters)
 
-    def add_rows(self, sql: str, rows: Iterable[Any]) -> Iterator[Any]:
+    def add_rows(self, sql: str, rows: Iterable[Any]) -> Iterable[Any]:
         """Passes the rows of an ``executemany`` on, which Python allows only for writes."""
         self.total += _hash_of_write(sql, False)
+        if type(rows) in _PLAIN_SEQUENCES and set(map(type, rows)) <= _PLAIN_SEQUENCES:
+            self.total += _hash_of_values(chain.from_iterable(rows))
+            return rows
+        return self._add_each(sql, iter(rows))
+
+    def _add_each(self, sql: str, rows: Iterator[Any]) -> Iterator[Any]:
         for row in rows:
             yield row
             self.total += self._hash_of_row(sql, row)
@@ -63,9 +76,17 @@ class Writes:
                 total += crc32(data)
                 if len(data) > _LARGE_BYTES:
                     self._pack = _new_packer().pack  # The old one would keep its buffer.
-        except (TypeError, ValueError, OverflowError, BufferError, LookupError):  # Only an adapter knows that value.
+        except _UNKNOWN_VALUE:
             return 0
         return total
+
+
+def _hash_of_values(values: Iterable[Any]) -> int:
+    """Without a loop in Python, which would take longer than SQLite does."""
+    try:
+        return sum(map(crc32, map(_new_packer().pack, values)))
+    except _UNKNOWN_VALUE:
+        return 0
 
 
 def _new_packer() -> msgpack.Packer:

@@ -283,11 +283,16 @@ class Connection(sqlite3.Connection):
 
     def counted_rows(self, sql: str, rows: Iterable[Any]) -> Iterable[Any]:  # noqa: ARG002
         """What ``executemany`` takes in place of these."""
-        return map(self._count_row, rows)
+        return self._count_rows(iter(rows))
 
-    def _count_row(self, row: object) -> object:
-        self.spend(ROW_STEPS)
-        return row
+    def _count_rows(self, rows: Iterator[Any]) -> Iterator[Any]:
+        steps = self.steps
+        for row in rows:
+            if steps.left >= ROW_STEPS:  # A call for each row would add a tenth to its time.
+                steps.left -= ROW_STEPS
+            else:
+                self.spend(ROW_STEPS)
+            yield row
 
     def _on_progress(self) -> bool:
         if self._is_trusted:

@@ -127,7 +127,7 @@ class WriteConnection(Connection):
         self._writes.add_statement(sql, parameters, has_rows=has_rows)
 
     def counted_rows(self, sql: str, rows: Iterable[Any]) -> Iterable[Any]:
-        return self._writes.add_rows(sql, super().counted_rows(sql, rows))
+        return super().counted_rows(sql, self._writes.add_rows(sql, rows))
 
     def finish_method(self) -> None:
         super().finish_method()
