@@ -379,6 +379,16 @@ async def test_store_memory():
 
 
 @pytest.mark.usefixtures("warm_starts")
+async def test_sqlite_cpu():
+    """Each form has its row, with the times of both checkouts."""
+    options = [f"--baseline={BENCHMARKS.parent}", "--tables=2", "--rows=3", "--rounds=1", "--json"]
+    ended = await run_program(BENCHMARKS / "sqlite_cpu.py", *options)
+    assert ended.status == 0, ended
+    assert [row["form"] for row in ended.last_json] == ["statement", "executemany", "loop"]
+    assert all(row["ms"] > 0 and row["baseline_ms"] > 0 for row in ended.last_json)
+
+
+@pytest.mark.usefixtures("warm_starts")
 async def test_snapshots(measure):
     rate, _heartbeat, _task, latency = await measure(snapshots, "install", "--scale=0.001", f"--repeat={extent(1, 2)}")
     assert (rate["unit"], latency["unit"]) == ("MB/s", "ms")
