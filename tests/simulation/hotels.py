@@ -57,14 +57,21 @@ class Hotel(trio_raft.Replicated):
 """
 
 INN = """
+import time
+import uuid
+
 import trio_raft
 from trio_raft import Rejected, command, query
 
-SCHEMA = "create table bookings (number integer primary key, price integer not null)"
+SCHEMA = "create table bookings (number integer primary key, price integer not null, note)"
+LEDGER = "select number, price, note from bookings"
 
 
 class Hotel(trio_raft.ReplicatedSQLite):
     migrations = [SCHEMA]
+
+    def connection_opened(self, db):
+        db.create_function("with_tax", 1, lambda price: price)
 
     @command
     def book(self, number: int, nights: int) -> None:
@@ -74,18 +81,22 @@ class Hotel(trio_raft.ReplicatedSQLite):
 
     @command
     def walk_in(self, number: int, nights: int) -> None:
-        self.db.execute("insert into bookings (number, price) values (?, ?)", (number, 70 * nights))
+        sql = "insert into bookings (number, price, note) values (?, with_tax(?) + 0, ?)"
+        self.db.execute(sql, (number, 70 * nights, None))
 
     @query
     def ledger(self) -> dict[int, str]:
         if self.state_version == 1:
             return {}
-        return {n: f"False {price} False" for n, price in self.db.execute("select number, price from bookings")}
+        return {n: f"False {price} {note or False}" for n, price, note in self.db.execute(LEDGER)}
 """
 
+INSIDE_SQLITE = "a function of SQL"
+"""This change leaves the statements and their parameters as they were, so only a digest finds it."""
+
 WRONG = {
-    "a comparison": (HOTEL, "nights <= 3", "nights < 3"),
     "an amount without a result": (HOTEL, "70 * nights", "75 * nights"),
+    "a comparison": (HOTEL, "nights <= 3", "nights < 3"),
     "a default": (
         HOTEL,
         "class Booking:\n    price: int\n    breakfast: bool = False",
@@ -93,8 +104,24 @@ WRONG = {
     ),
     "another record class": (HOTEL, "Booking(70", "Gift(70"),
     "an amount in a database": (INN, "70 * nights", "75 * nights"),
+    "a literal of SQL": (INN, "+ 0", "+ 5"),
+    "a uuid4 in a parameter": (INN, "nights, None)", "nights, uuid.uuid4().hex)"),
+    "a clock in a parameter": (INN, "nights, None)", "nights, time.time())"),
+    INSIDE_SQLITE: (INN, "lambda price: price", "lambda price: price + 5"),
 }
 """A program, and pairs of an old text and a new one."""
+
+REWRITES = {
+    "another spelling of SQL": (INN, "insert into bookings (number, price", "INSERT INTO bookings(number,price"),
+    "a product that SQL computes": (INN, '(?, ?)", (number, 50 * nights)', '(?, 50 * ?)", (number, nights)'),
+    "two statements for one": (
+        INN,
+        "(number, 70 * nights, None))",
+        """(number, 0, None))
+        self.db.execute("update bookings set price = ? where number = ?", (70 * nights, number))""",
+    ),
+}
+"""They change the checksum of a command, but not its rows."""
 
 RIGHT = {
     "a new attribute": (HOTEL, "    floors: set", "    notes: list[str] = []\n    floors: set"),
@@ -128,12 +155,20 @@ RIGHT = {
         INN,
         "[SCHEMA]",
         '[SCHEMA, "alter table bookings add column nights integer"]',
-        "(number, 70 * nights))",
-        """(number, 70 * nights))
+        "(number, 70 * nights, None))",
+        """(number, 70 * nights, None))
         if self.entry.version > 2:
             self.db.execute("update bookings set nights = ? where number = ?", (nights, number))""",
     ),
+    **REWRITES,
 }
+
+PROGRAMS = {"class": HOTEL, "database": INN}
+
+
+def changes_of(program, changes):
+    """Those of the program with this name, or all for None."""
+    return {kind: change for kind, change in changes.items() if program is None or change[0] == PROGRAMS[program]}
 
 
 @cache

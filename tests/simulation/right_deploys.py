@@ -8,14 +8,14 @@ import sys
 import trio
 
 from tests.simulation.hotel_runs import VERIFY_SECONDS, HotelRun, ledger_of
-from tests.simulation.hotels import RIGHT
+from tests.simulation.hotels import PROGRAMS, RIGHT, changes_of
 from tests.store.simulated import main
 from trio_raft.testing import run
 from trio_raft.testing._final_check import required_members
 
 
-async def simulate(seed):
-    hotels = HotelRun(seed, RIGHT)
+async def simulate(seed, program):
+    hotels = HotelRun(seed, changes_of(program, RIGHT))
     async with hotels.running() as cluster:
         async with hotels.faults():
             first, *others = hotels.random.sample(cluster.ids, hotels.size)
@@ -31,10 +31,10 @@ async def simulate(seed):
     return hotels.counts
 
 
-def run_seed(seed):
+def run_seed(seed, program=None):
     """Raises SimulationFailed and AssertionError.  Returns how often each thing happened."""
-    return run(simulate, seed, seed=seed)
+    return run(simulate, seed, program, seed=seed)
 
 
 if __name__ == "__main__":
-    sys.exit(main(run_seed, __doc__))
+    sys.exit(main(run_seed, __doc__, programs=PROGRAMS))

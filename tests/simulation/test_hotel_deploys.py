@@ -1,21 +1,57 @@
 """The swarms of wrong and of right deploys.  ``make soak`` runs 500 seeds of each."""
 
 import pytest
+import trio
 
 from tests.simulation import right_deploys, wrong_deploys
-from tests.simulation.hotels import RIGHT, WRONG
+from tests.simulation.hotels import INSIDE_SQLITE, REWRITES, RIGHT, WRONG, changes_of, hotel
 from tests.support.extent import extent
+from trio_raft import Timeouts
+from trio_raft.testing import Cluster, ClusterSettings, run
+from trio_raft.testing._running_cluster import checked_cluster
+
+VERIFY_SECONDS = 30
 
 
-@pytest.mark.parametrize("seed", extent([2, 3], range(4 * len(WRONG))))
+@pytest.mark.parametrize("seed", extent([2, 3, 6], range(3 * len(WRONG))))
 def test_a_wrong_deploy_is_contained(seed):
     """It changes no past in silence, and a member that differs is fenced (V2, V4)."""
     assert wrong_deploys.run_seed(seed)["acknowledged"] > 0
 
 
-@pytest.mark.parametrize("seed", extent([1, 7], range(2 * len(RIGHT))))
+@pytest.mark.parametrize("seed", extent([1, 7, 10], range(2 * len(RIGHT))))
 def test_a_right_deploy_fences_nobody(seed):
     assert right_deploys.run_seed(seed)["acknowledged"] > 0
+
+
+async def fenced_after_a_deploy(change, seconds):
+    """Without faults, a follower gets the changed code.  Returns it, and who is fenced so long after the next calls."""
+    old = hotel(change[0])
+    settings = ClusterSettings(size=3, seed=0, timeouts=Timeouts(verify_interval=VERIFY_SECONDS))
+    async with checked_cluster(lambda nursery: Cluster(nursery, old, settings)) as cluster:
+        await cluster.start()
+        cluster.expect_divergence()
+        leader = await cluster.wait_leader()
+        await leader.propose(old.book(1, 2))
+        follower = min(set(cluster.ids) - {leader.node_id})
+        await cluster.deploy(hotel(*change), follower)
+        await leader.propose(old.walk_in(2, 2))
+        await leader.propose(old.book(3, 2))
+        await trio.sleep(seconds)
+        return follower, [server.node_id for server in cluster.servers() if server.fence.reason]
+
+
+@pytest.mark.parametrize("kind", changes_of("database", WRONG))
+def test_a_wrong_database_is_fenced_within_5_s_or_by_the_next_digest(kind):
+    seconds = VERIFY_SECONDS + 1 if kind == INSIDE_SQLITE else 5
+    follower, fenced = run(fenced_after_a_deploy, WRONG[kind], seconds, seed=0)
+    assert fenced == [follower]
+
+
+@pytest.mark.parametrize("kind", REWRITES)
+def test_a_rewrite_of_sql_fences_nobody(kind):
+    _, fenced = run(fenced_after_a_deploy, REWRITES[kind], 5, seed=0)
+    assert fenced == []
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from collections import Counter, deque
 import trio
 
 from tests.simulation.hotel_runs import VERIFY_SECONDS, HotelRun
-from tests.simulation.hotels import WRONG
+from tests.simulation.hotels import PROGRAMS, WRONG, changes_of
 from tests.store.simulated import main
 from trio_raft._errors import ReplayDiffers
 from trio_raft._server.core.fence import Fence
@@ -35,8 +35,8 @@ LOOKS = round(RECORD_SECONDS / LOOK_SECONDS) + 2
 
 
 class WrongDeploy(HotelRun):
-    def __init__(self, seed):
-        super().__init__(seed, WRONG)
+    def __init__(self, seed, program):
+        super().__init__(seed, changes_of(program, WRONG))
         self.kept = Counter()
         """Up to which entry each member must keep the past."""
         self.escaped = set()
@@ -227,9 +227,9 @@ class WrongDeploy(HotelRun):
         self.counts["elections with a fenced member that has the longer log"] += 1
 
 
-def run_seed(seed):
+def run_seed(seed, program=None):
     """Raises SimulationFailed and AssertionError.  Returns how often each thing happened."""
-    return run(WrongDeploy(seed).run, seed=seed)
+    return run(WrongDeploy(seed, program).run, seed=seed)
 
 
 # ---------------------------------------------------------------------------------------- mutants
@@ -268,4 +268,4 @@ GUARD_MUTANTS = {each.name: each for each in [*globals().values()] if isinstance
 
 if __name__ == "__main__":
     MUTANTS.update(GUARD_MUTANTS)
-    sys.exit(main(run_seed, __doc__))
+    sys.exit(main(run_seed, __doc__, programs=PROGRAMS))

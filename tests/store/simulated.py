@@ -18,7 +18,7 @@ import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import nullcontext, suppress
 from unittest import mock
 
@@ -277,14 +277,24 @@ def _try_seed(
     return seed, counts, time.process_time() - began, failure
 
 
-def main(run_one: Callable[..., Counter[str]], description: str, *, takes_inline_writes: bool = False) -> int:
+def main(
+    run_one: Callable[..., Counter[str]],
+    description: str,
+    *,
+    takes_inline_writes: bool = False,
+    programs: Collection[str] = (),
+) -> int:
     parser = argparse.ArgumentParser(description=description.splitlines()[0])
     parser.add_argument("--seeds", default="0:20", metavar="FIRST:END", help="default: %(default)s")
     parser.add_argument("--processes", type=int, default=1, help="default: %(default)s")
     parser.add_argument("--mutant", choices=MUTANTS, metavar="NAME", help="run with this deliberate fault")
     if takes_inline_writes:
         parser.add_argument("--inline-writes", choices=("on", "off"), help="default: drawn from the seed")
+    if programs:
+        parser.add_argument("--program", choices=programs, help="default: drawn from the seed")
     options = parser.parse_args()
+    if programs:
+        run_one = functools.partial(run_one, program=options.program)
     if takes_inline_writes and options.inline_writes:
         run_one = functools.partial(run_one, inline_writes=options.inline_writes == "on")
     first, _, end = options.seeds.partition(":")
