@@ -70,6 +70,8 @@ class DrawnSql:
             return ""
         parent = self.pick(TABLES[: TABLES.index(table) + 1])
         deferred = "deferrable initially deferred" if self.chance(0.1) else ""
+        if parent == table:  # With an action, ``replace`` can make SQLite 3.40 damage the table's indexes.
+            return f"references {parent} (id) {deferred}"
         return f"references {parent} (id) on delete {self.pick(ACTIONS)} on update {self.pick(ACTIONS)} {deferred}"
 
     def trigger(self, table):

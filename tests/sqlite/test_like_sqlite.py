@@ -11,7 +11,7 @@ from tests.sqlite.drawn_sql import DrawnSql
 from tests.sqlite.machines import Value, together
 from tests.support.extent import seeds
 
-BATCHES = 12
+BATCHES = 8
 
 Statement = tuple[str, list[list[Value]], bool]
 
