@@ -96,7 +96,7 @@ def _new_packer() -> msgpack.Packer:
 def _adapted(value: Any) -> object:
     """What SQLite has got for a value of another type, such as a date."""
     with suppress(Exception):
-        value = sqlite3.adapt(value)
+        value = sqlite3.adapt(value, sqlite3.PrepareProtocol)
     if isinstance(value, str):
         return str.__str__(value)
     if isinstance(value, int):
