@@ -2,6 +2,7 @@
 
 import datetime
 import enum
+import io
 import sqlite3
 import uuid
 from contextlib import closing
@@ -41,7 +42,7 @@ def of_statement(sql, parameters=(), tables=TABLES):
 
 
 def test_the_checksum_is_the_same_in_every_release():
-    assert of_statement("insert into t values (?, ?, ?), (?, ?, ?)", (3, "é", 0.1, 4, b"\0\xff", None)) == 1386136066
+    assert of_statement("insert into t values (?, ?, ?), (?, ?, ?)", (3, "é", 0.1, 4, b"\0\xff", None)) == 87249673
 
 
 def test_the_order_of_statements_rows_and_parameters_does_not_count():
@@ -117,3 +118,59 @@ def test_the_number_of_changed_rows_counts():
     assert of_statement("delete from t") != of_statement(
         "delete from t", tables=f"{TABLES} insert into t (a) values (3)"
     )
+
+
+def test_the_order_of_literals_in_a_statement_does_not_count():
+    first, other = (of_statement(f"delete from t where a in {each}") for each in [("one", "two"), ("two", "one")])
+    assert first == other
+
+
+def test_an_unused_name_does_not_count_although_the_statement_has_its_letters():
+    first, other = (of_statement("update t set b = :new", {"new": 1, "t": started}) for started in (1.5, 2.5))
+    assert first == other
+
+
+FORMS = [lambda db, row: db.execute(INSERT, row), lambda db, row: db.executemany(INSERT, [row])]
+
+
+@pytest.mark.parametrize("write", FORMS)
+def test_a_container_counts_as_its_adapter_writes_it(write, monkeypatch):
+    monkeypatch.setitem(sqlite3.adapters, (list, sqlite3.PrepareProtocol), lambda tags: ",".join(sorted(tags)))
+    first, again, other = (checksum_of(lambda db, tags=tags: write(db, [[*tags]])) for tags in ("ab", "ba", "ac"))
+    assert first == again != other
+
+
+class Upload(io.BytesIO):
+    def __conform__(self, protocol):
+        return self.read()
+
+
+@pytest.mark.parametrize("write", FORMS)
+def test_sqlite_gets_a_value_that_can_be_adapted_only_once(write):
+    def store(db):
+        write(db, [Upload(b"data")])
+        assert db.execute("select b from t where id = 3").fetchone()[0] == b"data"
+
+    checksum_of(store)
+
+
+class Attributes(dict):
+    def __init__(self, **values):
+        super().__init__(values)
+        self.__dict__ = self
+
+
+class Indexed:
+    def __len__(self):
+        return 1
+
+    def __getitem__(self, index):
+        return getattr(self, f"field_{index}")
+
+    field_0 = 5
+
+
+def test_parameters_are_read_as_sqlite_reads_them():
+    named = "update t set b = :items"
+    assert of_statement(named, Attributes(items=5)) == of_statement(named, {"items": 5})
+    assert of_statement(INSERT, Indexed()) == of_statement(INSERT, [5])

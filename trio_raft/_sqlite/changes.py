@@ -2,7 +2,7 @@
 
 It is a sum over the command's writing statements: the hashes of their texts and their parameters, and the number of
 changed rows.  So it ignores the order of statements, of the rows of an ``executemany``, and of one statement's
-parameters, any of which may come from a set.
+words and parameters, any of which may come from a set.
 
 It misses a difference that arises inside SQLite, and it changes with a harmless rewrite.  A digest has neither fault.
 
@@ -13,7 +13,7 @@ import re
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import chain
 from typing import Any, cast
 from zlib import crc32
@@ -26,13 +26,20 @@ _LARGE_BYTES = 1 << 20
 
 _FIRST_WORD = re.compile(r"(?:[\s\ufeff;]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
 
+_TOKEN = re.compile(rb"\w+|\S")
+
+_PARAMETER_NAME = re.compile(r"[:@$?](\w+)")
+
 _WRITING_WORDS = ("insert", "update", "delete", "replace")
 
 _PLAIN_SEQUENCES = {list, tuple}
 """They can be read twice."""
 
+_PLAIN_VALUES = {type(None), bool, int, float, str, bytes}
+"""They need no adapter.  One may use its value up, so SQLite must call it first."""
+
 _UNKNOWN_VALUE = (TypeError, ValueError, OverflowError, BufferError, LookupError)
-"""The errors for a value that only an adapter knows."""
+"""The errors for a value that cannot be hashed."""
 
 
 class Writes:
@@ -40,7 +47,7 @@ class Writes:
 
     def __init__(self) -> None:
         self.total = 0
-        self._pack = _new_packer().pack
+        self._pack = msgpack.Packer().pack
 
     def checksum(self, changed_rows: int) -> int:
         """32 bits; 0 if nothing was written."""
@@ -55,8 +62,10 @@ class Writes:
         """Passes the rows of an ``executemany`` on, which Python allows only for writes."""
         self.total += _hash_of_write(sql, False)
         if type(rows) in _PLAIN_SEQUENCES and set(map(type, rows)) <= _PLAIN_SEQUENCES:
-            self.total += _hash_of_values(chain.from_iterable(rows))
-            return rows
+            values = list(chain.from_iterable(rows))
+            if set(map(type, values)) <= _PLAIN_VALUES:
+                self.total += _hash_of_values(values)
+                return rows
         return self._add_each(sql, iter(rows))
 
     def _add_each(self, sql: str, rows: Iterator[Any]) -> Iterator[Any]:
@@ -65,32 +74,38 @@ class Writes:
             self.total += self._hash_of_row(sql, row)
 
     def _hash_of_row(self, sql: str, parameters: Any) -> int:
-        if isinstance(parameters, dict):
-            # SQLite does not get the others, as of ``locals()``.
-            named = cast("dict[object, object]", parameters)
-            parameters = [value for name, value in named.items() if isinstance(name, str) and name in sql]
         total = 0
         try:
-            for value in parameters:
-                data = self._pack(value)
+            for value in _bound_values(sql, parameters):
+                data = self._pack(value if type(value) in _PLAIN_VALUES else _adapted(value))
                 total += crc32(data)
                 if len(data) > _LARGE_BYTES:
-                    self._pack = _new_packer().pack  # The old one would keep its buffer.
+                    self._pack = msgpack.Packer().pack  # The old one would keep its buffer.
         except _UNKNOWN_VALUE:
             return 0
         return total
 
 
+def _bound_values(sql: str, parameters: Any) -> Iterable[Any]:
+    """Those that SQLite has got.  A dict may have others, as ``locals()`` does."""
+    if type(parameters) in _PLAIN_SEQUENCES:
+        return cast("Iterable[Any]", parameters)
+    if isinstance(parameters, dict):
+        return map(partial(dict[str, Any].get, parameters), _names_in(sql))
+    return (parameters[index] for index in range(len(parameters)))
+
+
+@lru_cache(maxsize=128)
+def _names_in(sql: str) -> frozenset[str]:
+    return frozenset(_PARAMETER_NAME.findall(sql))
+
+
 def _hash_of_values(values: Iterable[Any]) -> int:
     """Without a loop in Python, which would take longer than SQLite does."""
     try:
-        return sum(map(crc32, map(_new_packer().pack, values)))
+        return sum(map(crc32, map(msgpack.Packer().pack, values)))
     except _UNKNOWN_VALUE:
         return 0
-
-
-def _new_packer() -> msgpack.Packer:
-    return msgpack.Packer(default=_adapted, strict_types=True)
 
 
 def _adapted(value: Any) -> object:
@@ -100,10 +115,10 @@ def _adapted(value: Any) -> object:
     if isinstance(value, str):
         return str.__str__(value)
     if isinstance(value, int):
-        return int.__repr__(value)
+        return int.__int__(value)
     if isinstance(value, float):
         return float.__float__(value)
-    return memoryview(value)
+    return None if value is None else memoryview(value)
 
 
 @lru_cache(maxsize=128)
@@ -111,4 +126,4 @@ def _hash_of_write(sql: str, has_rows: bool) -> int:
     """0 for any other statement.  White space does not count."""
     word = cast("re.Match[str]", _FIRST_WORD.match(sql))[1].lower()
     is_write = word in _WRITING_WORDS or (word == "with" and (not has_rows or "returning" in sql.lower()))
-    return 1 + crc32(b"".join(sql.encode().split())) if is_write else 0
+    return 1 + sum(map(crc32, _TOKEN.findall(sql.encode()))) if is_write else 0

@@ -50,7 +50,7 @@ def keep_in_memory(db: Connection) -> Settings:
 
 
 def configure(db: Connection, settings: Settings) -> None:
-    """Outside a transaction.  It may drop the temporary triggers.  Raises sqlite3.Error."""
+    """Outside a transaction.  Raises sqlite3.Error."""
     db.run(f"pragma temp_store = {settings.temp_store}")
     db.run(f"pragma cache_spill = {settings.cache_spill}")
     db.run(f"pragma cache_spill = {'on' if settings.cache_spill else 'off'}")  # A multiple of 256 has meant "off".
