@@ -266,6 +266,18 @@ class Careful(Old):
         return first_post(self.db)["slag"]
 
     @trio_raft.command
+    def publish(self) -> None:
+        if self.entry.version < 3:
+            raise trio_raft.Rejected("not yet")
+        self.db.execute("update posts set title = 'published'")
+
+    @trio_raft.command
+    def share(self) -> None:
+        post = dict(first_post(self.db))
+        if post["title"] != "published":
+            raise ValueError(f"{post} is a draft")
+
+    @trio_raft.command
     def moved_out_of_json(self) -> str:
         if self.entry.version < 3:
             _id, _title = first_post(self.db)
@@ -293,6 +305,11 @@ def warnings_about(*commands):
 @pytest.mark.slow
 def test_check_machine_passes_commands_that_need_no_further_guard():
     assert not warnings_about(Careful.guarded(), Careful.new(), Careful.lenient(), Careful.broken())
+
+
+@pytest.mark.slow
+def test_check_machine_passes_an_error_that_only_quotes_the_new_column():
+    assert not warnings_about(Careful.publish(), Careful.share())
 
 
 @pytest.mark.slow

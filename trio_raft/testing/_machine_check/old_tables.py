@@ -12,7 +12,9 @@ House rule: the earlier class may fail in the same way.  So unless the columns a
 """
 
 import sqlite3
+from collections.abc import Iterator
 from contextlib import suppress
+from types import CodeType
 from typing import NamedTuple
 
 from trio_raft._errors import Rejected, error_text
@@ -51,8 +53,9 @@ def suspicion_of(replicas: Replicas, index: int, command: object, outcome: Apply
     added = _copy_columns(_connection_of(upgraded), _connection_of(reshaped))
 
     before = _failure_of(outcome)
-    after = _failure_of(upgraded.apply(index, step, timeline.version))
-    if problems[0] in after:
+    upgraded_outcome = upgraded.apply(index, step, timeline.version)
+    after = _failure_of(upgraded_outcome)
+    if problems[0] in after or _origins_of(upgraded_outcome) == _origins_of(outcome):
         return None
     with_columns = _failure_of(reshaped.apply(index, step))
     # A new column lacks the values that the migration gives it, so the command may now fail further on.
@@ -72,6 +75,18 @@ def _errors_in(outcome: ApplyOutcome) -> list[BaseException]:
 
 def _failure_of(outcome: ApplyOutcome) -> list[str]:
     return [error_text(each) for each in _errors_in(outcome)]
+
+
+def _origins_of(outcome: ApplyOutcome) -> list[object]:
+    """The type and the instructions of each exception.  Its text may quote a row, and so change with the columns."""
+    return [(type(each), list(_instructions_of(each))) for each in _errors_in(outcome)]
+
+
+def _instructions_of(error: BaseException) -> Iterator[tuple[CodeType, int]]:
+    place = error.__traceback__
+    while place is not None:
+        yield place.tb_frame.f_code, place.tb_lasti
+        place = place.tb_next
 
 
 def _state_before(replicas: Replicas, index: int) -> Replica:
