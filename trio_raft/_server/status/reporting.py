@@ -187,10 +187,10 @@ class Reporter:
         is_own_fault = len(found) > 1 and server.state.configuration.is_quorum(found)
         for member, mismatch in sorted(found.items()):
             text = f"{mismatch.event} of that time, {server.node_id}"
-            remedy = "Stop a deploy that is under way. The members are comparing their states"
+            remedy = "Pause a deploy until the members have compared their states"
             if mismatch.has_equal_state:
                 text += ", but their states were equal afterwards"
-                remedy = "Nothing, if a deploy has changed a result. Otherwise make the command deterministic"
+                remedy = "Nothing, if a deploy has changed a result or SQL. Otherwise make the command deterministic"
             blamed = server.node_id if is_own_fault else member
             yield Problem("outcomes_differ", blamed, text, remedy, degrades=not mismatch.has_equal_state)
 
