@@ -563,14 +563,12 @@ class StateMachineError(RaftError):
 class ReplayDiffers(StateMachineError):
     """A replay has not done what the node had recorded.  ``index`` is that for ``Config.accept_replay``."""
 
-    def __init__(self, code: str, first: int, last: int, term: int, problem: str, *, is_alone: bool) -> None:
+    def __init__(self, code: str, first: int, last: int, term: int, problem: str) -> None:
         super().__init__(index=last, term=term, problem=problem)
         ways = (
             "Start the earlier code, with the earlier Python and libraries; before the next deploy, close it in order, "
             f"or take a snapshot. Or set accept_replay={last} to accept the new result"
         )
-        if not is_alone:
-            ways += ". Or start this node again once a member that has passed its own check leads, to take its state"
         self.finding = (
             f"{code} would change what was acknowledged: in the replay of the entries {first} to {last}, {problem}. "
             "So the code has changed, or is not deterministic"

@@ -772,9 +772,7 @@ class ClockSkew(Event, subsystem="node", level=logging.WARNING):
 
 
 KEEP_AND_REPLACE = (
-    "Find out which state is right, because the majority can be wrong. Run the same deterministic code, Python and "
-    "SQLite on all members. Then stop each wrong member, move its data directory and its database away, keep them, and "
-    "start it again while a right member leads"
+    "Stop any deploy, and go back to the earlier code. Find out which state is right, because the majority can be wrong"
 )
 
 
@@ -796,7 +794,7 @@ class ReplicaDiverged(Event, subsystem="node", level=logging.ERROR):
             )
         return (
             f"{self.member} has diverged: the digest of its state differs from the others' at log index {self.index}. "
-            f"{KEEP_AND_REPLACE}"
+            f"{KEEP_AND_REPLACE}. trio-raft status gives the further steps"
         )
 
 
@@ -830,10 +828,10 @@ class FenceLifted(Event, subsystem="node", level=logging.WARNING):
     """This member serves again."""
 
     by_operator: bool
-    """Otherwise a majority has its state."""
+    """Otherwise a majority has its state, or it has taken the leader's in place of a replay."""
 
     def __str__(self) -> str:
-        why = "the operator has lifted the fence" if self.by_operator else "a majority has the same state"
+        why = "the operator has lifted the fence" if self.by_operator else "it has the state of the others"
         return f"is no longer fenced, because {why}"
 
 

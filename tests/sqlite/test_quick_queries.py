@@ -18,6 +18,7 @@ import trio_raft.sync
 from tests.sqlite.machines import plain_rows
 from tests.sqlite.test_queries import ENDLESS, PATIENCE, PATIENT, config, has_settled
 from tests.support.scenario import running_scenario
+from trio_raft._rules.trust import Finding
 from trio_raft._runtime.environment import TrioClock
 from trio_raft._sqlite import loop_reads
 from trio_raft._sqlite.quick import QuickConnection
@@ -315,7 +316,7 @@ async def test_fenced_member_answers_none(config, path):
     async with opened(config, path) as node:
         await node.query(Items.last(), consistency="lease")
         assert places() == ["loop"]
-        await node._server.fence.note_different(node.last_applied)
+        await node._server.trust.conclude(Finding.MINORITY, node.last_applied)
         for consistency in "lease", "stale", "linearizable":
             with pytest.raises(trio_raft.NoLeader):
                 await node.query(Items.last(), consistency=consistency)

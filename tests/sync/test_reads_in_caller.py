@@ -24,6 +24,7 @@ from tests.sqlite.test_queries import has_settled
 from tests.support.ports import held_ports
 from tests.sync.support import in_thread, plain_node
 from trio_raft import sync
+from trio_raft._rules.trust import Finding
 from trio_raft._runtime.environment import QUERIES_AT_ONCE, Worker, no_work
 from trio_raft._server.reads import lease
 from trio_raft._sqlite import kept_pin
@@ -363,7 +364,7 @@ def test_no_read_sees_a_database_that_is_still_being_rebuilt(tmp_path, monkeypat
 def test_fenced_member_serves_no_read(node):
     here(node, consistency="lease")
     server = node._inner._server
-    node._caller.wait(PATIENCE, lambda: server.fence.note_different(node.last_applied))
+    node._caller.wait(PATIENCE, lambda: server.trust.conclude(Finding.MINORITY, node.last_applied))
     for _ in range(5):
         with pytest.raises(trio_raft.NoLeader):
             node.read(id, consistency="stale")

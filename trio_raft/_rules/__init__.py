@@ -21,6 +21,7 @@ and the parts of Raft that the figure leaves out::
     linearizable reads (section 8)                              reads.py
     the first configuration (not in the paper)                  bootstrap.py
     committed logs that contradict (not in the paper)           divergence.py
+    states that are in doubt (not in the paper)                 trust.py
     how much may be in flight to a follower (not in the paper)  window.py
 
 Majorities are in ``trio_raft/_types/configuration.py``, because snapshots and the network know configurations, too.

@@ -12,6 +12,6 @@ a leadership) with ``leader_jobs``, ``version_switch`` and ``switch_trial``, ``p
 and ``round_trips``.
 
 ``core/`` has ``Server`` and its parts.  The tasks that act on it are in one package for each topic, which imports only
-earlier ones: ``machine/``, ``reads/``, ``elections/``, ``snapshots/``, ``replication/``, ``membership/``,
+earlier ones: ``machine/``, ``reads/``, ``elections/``, ``snapshots/``, ``trust/``, ``replication/``, ``membership/``,
 ``requests/``, ``status/``.
 """

@@ -1,6 +1,6 @@
 """What a node does at its start and its close for a machine that guards its state (``StateMachine.guards_state``).
 
-at the start      it loads the fence, the snapshot of its last close, and the record that a replay must reach
+at the start      it loads its trust, the snapshot of its last close, and the record that a replay must reach
 while it runs     it keeps that record (``machine/record.py``), and compares outcomes and digests (``status/``)
 at the close      it completes the record, and takes a snapshot (``snapshots/closing.py``)
 """
@@ -11,8 +11,9 @@ from functools import partial
 
 import attrs
 
+from trio_raft._rules.trust import Condition
 from trio_raft._runtime.environment import Worker, no_work
-from trio_raft._server.core.notes import FENCE_NOTES, FENCED_STATE_NOTES, RECORD_NOTES, Notes
+from trio_raft._server.core.notes import FENCE_NOTES, RECORD_NOTES, Notes
 from trio_raft._server.core.replay_record import ReplayRecord
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine import record
@@ -22,7 +23,8 @@ from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.machine.replay import ReplayCheck
 from trio_raft._server.machine.restoring import ClosingSnapshot
 from trio_raft._server.snapshots.closing import ClosingSnapshots
-from trio_raft._server.snapshots.setting_aside import set_aside_when_due
+from trio_raft._server.trust import keeping
+from trio_raft._server.trust.refusal import repair_refusals
 from trio_raft._types.entry import LogIndex
 
 OPENING_SECONDS = 5.0
@@ -50,16 +52,26 @@ class Guard:
         return snapshot
 
     def tasks(self) -> list[ExtraTask]:
-        set_aside = partial(set_aside_when_due, self._server, self._notes(FENCED_STATE_NOTES))
-        return [("record", self._recorder.run), ("recorded digests", self._recorder.run_digests), ("fence", set_aside)]
+        repair = partial(repair_refusals, self._server)
+        return [("record", self._recorder.run), ("recorded digests", self._recorder.run_digests), ("refusals", repair)]
+
+    async def keep_state(self, name: str) -> bool:
+        return await keeping.keep_state(self._server, self._notes(name))
+
+    async def accept_replay(self) -> None:
+        await self._recorder.begin_anew()
+        self.replay.accept()
 
     async def wait_until_checked(self) -> None:
         """Returns early if the node fails.  No checkpoint if there is nothing to replay."""
         server = self._server
         if self.replay.last > self._begins_after:
             with server.environment.clock.move_on_after(OPENING_SECONDS):
-                while server.state.last_applied < self.replay.last and not (server.closed or server.fence.is_halted):
+                while server.state.last_applied < self.replay.last and not server.closed and self._may_pass():
                     await server.change_lot.park()
+
+    def _may_pass(self) -> bool:
+        return self._server.trust.condition in (Condition.ABLE, Condition.WAITING)
 
     async def close(self, state_index: Callable[[], LogIndex | None], until: float) -> None:
         """The node's tasks have ended.  ``state_index``: see ``Applier``.  ``until``: seconds on the node's clock."""
@@ -113,7 +125,7 @@ async def recover_guard(
     """``stored`` is present if the machine has its own storage.  Raises LogCorrupt and StorageError."""
     run_blocking = server.environment.run_blocking
     snapshots = server.snapshots
-    await server.fence.load(notes(FENCE_NOTES))
+    trust = await run_blocking(Worker.JOURNAL, keeping.read_trust, notes)
     closing = ClosingSnapshots(server, notes) if snapshots.supported and stored is None else None
     snapshot = None if closing is None else await closing.load()
     if snapshot is not None:
@@ -122,9 +134,11 @@ async def recover_guard(
     record_notes = notes(RECORD_NOTES)
     earlier = await run_blocking(Worker.JOURNAL, ReplayRecord.read, record_notes)
     begins_after = max(snapshots.restore_index, LogIndex(0) if stored is None else stored.stored_through)
-    replay = ReplayCheck(server, earlier, begins_after=begins_after)
+    replay = ReplayCheck(server, earlier, begins_after=begins_after, is_stored=stored is not None)
     server.outcomes.begin_after(begins_after)
     server.outcomes.check_replay(replay.last, replay.check_change)
     server.raise_start_index(max(snapshots.restore_index, replay.last))
     recorder = record.Recorder(server, record_notes, earlier, has_digests=stored is None)
-    return Guard(server, notes, history, recorder, closing, replay, begins_after, snapshot)
+    guard = Guard(server, notes, history, recorder, closing, replay, begins_after, snapshot)
+    server.trust.begin(trust, notes(FENCE_NOTES), guard)
+    return guard

@@ -81,7 +81,7 @@ async def retry_switch(server: Server) -> int:
     versions.retry_at = asked_at
     while (version := versions.at(server.state.last_applied)) < versions.code.announced:
         server.check_open()
-        server.fence.require_none()
+        server.trust.require_serving()
         if versions.failed is not None and versions.failed.index > asked_at:
             raise ValueError(f"{versions.failed.text}. {versions.failed.remedy}")
         await server.change_lot.park()

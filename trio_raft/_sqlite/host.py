@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from trio_raft._runtime.pulse import Pulse
     from trio_raft._server.core.machine_thread import MachineThread
     from trio_raft._server.core.server import Server
+    from trio_raft._server.core.trust import Refusal
     from trio_raft._server.machine.host import ExtraTask, Propose, SqlNode, SqlRequest
     from trio_raft._server.machine.stored_data import Claim, StoredData
     from trio_raft._sqlite.caller_reads import DatabaseCallerReads
@@ -70,6 +71,8 @@ class DatabaseHost(ClassHost):
         """A snapshot should cover this entry.  The machine's thread raises it."""
         self._snapshot_wanted = LogIndex(0)
         self._has_migrated_tables = False
+        self._refusal: Refusal | None = None
+        """Of a rebuild with another SQLite or Python."""
         self._caller_reads: DatabaseCallerReads | None = None
 
     @property
@@ -98,7 +101,11 @@ class DatabaseHost(ClassHost):
         self._earlier = await stored.run_blocking(Worker.JOURNAL, guards.EarlierClasses, stored, commands, version)
         await super().require_readable(stored)
         await stored.run_blocking(Worker.JOURNAL, self._earlier.note_commands)
-        self._snapshot_due = await runtimes.note_start(stored)
+        found = await runtimes.note_start(stored)
+        if isinstance(found, int):
+            self._snapshot_due = found
+        else:
+            self._refusal = found
         if self.guards_state:
             with_triggers = await old_triggers.note_start(stored, self._machine._raft_open().writer.db.format)
             self._snapshot_due = max(self._snapshot_due, with_triggers)
@@ -116,7 +123,12 @@ class DatabaseHost(ClassHost):
         from trio_raft._sqlite.client_queries import DatabaseQueries
         from trio_raft._sqlite.loop_reads import LoopReads
         from trio_raft._sqlite.reads import DatabaseReads
+        from trio_raft._sqlite.runtimes import error_of
 
+        if self._refusal is not None:
+            if server.is_alone or not self.guards_state:
+                raise error_of(self._refusal)
+            server.trust.refuse(self._refusal)
         database = self._machine._raft_open()
         self._on_loop = LoopReads(server, self._declaration, database.quick_readers(), self._machine._raft_view)
         self._reads = DatabaseReads(server, self._machine._raft_read, self._on_loop)

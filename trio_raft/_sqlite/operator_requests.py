@@ -68,7 +68,7 @@ class OperatorRequests:
 
     def _require_proposable(self, command: object) -> None:
         server = self._server
-        server.fence.require_none()
+        server.trust.require_serving()
         if server.versions.format == FIRST_FORMAT:
             raise ValueError(
                 "the database still has format 1, so a member may be too old to apply this write. Upgrade trio_raft on "

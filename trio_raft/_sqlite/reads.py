@@ -121,7 +121,7 @@ class DatabaseReads:
     def _require_readable(self) -> None:
         if self._is_closed:
             raise trio.ClosedResourceError(CLOSED)
-        self._server.fence.require_none()
+        self._server.trust.require_serving()
 
     def close(self) -> None:
         """The node is closed: end all reads."""

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from trio_raft._errors import ConfigurationError, StorageFull
 from trio_raft._runtime.environment import Worker
+from trio_raft._server.core.trust import Refusal
 from trio_raft._server.machine.stored_data import StoredData
 from trio_raft._types.entry import LogIndex
 
@@ -31,17 +32,17 @@ def present_runtime() -> str:
     return f"SQLite {sqlite3.sqlite_version} and Python {sys.version_info.major}.{sys.version_info.minor}"
 
 
-async def note_start(stored: StoredData) -> LogIndex:
-    """Returns the last entry that other versions have applied, or 0.
+async def note_start(stored: StoredData) -> LogIndex | Refusal:
+    """Returns the last entry that other versions have applied, or 0; a refusal if an empty database would apply it.
 
-    Raises ConfigurationError if an empty database would apply such entries again, and the errors of reading.
+    Raises the errors of reading.
     """
     notes = stored.notes("runtimes")
     earlier = [Period(*note) for note in await stored.run_blocking(Worker.JOURNAL, notes.read)]
     present = present_runtime()
     applied = stored.applied_index
-    if not applied:
-        await _require_replayable(stored, earlier, present)
+    if not applied and (refusal := await _refusal(stored, earlier, present)):
+        return refusal
     periods = [each for each in earlier if each.after < (applied or 0)][-MOST_PERIODS:]
     if not periods:  # Release 0.6.0 has kept no notes.
         periods = [Period(0, present)]
@@ -53,7 +54,7 @@ async def note_start(stored: StoredData) -> LogIndex:
     return LogIndex(periods[-1].after)
 
 
-async def _require_replayable(stored: StoredData, periods: list[Period], present: str) -> None:
+async def _refusal(stored: StoredData, periods: list[Period], present: str) -> Refusal | None:
     covered = 0 if stored.snapshot is None else stored.snapshot.position.index
     ends = [*(each.after for each in periods[1:]), stored.recovered.last_index]
     others = [
@@ -62,17 +63,23 @@ async def _require_replayable(stored: StoredData, periods: list[Period], present
         if period.runtime != present and end > covered
     ]
     if not others:
-        return
+        return None
     first = others[0][0]
     last = LogIndex(others[-1][1])
     if stored.accepts_replay(last) or not await stored.decode_log():
-        return
+        return None
     runtimes = ", and ".join(dict.fromkeys(runtime for _, _, runtime in others))
-    raise ConfigurationError(
-        "",
+    finding = (
         f"the database is missing or was not whole, and must be built again from entries {first} to {last}. They were "
-        f"applied with {runtimes}, but this process has {present}, which may compute other rows. The log and the "
-        f"snapshots were left as they are. Start once with the earlier versions, or set accept_replay={last} to accept "
-        f"the new rows. In a cluster, you may instead move the data directory and the database away, keep them, and "
-        f"start empty",
+        f"applied with {runtimes}, but this process has {present}, which may compute other rows"
+    )
+    return Refusal(finding, last, can_resume=True)
+
+
+def error_of(refusal: Refusal) -> ConfigurationError:
+    """For a node that can get no leader's state."""
+    return ConfigurationError(
+        "",
+        f"{refusal.finding}. The log and the snapshots were left as they are. Start once with the earlier versions, or "
+        f"set accept_replay={refusal.last} to accept the new rows",
     )

@@ -140,7 +140,7 @@ class Feature(enum.IntFlag):
     """The second format of classes and databases, and the switch that begins it (``_calls/versions.py``)."""
 
     THIRD_FORMAT = 512
-    """Likewise their third format.  A database also has the second scheme of checksums."""
+    """Likewise their third.  Such a member also has the second scheme of checksums, and knows ``Trust.COPY``."""
 
 
 # ---------------------------------------------------------------------------------------------- handshake
@@ -367,6 +367,8 @@ class Heartbeat:
     """Which members have announced which ``HelloReply.vocabulary``.  Empty if this connection has told that before."""
     gives_snapshot: bool = False
     """Will the leader send the snapshot for which the receiver asks?"""
+    trust: str = ""
+    """How far the leader's state is trusted (``_rules/trust.py``); empty if it is in no doubt."""
 
 
 @attrs.frozen
@@ -461,6 +463,8 @@ class InstallSnapshot:
     data: bytes = b""
     """The body of the frame, not part of the header.  It needs no checksum: the receiver checks those in the file while
     it arrives, and ``digest`` at the end."""
+    trust: str = ""
+    """As in Heartbeat."""
 
 
 class SnapshotStatus(enum.Enum):
@@ -762,6 +766,11 @@ class StatusReply:
     """Empty if its machine is no database."""
     scripts: int = 0
     """The hash of a database's migrations."""
+    trust: str = ""
+    condition: str = ""
+    """These two are values of ``_rules/trust.py``, if its machine guards its state.  Release 0.7.0 tells neither."""
+    log_base: LogIndex = LogIndex(0)
+    """Its log has the entries after this one."""
 
 
 @attrs.frozen

@@ -371,7 +371,7 @@ class Cluster(Generic[MachineT_co]):
     def _have_reached(self, index: int) -> bool:
         """Whether the running members follow a leader, and have applied this entry and any switch that is due."""
         leader, members = self.leader(), self.configuration.members
-        servers = [server for server in self.servers() if server.node_id in members and not server.fence.reason]
+        servers = [server for server in self.servers() if server.node_id in members and server.trust.may.serve]
         if leader is None or any(server.state.leader != leader.node_id for server in servers):
             return False
         due = min(server.versions.code.announced for server in servers) if len(servers) == len(members) else 0
@@ -819,7 +819,7 @@ def _serving_leader(members: Members, network: MemoryNetwork) -> Server | None:
     """The leader that has committed in its term, and that a majority follows over links that work both ways."""
     for leader in _running_servers(members):
         leadership = leader.leadership
-        if leadership is not None and leader.state.commit_index >= leadership.no_op_index and not leader.fence.reason:
+        if leadership is not None and leader.state.commit_index >= leadership.no_op_index and leader.trust.may.serve:
             following = [server for server in _running_servers(members) if _follows(server, leader, members, network)]
             identities = [(server.node_id, server.state.incarnation) for server in following]
             if is_majority(leader.state.configuration, identities) and not members[leader.node_id].paused:
@@ -854,7 +854,7 @@ def _describe_member(member: SimulatedMember[Any], members: Members, network: Me
         f"committed {state.commit_index}, applied {state.last_applied}",
         "paused" if member.paused else "",
         "" if server.standing.ready else "not ready",
-        "fenced" if server.fence.reason else "",
+        "fenced" if not server.trust.may.serve else "",
         "lost data" if server.standing.lost_data else "",
         f"receives nothing from {' '.join(unheard)}" if unheard else "",
         member.disk_damage,

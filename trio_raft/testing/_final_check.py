@@ -209,7 +209,7 @@ def required_members(cluster: AnyCluster) -> list[str]:
 
 def _is_excused(member: AnyMember) -> bool:
     server = member.life.server if member.life else None
-    if isinstance(member.failure, ReplayDiffers) or (server is not None and server.fence.reason):
+    if isinstance(member.failure, ReplayDiffers) or (server is not None and not server.trust.may.serve):
         return True
     return member.disk_damage not in ("", WIPED) and _does_not_take_part(member)
 

@@ -85,8 +85,10 @@ def _configurations(cluster: Cluster[Any]) -> list[Configuration]:
 
 def _owes_progress(cluster: Cluster[Any]) -> bool:
     intact = [server for server in cluster.servers() if _is_intact(cluster, server)]
-    able = [server for server in intact if not server.fence.reason]
-    fenced = [server for server in intact if server.fence.reason and all(_have_no_gap(server, each) for each in able)]
+    able = [server for server in intact if server.trust.may.serve]
+    fenced = [
+        server for server in intact if not server.trust.may.serve and all(_have_no_gap(server, each) for each in able)
+    ]
     identities = [(server.node_id, server.state.incarnation) for server in (*able, *fenced)]
     return all(
         is_majority(configuration, identities) and any(configuration.is_voter(server.node_id) for server in able)

@@ -79,8 +79,11 @@ class Mismatches:
         if now >= mismatch.asks_again_at:
             mismatch.asks_again_at = now + mismatch.pause
             mismatch.pause *= 2
-            self._is_comparison_due = True
-            self._lot.unpark_all()
+            self.ask_for_comparison()
+
+    def ask_for_comparison(self) -> None:
+        self._is_comparison_due = True
+        self._lot.unpark_all()
 
     def current(self) -> dict[ServerId, Mismatch]:
         now = self._clock.now()

@@ -9,9 +9,8 @@ Each note is a msgpack value behind its size and checksum.  The first one names 
     rejected                one note, with the index and term of each marked entry, and whether it has been reached
     closing-1, closing-2    a header, and a snapshot's chunks (``snapshots/closing.py``)
     replay                  appended checksums of changes, and digests (``machine/record.py``)
-    fence                   the index of the difference, whether the operator has lifted the fence, and whether the
-                            state is set aside
-    fenced-state            no notes, but the snapshot file of that state
+    fence                   how far the member's state is trusted (``trust.py``)
+    fenced-state[-N]        no notes, but the snapshot file of a state that a leader's has replaced
     class                   the outline of the last class (``_classes/evolution.py``)
     database                two pairs of an index and a ``schema_version``, which are equal once a checkpoint is
                             finished (``_sqlite/owned_file.py``)
@@ -54,9 +53,6 @@ FAILURE_NOTES = "failures"
 
 APPLIED_NOTES = "applied"
 
-FENCED_STATE_NOTES = "fenced-state"
-"""No notes, but a snapshot file."""
-
 _HEADER = struct.Struct("<II")
 _SECTOR_BYTES = 512
 
@@ -95,11 +91,11 @@ class Notes:
         """Add to what ``replace`` wrote.  Returns the bytes written."""
         return self._write(_encode(notes), append=True, sync=sync)
 
-    def write_part(self, data: bytes, offset: int) -> bool:
+    def write_part(self, data: bytes, *, is_first: bool) -> bool:
         """Store the next bytes as they are, durably.  False if the store keeps no notes."""
         with repeatable(), self._errors():
-            self._store.write_notes(self._name, data, append=offset > 0, sync=True)
-            return offset > 0 or bool(self._store.read_notes(self._name))
+            self._store.write_notes(self._name, data, append=not is_first, sync=True)
+            return not is_first or bool(self._store.read_notes(self._name))
 
     def read_parts(self) -> bytes:
         """All that ``write_part`` has stored."""
@@ -123,6 +119,11 @@ class Notes:
             raise
         except Exception as error:
             raise StorageError(Path(type(self._store).__name__), "keeping notes", error_text(error)) from error
+
+
+def kept_state_name(earlier: int) -> str:
+    """For the state that a member keeps after so many others (``trust/keeping.py``)."""
+    return f"fenced-state-{earlier + 1}" if earlier else "fenced-state"
 
 
 def encode_notes(notes: Iterable[object], incarnation: Incarnation) -> bytes:

@@ -28,12 +28,12 @@ from trio_raft._runtime.stalls import Stalls
 from trio_raft._server.core.command_check import CommandCheck
 from trio_raft._server.core.counts import Counts
 from trio_raft._server.core.features import MemberFeatures
-from trio_raft._server.core.fence import Fence
 from trio_raft._server.core.journal import Journal
 from trio_raft._server.core.leader_link import LeaderLinks
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.member_limits import MemberLimits
 from trio_raft._server.core.member_vocabularies import MemberVocabularies
+from trio_raft._server.core.trust import MemberTrust
 from trio_raft._settings.config import Config
 from trio_raft._types.entry import Entry, EntryKind, LogIndex, split_session_command
 from trio_raft._types.messages import ServerId
@@ -56,7 +56,7 @@ class ProposalsOwner(Protocol):
     vocabularies: MemberVocabularies
     counts: Counts
     stalls: Stalls
-    fence: Fence
+    trust: MemberTrust
 
     @property
     def is_alone(self) -> bool: ...
@@ -94,7 +94,7 @@ class Proposals:
         ticket = self.submit_if_possible(data)
         if ticket is not None:
             return ticket
-        server.fence.require_none()
+        server.trust.require_serving()
         if server.leadership is None:
             server.check_open()
             if not server.config.forwarding:
@@ -138,7 +138,7 @@ class Proposals:
         if leadership is not None:
             if self._has_no_room(leadership, kind, urgent) or leadership.waiting.has_before(urgent=urgent):
                 return None
-        elif link is None or server.fence.reason:
+        elif link is None or not server.trust.may.serve:
             return None
         if server.journal.full is not None:
             # A follower could not apply the command either.

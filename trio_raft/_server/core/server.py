@@ -49,7 +49,6 @@ from trio_raft._server.core.counts import Counts
 from trio_raft._server.core.digests import Digests
 from trio_raft._server.core.election_timer import LATE_HEARTBEATS, ElectionTimer
 from trio_raft._server.core.features import MemberFeatures
-from trio_raft._server.core.fence import Fence
 from trio_raft._server.core.follower_progress import LONGEST_STALL, Follower, new_follower
 from trio_raft._server.core.journal import Journal
 from trio_raft._server.core.late_commands import LateCommands
@@ -72,6 +71,7 @@ from trio_raft._server.core.slow_links import SlowLinks
 from trio_raft._server.core.snapshot_state import ServerSnapshots
 from trio_raft._server.core.standbys import Standbys
 from trio_raft._server.core.standing import Standing
+from trio_raft._server.core.trust import MemberTrust, trust_named
 from trio_raft._server.core.waiters import Waiters
 from trio_raft._settings.config import Config
 from trio_raft._transport.handshake import Handshake
@@ -199,7 +199,7 @@ class Server:
         self.digests = Digests()
         self.outcomes = Outcomes()
         self.mismatches = Mismatches(self.outcomes, environment.clock, events.publish)
-        self.fence = Fence(self)
+        self.trust = MemberTrust(self)
         self.rejected = RejectedEntries()
         self.counts = Counts()
         self.versions = Versions()
@@ -332,12 +332,12 @@ class Server:
         data = switch_to_format(self.common_format(leadership)) if is_founding else b""
         # In the same step, so that the no-op comes before every command and every read (paper section 8).
         leadership.no_op_index = self.append_no_op(leadership, data)
-        if self.fence.reason:
+        if not self.trust.may.lead:
             self._lead_only_to_hand_over(leadership)
 
     def compares_outcomes(self, peer: ServerId) -> bool:
         """Can this server's checksums of outcomes be compared with that member's now (V3)?"""
-        if not self.host.guards_state or self.fence.reason or self.snapshots.restore_due:
+        if not self.host.guards_state or not self.trust.may.serve or self.snapshots.restore_due:
             return False
         return self.host.checksum_scheme == 1 or not self.features.lacking(Feature.THIRD_FORMAT, [peer])
 
@@ -350,21 +350,23 @@ class Server:
         within = self.config.timeouts.replication_stall_timeout
         transfer = leadership.transfer or self.begin_transfer(None, within=within)
         transfer.leaving = "it is fenced"
-        if self.fence.is_halted:
+        if not self.trust.may.apply:
             transfer.settled_by = self.environment.clock.now()  # No result will come.
         self.jobs.end_all(transfer.leaving)
 
-    def note_fence_changed(self) -> None:
-        """This server is fenced now, or no longer."""
-        if not self.fence.reason:
+    def note_trust_changed(self) -> None:
+        """``trust.may`` has other permissions."""
+        may = self.trust.may
+        if may.give:
             self.snapshots.unpin(self.node_id)
-            return
-        # It gives no snapshot, so a follower can catch up only from its log.
-        self.snapshots.pin(self.node_id, LogIndex(0))
-        if self.leadership is not None:
+        else:
+            self.snapshots.pin(self.node_id, LogIndex(0))  # A follower can catch up only from its log.
+        if not may.lead and self.leadership is not None:
             self._lead_only_to_hand_over(self.leadership)
-        self.waiters.wake_all(self.fence.error())
+        if not may.serve:
+            self.waiters.wake_all(self.trust.error())
         self.change_lot.wake_all()
+        self.apply_lot.unpark_all()
 
     def needs_first_switch(self) -> bool:
         """Is the first switch of the version still to come, and the machine of no use before it?"""
@@ -599,6 +601,7 @@ class Server:
     def note_restored(self, index: LogIndex) -> None:
         """The state machine now holds the snapshot whose last entry is ``index``."""
         self.state.restored(index)
+        self.trust.note_restored(index)
         for link in self.links.open:
             link.note_restored(index)
         self.note_applied(index)
@@ -618,6 +621,7 @@ class Server:
             self.log_clock.follow_leader(request.log_time)
             self.features.follow_leader(request.leader, upgraded=request.upgraded)
             self.save_commit_index()
+            self.trust.of_leader = trust_named(request.trust)
             if request.gives_snapshot:
                 self.snapshots.promised_at = self.environment.clock.now()
             if self.is_behind:
@@ -629,7 +633,7 @@ class Server:
                 promise = 0.0
         clock = self.environment.clock.wall_time()
         # A switch would close the way back.
-        version = FIRST_VERSION if self.fence.reason else self.versions.code.announced
+        version = self.versions.code.announced if self.trust.may.serve else FIRST_VERSION
         span = self.outcomes.next_span(self.state.last_applied) if self.compares_outcomes(request.leader) else None
         return HeartbeatReply(
             self.state.current_term,
@@ -640,7 +644,7 @@ class Server:
             version,
             span or (),
             self.snapshots.asks_for,
-            bool(self.fence.reason),
+            not self.trust.may.lead,
             self.versions.code.scripts if self.versions.is_ahead else 0,
             self.versions.failed_at,
             self.versions.retry_at,

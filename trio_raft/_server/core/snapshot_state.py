@@ -30,7 +30,7 @@ from collections.abc import Callable, Iterable
 import attrs
 import trio
 
-from trio_raft._errors import RaftError, RaftInternalError, ReplayDiffers
+from trio_raft._errors import RaftError, RaftInternalError
 from trio_raft._rules import install_snapshot
 from trio_raft._rules.state import State
 from trio_raft._rules.tail import FREED_AT_ONCE
@@ -165,11 +165,6 @@ class ServerSnapshots:
         if 0 < self._wanted <= self._state.last_applied and not self.covers(self._wanted):
             return True
         return self.timing.has_enough(0 if self.newest is None else self.newest.size)
-
-    def ask_for_state(self, error: ReplayDiffers, *, now: float) -> None:
-        """The next replies to heartbeats ask for a snapshot in place of the replay that has failed."""
-        self.asked_for = LogIndex(error.index)
-        self.promised_at = now
 
     @property
     def are_automatic(self) -> bool:

@@ -64,7 +64,7 @@ async def follow(server: Server) -> None:
 
 
 def _could_serve(server: Server) -> bool:
-    return not server.is_behind and not server.fence.reason
+    return not server.is_behind and server.trust.may.lead
 
 
 async def _let_others_go_first(server: Server) -> None:

@@ -179,7 +179,7 @@ async def _try_successors(server: Server, leadership: Leadership, transfer: Tran
         problem = _why_not(server, leadership, successor) if successor else transfer.problem or "no other voter answers"
         if successor is None or problem:
             transfer.problem = problem
-            if transfer.to is not None or not server.fence.reason:
+            if transfer.to is not None or server.trust.may.lead:
                 return
             # It was elected only to send its log, so it waits for a successor.
             await clock.sleep(server.config.timeouts.heartbeat_interval)
@@ -300,7 +300,7 @@ def _why_not_campaign(server: Server, order: TimeoutNow) -> str:
         return "it is no voter"
     if not server.may_campaign():
         return "it is closing, it lacks file descriptors, or its disk is full or stalled"
-    if server.fence.reason:
+    if not server.trust.may.lead:
         return "it is fenced"
     if server.is_behind:
         return "it has not applied all committed entries yet"

@@ -2,5 +2,5 @@
 
 Reading order: ``apply``, ``host`` (all that differs between the kinds of machines), ``expiry``, ``hooks``,
 ``lifetime``, ``claims``, ``tenant``, ``stored_data``, ``switches``, ``machine_notes``, ``changes``, ``history``,
-``restoring``, ``hashing``, ``record``, ``replay``, ``leaders_state``, ``watchdog`` with ``call_frames``.
+``restoring``, ``hashing``, ``record``, ``replay``, ``watchdog`` with ``call_frames``.
 """

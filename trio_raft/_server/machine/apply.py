@@ -48,13 +48,13 @@ from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.rejected_entries import refuse
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.tenancy import Tenancy
+from trio_raft._server.core.trust import Refusal
 from trio_raft._server.machine.copying import Capture, machines_turn
 from trio_raft._server.machine.expiry import Expiry
 from trio_raft._server.machine.hashing import begin_capture
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
-from trio_raft._server.machine.leaders_state import wait_for_leaders_state
 from trio_raft._server.machine.lifetime import defines_digest, machine_failure
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.machine.replay import ReplayCheck
@@ -150,7 +150,7 @@ class Applier(Generic[CommandT, ResultT]):
             watchdog.defers_ctrl_c.append(self._apply_batch)
         self._apply_on_loop: Callable[[list[bytes], Term], None] = self._apply_batch
         self._choose_way(is_rejecting=False)
-        self._checks_at = LogIndex(0) if replay is None else replay.digest_index
+        self._checks_at = LogIndex(0) if replay is None else replay.next_check
         """A batch ends at this entry, and ``last_applied`` reaches it only after the replay's check.  Or 0."""
         self._checked_through = LogIndex(0) if replay is None else replay.last
         self._is_check_due = False
@@ -204,7 +204,7 @@ class Applier(Generic[CommandT, ResultT]):
         server = self._server
         applied = server.state.last_applied
         is_checked = applied >= server.start_index and not server.snapshots.restore_due
-        if not is_checked or server.fence.is_halted or self._failure is not None or self._thread_reached is None:
+        if not is_checked or not server.trust.may.apply or self._failure is not None or self._thread_reached is None:
             return None
         return max(applied, self._thread_reached)  # The task may have been cancelled during a batch.
 
@@ -223,16 +223,21 @@ class Applier(Generic[CommandT, ResultT]):
         if self._server.machine_thread is None:
             self._server.apply_now = self.apply_now
         try:
-            try:
-                await self._run()
-            except ReplayDiffers as error:
-                await wait_for_leaders_state(self._server, error)
-                await self._run()
+            while True:
+                try:
+                    await self._run()
+                except ReplayDiffers as error:
+                    if self._server.is_alone:
+                        raise
+                    self._refuse(error, can_resume=self._is_check_due)
         except (Exception, SystemExit, KeyboardInterrupt):
             self._server.has_apply_failed = True
             raise
         finally:
             self._server.apply_now = wake
+
+    def _refuse(self, error: ReplayDiffers, *, can_resume: bool) -> None:
+        self._server.trust.refuse(Refusal(error.finding, LogIndex(error.index), can_resume))
 
     @trio.lowlevel.enable_ki_protection
     def apply_now(self) -> None:
@@ -261,7 +266,7 @@ class Applier(Generic[CommandT, ResultT]):
         first = LogIndex(server.state.last_applied + 1)
         if last - first >= APPLIED_AT_ONCE or self._rest or server.snapshots.restore_due or self._switches.ahead:
             return
-        if first <= self._checked_through or first <= server.rejected.last_marked or server.fence.is_halted:
+        if first <= self._checked_through or first <= server.rejected.last_marked or not server.trust.may.apply:
             return
         if server.copies.running or self._at_mark or (self._notes is not None and self._notes.is_rewrite_due):
             return
@@ -283,9 +288,11 @@ class Applier(Generic[CommandT, ResultT]):
                 await server.apply_lot.park()
             elif snapshots.restore_due:
                 await server.journal.shortages.wait_for_descriptors(self._restore)
+            elif not server.trust.may.apply:
+                await server.apply_lot.park()
             elif self._is_check_due:
                 await self._check_replay()
-            elif server.state.last_applied >= server.applicable_index or server.fence.is_halted:
+            elif server.state.last_applied >= server.applicable_index:
                 await server.apply_lot.park()
             elif self._switches.ahead:
                 await self._switches.prepare()
@@ -327,9 +334,10 @@ class Applier(Generic[CommandT, ResultT]):
     async def _check_replay(self) -> None:
         """Raises ReplayDiffers."""
         async with machines_turn(self._server):
-            await cast("ReplayCheck", self._replay).check_state()
+            replay = cast("ReplayCheck", self._replay)
             index = self._checks_at
-            self._checks_at = LogIndex(0)
+            await replay.check(index)
+            self._checks_at = replay.next_check
             self._is_check_due = False
             self._note_applied(index)
 
@@ -382,7 +390,7 @@ class Applier(Generic[CommandT, ResultT]):
         if self._replay is not None and index > self._stored_through:
             server.outcomes.begin_after(index)
             self._replay.note_restored(index)
-            self._checks_at = self._replay.digest_index
+            self._checks_at = self._replay.next_check
             self._is_check_due = False
             self._thread_reached = index
         server.note_restored(index)
@@ -577,15 +585,25 @@ class Applier(Generic[CommandT, ResultT]):
         """Tell the callers what the thread has found, and note how far it came."""
         server = self._server
         leadership = server.leadership
-        if outcomes and isinstance(problem := outcomes[-1][1], CannotApply) and not server.is_alone:
-            del outcomes[-1]
-            server.fence.halt(problem, server.rejected.command_for(applied + len(outcomes) + 1, term))
+        if outcomes and not server.is_alone:
+            self._stop_before_last(outcomes, applied, term)
         for index, (record, outcome) in enumerate(zip(records, outcomes, strict=False), start=applied + 1):
             ticket = leadership.tickets.get(LogIndex(index)) if leadership is not None else None
             if ticket is not None and ticket.term != term:
                 raise _wrong_ticket(ticket, term)
             self._settle(ticket, LogIndex(index), term, record, *outcome)
         self._end_batch(records[: len(outcomes)])
+
+    def _stop_before_last(self, outcomes: list[_Outcome], applied: LogIndex, term: Term) -> None:
+        """A database rolls back a command that it must not apply.  A member of a cluster then goes on without it."""
+        server = self._server
+        _, problem = outcomes[-1]
+        if isinstance(problem, CannotApply):
+            del outcomes[-1]
+            server.trust.halt(problem, server.rejected.command_for(applied + len(outcomes) + 1, term))
+        elif isinstance(problem, ReplayDiffers) and self._host.notes_changes:
+            del outcomes[-1]
+            self._refuse(problem, can_resume=True)
 
     # ------------------------------------------------------------------------------------ what both loops share
 
@@ -689,8 +707,8 @@ class Applier(Generic[CommandT, ResultT]):
         error: Exception | None,
     ) -> None:
         """Give the outcome of a command to whoever waits for it.  Raises if the error ends the node."""
-        if self._server.fence.reason and not _is_failure(error):
-            error = _Refusal(OutcomeUnknown(self._server.fence.error().why))
+        if not self._server.trust.may.serve and not _is_failure(error):
+            error = _Refusal(OutcomeUnknown(self._server.trust.error().why))
         if error is not None:
             self._handle_exception(ticket, index, term, record, error)
         elif ticket is not None:

@@ -153,7 +153,7 @@ def _is_check_due(server: Server) -> bool:
         and applied > copies.index
         and applied >= server.start_index
         and server.environment.clock.now() >= copies.ended_at + pause
-        and not (copies.running or server.snapshots.restore_due or server.fence.is_halted)
+        and not (copies.running or server.snapshots.restore_due or not server.trust.may.apply)
     )
 
 

@@ -81,9 +81,13 @@ class Recorder:
     def _has_state(self) -> bool:
         server = self._server
         is_checked = server.state.last_applied >= server.start_index
-        return (
-            is_checked and server.outcomes.has_state and not server.snapshots.restore_due and not server.fence.is_halted
-        )
+        return is_checked and server.outcomes.has_state and not server.snapshots.restore_due and server.trust.may.apply
+
+    async def begin_anew(self) -> None:
+        """The operator has accepted a replay that differs from the record.  Raises StorageError and StorageFull."""
+        await self._server.environment.run_blocking(Worker.PREPARE, self._notes.replace, [])
+        self._changes_through = 0
+        self._state_at = 0
 
     async def at_close(self, index: LogIndex) -> None:
         """The machine has the state of this entry, and no task runs any more."""

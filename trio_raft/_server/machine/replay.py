@@ -1,7 +1,10 @@
 """The check of a replay: after a start, the machine must do again what it had recorded (V2, ``record.py``).
 
     up to the recorded digest      a change that differs is only remembered, and the digest decides
-    after it                       the first change that differs stops the node
+    after it                       a change that differs refuses the replay at its last entry
+    with the machine's storage     it does so at once, before more is stored
+
+A refused replay stops a node that is alone.  For a member of a cluster, see ``trust/refusal.py``.
 
 House rule: ``Server.start_index`` is the last recorded entry, and ``last_applied`` reaches no checked entry before its
 check has passed.  So nothing is read from a state that differs, and no snapshot is taken of it.
@@ -22,51 +25,67 @@ from trio_raft._values.digest_parts import changed_attributes
 class ReplayCheck:
     """Of one start."""
 
-    def __init__(self, server: Server, record: ReplayRecord, *, begins_after: LogIndex) -> None:
-        """``begins_after``: the entry of the snapshot, or of the machine's own storage."""
+    def __init__(self, server: Server, record: ReplayRecord, *, begins_after: LogIndex, is_stored: bool) -> None:
+        """``begins_after``: the entry of the snapshot, or of the machine's own storage, if that ``is_stored``."""
+        self._is_stored = is_stored
         self._server = server
         self._record = record
         self._first = LogIndex(begins_after + 1)
         _forget_invalid(server, record)
         state = record.state
         self._state = state if state is not None and state.position.index > begins_after else None
-        self.last = max(record.last.index if record.changes else LogIndex(0), self.digest_index)
+        self.last = max(record.last.index if record.changes else LogIndex(0), self._digest_index)
         """The last entry that is checked."""
+        self._passed = begins_after
         self._first_changed = 0
 
     @property
-    def digest_index(self) -> LogIndex:
-        """The entry after which ``check_state`` is due; 0 if there is none."""
+    def _digest_index(self) -> LogIndex:
         return LogIndex(0) if self._state is None else self._state.position.index
+
+    @property
+    def next_check(self) -> LogIndex:
+        """The entry after which ``check`` is due; 0 if there is none."""
+        is_due = self._passed < self.last and not self._is_stored
+        return self._digest_index or LogIndex(self.last if is_due else 0)
 
     def note_restored(self, index: LogIndex) -> None:
         """Perhaps from a leader's snapshot."""
         self._first = LogIndex(index + 1)
-        if index >= self.digest_index:
+        self._passed = index
+        self._first_changed = 0
+        if index >= self._digest_index:
             self._state = None
+
+    def accept(self) -> None:
+        """The operator has accepted whatever this replay does."""
+        self._record.forget_through(self.last)
+        self._state = None
+        self._first_changed = 0
 
     def check_change(self, index: int, change: int) -> None:
         """Runs where the machine is called.  Raises ReplayDiffers."""
         if self._record.change_at(index) in (UNKNOWN, change):
             return
-        if index > self.digest_index:
+        if self._is_stored:
             raise self._error(f"entry {index} has another outcome than before")
         self._first_changed = self._first_changed or index
 
-    async def check_state(self) -> None:
-        """The machine has reached ``digest_index``, and the caller has its turn.  Raises ReplayDiffers."""
-        recorded = self._state
-        if recorded is None:
-            return
-        server = self._server
-        digest = await hash_state(server, await capture_now(server), share=1.0)
-        difference = self._difference(recorded, digest)
+    async def check(self, index: LogIndex) -> None:
+        """The machine has reached ``next_check``, and the caller has its turn.  Raises ReplayDiffers."""
+        difference = None
+        if (recorded := self._state) is not None:
+            server = self._server
+            digest = await hash_state(server, await capture_now(server), share=1.0)
+            difference = self._difference(recorded, digest)
         first_changed = self._first_changed and f"entry {self._first_changed} has another outcome than before"
         if difference:
             raise self._error(difference + (f", and {first_changed}" if first_changed else ""))
         if difference is None and first_changed:
             raise self._error(first_changed)
         self._state = None
+        self._passed = index
+        self._first_changed = 0
 
     def _difference(self, recorded: RecordedState, digest: Digest | Exception) -> str | None:
         """In words; empty if there is none.  None if the digests cannot be compared."""
@@ -86,7 +105,7 @@ class ReplayCheck:
         term = server.state.log.term_at(max(self.last, server.state.log.base_index))
         if server.host.notes_changes:
             problem += " (the check compares statements and parameters, so a harmless rewrite of SQL can be the cause)"
-        return ReplayDiffers(server.versions.code.name, self._first, self.last, term, problem, is_alone=server.is_alone)
+        return ReplayDiffers(server.versions.code.name, self._first, self.last, term, problem)
 
 
 def _forget_invalid(server: Server, record: ReplayRecord) -> None:

@@ -86,7 +86,7 @@ class CallerReads:
     def _require_readable(self, consistency: str) -> None:
         """Raises UsualWay unless ``Node.read`` would call the function at once."""
         server = self._server
-        if server.closed or server.has_apply_failed or server.fence.reason:
+        if server.closed or server.has_apply_failed or not server.trust.may.serve:
             raise UsualWay
         if server.state.last_applied < server.start_index or server.snapshots.restore_due:
             raise UsualWay

@@ -52,7 +52,7 @@ class BegunReads:
     def are_applied(self) -> bool:
         """After ``go_on``: may they be answered from the present state?"""
         server = self._server
-        may_serve = not server.closed and not server.fence.reason
+        may_serve = not server.closed and server.trust.may.serve
         return may_serve and server.leadership is self._leadership and server.state.last_applied >= self._index
 
     async def confirm_applied(self) -> None:

@@ -54,7 +54,7 @@ class Exchange:
         snapshots = server.snapshots
         rejected = server.rejected.last_used
         can_give = snapshots.covers(rejected) or (snapshots.supported and not snapshots.has_failed)
-        return self._progress.next_index <= rejected and can_give and not server.fence.reason
+        return self._progress.next_index <= rejected and can_give and server.trust.may.give
 
     async def make_request(self, *, max_entries: int) -> AppendEntries | None:
         """The next request.  Entries that memory no longer has are read back from disk.

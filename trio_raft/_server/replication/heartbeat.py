@@ -153,6 +153,7 @@ class HeartbeatTask:
             upgraded,
             news,
             self._follower.is_promised_snapshot,
+            server.trust.told,
         )
         reply = await self._wait_for_answer(link, request, sent_at)
         if not self._leads():

@@ -26,6 +26,7 @@ from trio_raft._server.snapshots.sending import (
     release_snapshot,
     send_snapshot,
     wait_for_fresh_snapshot,
+    would_decide_tie,
 )
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused
@@ -107,8 +108,8 @@ class ReplicateTask:
     async def _send_snapshot(self) -> None:
         """Send a snapshot.  Keep the entries after the snapshot until the follower has them too (N7)."""
         exchange = self._exchange
-        if self._is_empty and exchange.prefers_fresh_snapshot and self._server.fence.is_disputed:
-            advice = "Let a member with the right state lead, and run trio-raft unfence on it"
+        if self._is_empty and exchange.prefers_fresh_snapshot and would_decide_tie(self._server):
+            advice = "Finish the upgrade, or let a member with the right state lead, and run trio-raft unfence on it"
             raise ChannelBroken(self._follower.id, f"the leader's state is in a tie with another one. {advice}")
         if self._follower.refusals:
             exchange.prefers_fresh_snapshot = False  # It may be able to read the log.

@@ -72,8 +72,8 @@ class Beats:
         # A learner may be far behind, and would answer late.
         voters = {each: at for each, at in known.addresses.items() if known.is_voter(each)}
         leader, why = server.state.leader or ServerId(""), why_no_leader(server)
-        if server.fence.reason:
-            leader, why = ServerId(""), server.fence.error().why
+        if not server.trust.may.serve:
+            leader, why = ServerId(""), server.trust.error().why
         elif leader not in ("", server.node_id):
             if server.election_timer.leader_is_silent() and not server.may_campaign():
                 # Only a campaign makes a server forget its leader.

@@ -52,6 +52,7 @@ from trio_raft._server.core.statistics import why_no_leader
 from trio_raft._server.elections.transfer import CLOSING_SHARE
 from trio_raft._server.reads.read_index import BegunReads, confirm_applied, confirm_leadership, confirm_read_index
 from trio_raft._server.requests.leader_service import carry_out
+from trio_raft._server.snapshots.sending import FRESH_SECONDS
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.calls import CallTasks
 from trio_raft._transport.channel import Channel, ChannelBroken
@@ -137,7 +138,7 @@ async def submit(
 
 async def _submit(server: Server, data: bytes, kind: EntryKind, *, urgent: bool) -> Ticket[Any]:
     while True:
-        server.fence.require_none()
+        server.trust.require_serving()
         await find_leader(server)
         if server.links.are_returning:
             await server.links.returned_lot.park()
@@ -152,7 +153,7 @@ async def _submit(server: Server, data: bytes, kind: EntryKind, *, urgent: bool)
 
 async def _offer(server: Server, data: bytes, kind: EntryKind, *, urgent: bool) -> Ticket[Any] | None:
     """Give a command to the present leader, when it has room.  None if its leadership ends first."""
-    server.fence.require_none()
+    server.trust.require_serving()
     ticket = server.proposals.submit_if_possible(data, kind, in_turn=True, urgent=urgent)
     leader = server.leadership or server.links.current
     return await leader.wait_for_room(data, kind, urgent=urgent) if ticket is None and leader is not None else ticket
@@ -238,7 +239,7 @@ async def wait_until_current(server: Server, begun: BegunReads | None = None) ->
     Raises the errors of ``find_leader``, and NotLeader if this server applies nothing for long.  Raises NoLeader if it
     is fenced.
     """
-    server.fence.require_none()
+    server.trust.require_serving()
     if begun is not None or server.leadership is not None:
         try:
             await (confirm_applied(server) if begun is None else begun.confirm_applied())
@@ -269,7 +270,7 @@ async def _is_applied(server: Server, link: LeaderLink, index: LogIndex) -> bool
     clock, timeout = server.environment.clock, server.config.timeouts.replication_stall_timeout
     # While a snapshot is restored, the state is that of no entry.
     while (applied := server.state.last_applied) < index or server.snapshots.restore_due:
-        server.fence.require_none()
+        server.trust.require_serving()
         if server.journal.full is not None:
             raise server.not_leader()
         if server.is_behind:
@@ -278,7 +279,7 @@ async def _is_applied(server: Server, link: LeaderLink, index: LogIndex) -> bool
             while server.state.last_applied == applied:
                 await server.change_lot.park()
                 server.check_open()
-                server.fence.require_none()
+                server.trust.require_serving()
                 if link is not server.links.current:
                     return False
         if stalled.cancelled_caught and not server.copies.running:
@@ -324,15 +325,15 @@ def _new_link(server: Server, leader: ServerId, channel: Channel) -> LeaderLink:
         server.features,
         channel.max_frame_body,
         server.proposals.check_leader_decodes if server.vocabularies.is_used else None,
-        partial(_awaits_snapshot, server, clock.now() + server.config.timeouts.request_timeout),
+        partial(_awaits_snapshot, server, clock.now() + 2 * FRESH_SECONDS),
     )
 
 
 def _awaits_snapshot(server: Server, until: float) -> bool:
     """May the leader be about to take a snapshot for this new member (V2)?
 
-    That would cover the commands that are sent now, and this server would never compute their results.  A large one
-    arrives after ``until``, but covers only what came before its beginning.
+    That would cover the commands that are sent now, and this server would never compute their results.  By ``until``,
+    the leader has given up on a fresh one, and sends what it has.
     """
     is_empty = not server.state.log.last_index
     return is_empty and server.host.guards_state and server.environment.clock.now() < until

@@ -1,4 +1,4 @@
 """Taking, sending and installing snapshots.
 
-Reading order: ``taking`` with ``capturing``, ``sending``, ``receiving``, ``closing``, ``setting_aside``.
+Reading order: ``taking`` with ``capturing``, ``sending``, ``receiving``, ``closing``.
 """

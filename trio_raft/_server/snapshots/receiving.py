@@ -31,11 +31,13 @@ from trio_raft._errors import IncompatibleVersion, ProtocolError, RaftError, Raf
 from trio_raft._log_text import foreign_log_text
 from trio_raft._rules import install_snapshot
 from trio_raft._rules.state import Role
+from trio_raft._rules.trust import Trust
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.peers import check_sender
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import failure_reason
 from trio_raft._server.core.snapshot_state import SnapshotTransfer
+from trio_raft._server.core.trust import trust_named
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.frames import Frame
 from trio_raft._types.entry import LogIndex, LogPosition, Term
@@ -86,6 +88,8 @@ class SnapshotInstaller:
         """The last snapshot that the machine cannot read.  It is refused without its bytes from then on."""
         self._is_readable = False
         """Has the header of the one that is being received shown that?"""
+        self._giver = Trust.TRUSTED
+        """How far the state that is being received is trusted."""
         self._install_lot = trio.lowlevel.ParkingLot()
         """Where ``run`` waits while bytes are missing."""
 
@@ -121,8 +125,7 @@ class SnapshotInstaller:
             request.last_included_index
         ):
             return await self._acknowledge_covered(request)
-        if not server.fence.may_replace_state():
-            return self._reply(SnapshotStatus.REFUSED, reason="it is fenced, and first sets its own state aside")
+        self._giver = trust_named(request.trust)
         key = _SnapshotKey(request.last_included_index, request.last_included_term, request.digest, request.total)
         if key == self._unreadable and server.versions.refused is not None:
             _, why = server.versions.refused
@@ -310,7 +313,7 @@ class SnapshotInstaller:
         return self._key is not None and self._is_covered() and not self._is_asked_for(self._key.index)
 
     def _is_asked_for(self, index: LogIndex) -> bool:
-        """Then it is kept like one of this server's own, and ``machine/leaders_state.py`` has it restored."""
+        """Then it is kept like one of this server's own, and ``trust/refusal.py`` has it restored."""
         return 0 < self._snapshots.asks_for <= index
 
     async def _install(self) -> None:
@@ -325,6 +328,8 @@ class SnapshotInstaller:
             if found not in (None, LogPosition(key.index, key.term)):
                 # The announced position was checked, not this one.  And on the disk it would count at the next start.
                 raise ProtocolError("the leader", f"it announced a snapshot up to index {key.index}, but sent {found}")
+            has_state = self._server.start_index > 0 or self._server.outcomes.has_state
+            await self._server.trust.before_taking(self._giver, key.index, has_state=has_state)
             snapshots.is_installing = True
             stored = await self._io.run(Worker.SNAPSHOT, self._check_and_finish, receiver)
             # A candidate or leader must not replace its log.  Wait until it follows, or has committed these entries.

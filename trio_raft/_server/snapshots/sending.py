@@ -25,6 +25,7 @@ import attrs
 from trio_raft._errors import SnapshotCorrupt, StorageError
 from trio_raft._rules import install_snapshot
 from trio_raft._rules.progress import NEVER
+from trio_raft._rules.trust import makes_copies
 from trio_raft._runtime.environment import Worker, random_id
 from trio_raft._server.core.follower_progress import CHUNKS_IN_FLIGHT, LONGEST_STALL, Follower, Offer
 from trio_raft._server.core.leadership import Leadership
@@ -33,7 +34,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_state import SnapshotTransfer
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._types.entry import LogIndex
-from trio_raft._types.messages import InstallSnapshot, InstallSnapshotReply, Purpose, SnapshotStatus
+from trio_raft._types.messages import Feature, InstallSnapshot, InstallSnapshotReply, Purpose, SnapshotStatus
 from trio_raft.abc import SnapshotReader
 from trio_raft.events import SnapshotFailed, SnapshotSending
 
@@ -84,14 +85,19 @@ async def send_snapshot(server: Server, leadership: Leadership, follower: Follow
 
 def may_give_state(server: Server) -> bool:
     """May this leader send its state to a follower that could also replay the log (V2)?"""
-    is_trusted = not server.fence.reason and not server.snapshots.asks_for
-    return server.host.guards_state and server.snapshots.supported and is_trusted
+    return server.host.guards_state and server.snapshots.supported and server.trust.may.give
+
+
+def would_decide_tie(server: Server) -> bool:
+    """Release 0.7.0 counts a copy like any state.  Beside it, only a member behind the log gets one."""
+    lacking = server.features.lacking(Feature.THIRD_FORMAT, server.state.configuration.members)
+    return makes_copies(server.trust.value) and bool(lacking)
 
 
 def note_request(server: Server, follower: Follower, index: LogIndex) -> None:
     """The follower asks for a snapshot that covers this entry; with 0, for none.  The log flows until there is one."""
     snapshots = server.snapshots
-    can_give = (snapshots.covers(index) or not snapshots.has_failed) and not server.fence.is_disputed
+    can_give = (snapshots.covers(index) or not snapshots.has_failed) and not would_decide_tie(server)
     follower.is_promised_snapshot = index > 0 and can_give and may_give_state(server) and not follower.refusals
     if not follower.is_promised_snapshot:
         follower.asks_for_snapshot = LogIndex(0)
@@ -124,7 +130,7 @@ async def wait_for_fresh_snapshot(server: Server, leadership: Leadership) -> boo
 
 def _require_no_fence(server: Server, follower: Follower) -> None:
     """Raises ChannelBroken."""
-    if server.fence.reason:
+    if not server.trust.may.give:
         raise ChannelBroken(follower.id, "it needs a snapshot, but the leader is fenced")
 
 
@@ -356,6 +362,7 @@ class _SnapshotSender:
             total=snapshot.size,
             offset=offset,
             data=data,
+            trust=self._server.trust.told,
         )
 
     async def _handle_reply(self, message: InstallSnapshotReply, sent_at: float) -> InstallSnapshotReply | None:

@@ -103,8 +103,8 @@ class SnapshotTaker:
         if not self._snapshots.supported:
             name = type(self._machine).__name__
             raise SnapshotUnavailable(f"{name} defines no snapshot() and restore(); define both")
-        if self._server.fence.reason:
-            raise SnapshotUnavailable(self._server.fence.error().why)
+        if not self._server.trust.may.serve:
+            raise SnapshotUnavailable(self._server.trust.error().why)
         request = _SnapshotRequest()
         self._requests.append(request)
         self._snapshots.snapshot_lot.unpark_all()
@@ -235,8 +235,8 @@ class SnapshotTaker:
                     # Nothing was applied since: the newest snapshot holds the current state.
                     snapshots.timing.count_anew()
                     return newest
-                if server.fence.is_halted:
-                    return SnapshotUnavailable(server.fence.error().why)
+                if not server.trust.may.apply:
+                    return SnapshotUnavailable(server.trust.error().why)
                 if not index:
                     return SnapshotUnavailable("no entry was applied yet")
                 meta = meta_at(server, self._machine, index)

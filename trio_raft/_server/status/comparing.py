@@ -6,21 +6,14 @@ House rules: no I/O.  A missing digest is no mismatch, and only digests of one s
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
+from trio_raft._rules.trust import Finding, Opinion, finding, permissions
 from trio_raft._server.core.digests import indexes_in, report_key
 from trio_raft._server.status.gathering import Answers
+from trio_raft._server.trust.advice import tie_of, trust_of
 from trio_raft._types.entry import LogIndex
-from trio_raft._types.messages import Problem, ServerId, StatusReply
+from trio_raft._types.messages import Problem, ServerId
 from trio_raft._values.digest_parts import totals, unpacked
 from trio_raft.events import KEEP_AND_REPLACE
-
-_SPREAD = (
-    "Let it lead: trio-raft transfer. Then take the others one at a time: stop it, move its data directory and its "
-    "database away, keep them, and start it again with the leader's code"
-)
-
-
-def is_fenced(report: StatusReply) -> bool:
-    return any(each.code == "fenced" for each in report.problems)
 
 
 def scheme_of(digest: str) -> str:
@@ -42,39 +35,38 @@ def digests_at(answers: Answers, index: LogIndex) -> dict[ServerId, str]:
     return found
 
 
-def differing_members(digests: Mapping[ServerId, str]) -> tuple[ServerId, ...]:
-    """Those whose digest is not that of most members with their scheme."""
-    votes = Counter(digests.values())
-    schemes = Counter(map(scheme_of, digests.values()))
-    return tuple(member for member, each in digests.items() if 2 * votes[each] <= schemes[scheme_of(each)])
+def differing_members(digests: Mapping[ServerId, str], answers: Answers) -> tuple[ServerId, ...]:
+    """Those whose digest is not that of most members with their scheme.  Fenced members and copies have no say."""
+    voices = [each for member, each in digests.items() if permissions(trust_of(answers.reports[member])).dispute]
+    votes = Counter(voices or digests.values())
+    schemes = Counter(map(scheme_of, votes.elements()))
+    return tuple(member for member, each in digests.items() if 0 < schemes[scheme_of(each)] >= 2 * votes[each])
 
 
-def agrees_with_quorum(answers: Answers, index: LogIndex, member: ServerId, *, any_version: bool) -> bool | None:
-    """Has the member the digest of a quorum of the voters?  None if no quorum has one that it can be compared with.
-
-    ``any_version``: do the digests of different versions of the program mean the same?
-    """
+def finding_at(answers: Answers, index: LogIndex, member: ServerId, *, any_version: bool) -> Finding:
+    """``any_version``: do the digests of different versions of the program mean the same?"""
     digests = digests_at(answers, index)
     if member not in digests:
-        return None
-    code = answers.reports[member].code_key
-    holders: dict[str, list[ServerId]] = {}
+        return Finding.NOTHING
+    opinions: dict[ServerId, Opinion] = {}
     for other, digest in digests.items():
-        is_comparable = any_version or answers.reports[other].code_key == code
+        report = answers.reports[other]
+        is_comparable = any_version or report.code_key == answers.reports[member].code_key
         if is_comparable and scheme_of(digest) == scheme_of(digests[member]):
-            holders.setdefault(digest, []).append(other)
-    return next((member in each for each in holders.values() if answers.configuration.is_quorum(each)), None)
+            opinions[other] = Opinion(trust_of(report), digest)
+    return finding(member, opinions, answers.configuration.is_quorum)
 
 
 def verdicts(
-    earlier: Mapping[ServerId, tuple[int, bool]], digests: Mapping[ServerId, str], index: int
+    earlier: Mapping[ServerId, tuple[int, bool]], answers: Answers, index: LogIndex
 ) -> dict[ServerId, tuple[int, bool]]:
     """Who has diverged after one more comparison, each with the index and whether it was a tie.
 
     A member that was not compared stays as it was.  So do those in a tie with one that a majority has found before.
     """
     found = dict(earlier)
-    differing = differing_members(digests)
+    digests = digests_at(answers, index)
+    differing = differing_members(digests, answers)
     for scheme in {*map(scheme_of, digests.values())}:
         compared = [member for member, each in digests.items() if scheme_of(each) == scheme]
         is_tie = all(member in differing for member in compared)
@@ -92,20 +84,12 @@ def diverged(answers: Answers) -> Iterator[Problem]:
     for index in sorted({index for each in answers.reports.values() for index in indexes_in(each.digests)}):
         # While some are still being computed, a tie would blame a correct member.
         if all(each.digests.get(report_key(index)) != "" for each in answers.reports.values()):
-            found = verdicts(found, digests_at(answers, index), index)
+            found = verdicts(found, answers, index)
     for member, (at, is_tie) in sorted(found.items()):
-        text = f"its state differs from the others' at log index {at}"
-        remedy = KEEP_AND_REPLACE
         if is_tie:
-            text = f"the states differ at log index {at}, and no majority says which is right"
-            remedy = (
-                "Delete nothing before you know which state is right. Start all members, then run trio-raft verify. "
-                f"If the tie stays, run trio-raft unfence on a right member. {_SPREAD}"
-            )
-        report = answers.reports[member]
-        if report.code_key and not report.fences_itself and not is_fenced(report):
-            remedy = f"The operator has chosen this member's state. {_SPREAD}"
-        yield Problem("diverged", member, text, remedy)
+            yield tie_of(member, at)
+        else:
+            yield Problem("diverged", member, f"its state differs from the others' at log index {at}", KEEP_AND_REPLACE)
 
 
 def what_differs(answers: Answers, member: ServerId) -> str:

@@ -15,6 +15,7 @@ from trio_raft._server.status.figures import problems_of
 from trio_raft._server.status.gathering import Answers
 from trio_raft._server.status.refusals import refusals_of_own, remedy_for_refusal
 from trio_raft._server.status.reporting import QUARANTINED
+from trio_raft._server.trust.advice import Advisor
 from trio_raft._transport.channel import ConnectionRefused
 from trio_raft._transport.names import is_unknown
 from trio_raft._types.figure import Figure
@@ -44,9 +45,12 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
     working = {each.id for each in members if each.role != "unreachable"}
     working -= {member for member, report in answers.reports.items() if not report.votes}
     has_quorum = _spare(answers, working) >= 0
-    is_available = leader is not None and (has_quorum or led is None)
+    advisor = Advisor(answers.reports, answers.configuration, frozenset(working))
+    problems = [advisor.completed(each) for each in problems]
+    standstill = advisor.standstill()
+    is_available = leader is not None and (has_quorum or led is None) and standstill is None
     if not is_available:
-        problems.insert(0, _outage(server, answers, working, has_quorum=has_quorum))
+        problems.insert(0, standstill or _outage(server, answers, working, has_quorum=has_quorum))
     problems += refusals_of_own(server, answers, is_available=is_available)
     # These could vote, but do not help this leader to commit.
     working -= {each.member for each in problems if each.code == "replication_stalled"}

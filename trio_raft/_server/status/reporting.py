@@ -12,6 +12,7 @@ import attrs
 
 from trio_raft import events
 from trio_raft._errors import NO_INCARNATION, is_about_descriptors, one_line, shown_id
+from trio_raft._rules.trust import Trust
 from trio_raft._runtime.environment import Worker, date_of, unix_time
 from trio_raft._server.core.digests import Digest, report_key
 from trio_raft._server.core.follower_progress import Follower
@@ -20,6 +21,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import Statistics, take_statistics, why_no_leader
 from trio_raft._server.status.figures import Figures
 from trio_raft._server.switch_trial import TRIAL
+from trio_raft._server.trust.advice import problems_of_trust
 from trio_raft._transport.chain import Validity
 from trio_raft._transport.channel import Channel, expect
 from trio_raft._transport.client_list import send_list
@@ -104,16 +106,19 @@ class Reporter:
         server = self.server
         state = self.server.state
         clock = self.server.environment.clock
+        trust = server.trust
+        guards = server.host.guards_state
         used = 0
         free = None
         if self.measure_disk is not None:
             # In the worker whose delay does least harm, because a hung disk would keep it.
             with clock.move_on_after(DISK_SECONDS), suppress(OSError, RuntimeError):  # No thread can start.
                 used, free = await server.environment.run_blocking(Worker.CERTIFICATES, self.measure_disk)
-        figures = await self.figures.fresh() if self.figures and not server.fence.reason else ()
+        figures = await self.figures.fresh() if self.figures and server.trust.may.serve else ()
         followers = self._followers()
         digests = self._digests()
-        found = [*self._fence(), *self._disk(used, free), *self._membership(), *self._certificate(), *self._leading()]
+        found = [*problems_of_trust(server.node_id, trust), *self._disk(used, free), *self._membership()]
+        found += [*self._certificate(), *self._leading()]
         found += [*self._machine(), *self._stalled_machine(), *self._slow_links(), *self._mismatches()]
         found = [*sorted(found, key=lambda each: not each.degrades), *self._joiners()]
         reply = StatusReply(
@@ -132,8 +137,11 @@ class Reporter:
             has_digests=self.has_digests,
             digests={key: each.text if each else "" for key, each in digests.items()},
             digest_parts={key: parts for key, each in digests.items() if each and (parts := each.reported_parts)},
-            fences_itself=server.host.guards_state and not (server.fence.is_overruled or server.fence.is_set_aside),
-            code_key=server.host.code_key if server.host.guards_state else 0,
+            fences_itself=guards and trust.value not in (Trust.CHOSEN, Trust.REPLACED),
+            trust=trust.value.value if guards else "",
+            condition=trust.condition.value if guards else "",
+            log_base=state.log.base_index,
+            code_key=server.host.code_key if guards else 0,
             python_version=platform.python_version(),
             sqlite_version=server.host.sqlite_version,
             scripts=server.versions.code.scripts,
@@ -171,11 +179,6 @@ class Reporter:
 
     def _own(self, code: str, text: str, remedy: str, *, degrades: bool = True) -> Problem:
         return Problem(code, self.server.node_id, text, remedy, degrades)
-
-    def _fence(self) -> Iterator[Problem]:
-        fence = self.server.fence
-        if fence.reason:
-            yield self._own("fenced", f"it is fenced, and serves nothing: {fence.reason}", fence.remedy)
 
     def _mismatches(self) -> Iterator[Problem]:
         """Those that this server has found as the leader."""

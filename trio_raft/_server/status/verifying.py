@@ -1,7 +1,7 @@
 """Finding replicas that have diverged: all members hash their state at one mark in the log (``core/digests.py``).
 
 The leader compares the digests now and then, and at once if outcomes differ.  Any member does when its program asks.
-A member whose machine guards its state compares its own at every mark, and fences itself (``core/fence.py``).
+A member whose machine guards its state compares its own at every mark, and fences itself (``core/trust.py``).
 
 House rule: a missing digest is no mismatch.  Equal states never raise an alarm (V1).
 """
@@ -16,19 +16,20 @@ import trio
 from trio_raft._calls.leader_calls import MarkForDigest
 from trio_raft._errors import RaftError
 from trio_raft._log_text import foreign_log_text
+from trio_raft._rules.trust import Finding, after_comparison, permissions
 from trio_raft._server.core.digests import indexes_in, report_key
 from trio_raft._server.machine.copying import check_saveable, report_unsaveable
 from trio_raft._server.machine.hashing import hash_state
 from trio_raft._server.requests.forwarding import ask_leader
 from trio_raft._server.status.comparing import (
-    agrees_with_quorum,
     differing_members,
     digests_at,
-    is_fenced,
+    finding_at,
     scheme_of,
     verdicts,
 )
 from trio_raft._server.status.gathering import Answers, Gatherer
+from trio_raft._server.trust.advice import trust_of
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
 from trio_raft._types.status import Verification
@@ -98,7 +99,7 @@ class Verifier:
         verification = self._compare(answers, index)
         timeouts = self._server.config.timeouts
         with self._clock.move_on_after(FENCING_TIMEOUTS * timeouts.heartbeat_timeout):
-            while any(self._is_fence_due(answers, member, index) for member in answers.reports):
+            while any(self._is_about_to_conclude(answers, member, index) for member in answers.reports):
                 await self._clock.sleep(timeouts.heartbeat_interval)
                 answers = await self._gather_patiently()
         return verification
@@ -135,7 +136,7 @@ class Verifier:
     def _compare(self, answers: Answers, index: LogIndex) -> Verification:
         server, digests = self._server, digests_at(answers, index)
         members, known = answers.members, server.digests.diverged
-        found = {member: each for member, each in verdicts(known, digests, index).items() if member in members}
+        found = {member: each for member, each in verdicts(known, answers, index).items() if member in members}
         for member, (_, is_tie) in sorted(found.items()):
             if member not in known or known[member][1] != is_tie:
                 server.events.publish(ReplicaDiverged(member, index, is_tie))
@@ -144,7 +145,7 @@ class Verifier:
         missing = tuple(member for member in members if member not in compared)
         reported = (each for _, report in sorted(answers.reports.items()) for each in report.problems)
         problems = tuple(each for each in reported if each.code in ("snapshot_failed", "digest_failed"))
-        return Verification(index, digests, differing_members(digests), missing, problems)
+        return Verification(index, digests, differing_members(digests, answers), missing, problems)
 
     async def _verify_now_and_then(self) -> None:
         server, last = self._server, Verification(LogIndex(0), {}, (), ())
@@ -177,7 +178,7 @@ class Verifier:
             with suppress(RaftError, ValueError, trio.ClosedResourceError):
                 await self.verify()
 
-    # ------------------------------------------------------------------------------------ the fence
+    # ---------------------------------------------------------------------------------------- trust
 
     async def _judge_own_digests(self) -> None:
         """Each member asks the others itself.  So no verdict gets lost with a leader, and a leader is judged too."""
@@ -195,18 +196,21 @@ class Verifier:
             own = digests.get(server.node_id, "")
             are_equal = {member: each == own for member, each in digests.items() if scheme_of(each) == scheme_of(own)}
             server.mismatches.note_compared(are_equal, index)
-            agrees = self._agrees(answers, server.node_id, index)
-            server.fence.is_in_tie = agrees is None and bool(own) and not all(are_equal.values())
-            if agrees is not None:
-                await (server.fence.note_equal if agrees else server.fence.note_different)(index)
+            found = self._finding(answers, server.node_id, index)
+            if await server.trust.conclude(found, index) and found is Finding.LIKE_CHOSEN:
+                server.mismatches.ask_for_comparison()  # This member counts now, and may complete a majority.
 
-    def _agrees(self, answers: Answers, member: ServerId, index: LogIndex) -> bool | None:
-        return agrees_with_quorum(answers, index, member, any_version=self._server.host.has_digest_of_all_versions)
+    def _finding(self, answers: Answers, member: ServerId, index: LogIndex) -> Finding:
+        return finding_at(answers, index, member, any_version=self._server.host.has_digest_of_all_versions)
 
-    def _is_fence_due(self, answers: Answers, member: ServerId, index: LogIndex) -> bool:
-        """Is this member about to raise or to lift its fence?"""
+    def _is_about_to_conclude(self, answers: Answers, member: ServerId, index: LogIndex) -> bool:
+        """Will this comparison change the member's trust?  Release 0.7.0 shows only whether it is fenced."""
         report = answers.reports[member]
-        return report.fences_itself and self._agrees(answers, member, index) == is_fenced(report)
+        before = trust_of(report)
+        after = after_comparison(before, self._finding(answers, member, index))
+        if report.trust:
+            return after is not before
+        return report.fences_itself and permissions(after).serve != permissions(before).serve
 
 
 def _with_usual_version(digests: Mapping[ServerId, str]) -> list[ServerId]:

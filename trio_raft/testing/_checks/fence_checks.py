@@ -1,6 +1,6 @@
 """Checks of the fence: a fenced member serves nothing from its state, also after a restart (V4).
 
-House rule: a member is fenced from its event ``Fenced`` until its event ``FenceLifted``, whatever its ``Fence`` says.
+House rule: a member is fenced from its event ``Fenced`` until its event ``FenceLifted``, whatever its trust says.
 """
 
 from collections.abc import Awaitable, Callable
@@ -8,6 +8,7 @@ from typing import Any
 
 from trio_raft._calls.tickets import Ticket
 from trio_raft._errors import Rejected
+from trio_raft._rules.trust import Condition, permissions
 from trio_raft._types.messages import InstallSnapshot
 from trio_raft.events import Event, Fenced, FenceLifted
 from trio_raft.testing._checks.observed_server import LifeChecks, ObservedLife
@@ -34,7 +35,7 @@ class FenceChecks(LifeChecks):
             self._waiting = []
         elif isinstance(event, Fenced):
             self._is_fenced = True
-            self._observed.has_saved_fence |= not self._server.fence.is_halted
+            self._observed.has_saved_fence |= not permissions(self._server.trust.value).serve
             self._waiting = self._life.waiting_tickets()
             if not self._life.explained(event):
                 self._fail(
@@ -45,12 +46,12 @@ class FenceChecks(LifeChecks):
                 )
 
     def _probable_cause(self, event: Fenced) -> str:
-        if self._server.fence.is_halted:
+        if self._server.trust.condition is Condition.HALTED:
             return event.remedy
         return "Probably a command is not deterministic, or a deploy has changed one without asking entry.version"
 
     def after_start(self) -> None:
-        if self._is_fenced and not self._server.fence.reason:
+        if self._is_fenced and self._server.trust.may.serve:
             self._fail("A fence survives a restart (V4)", expected="the fence that it has announced", seen="no fence")
 
     def after_submit(self, ticket: Ticket[object] | None, *_: Any, **__: Any) -> None:

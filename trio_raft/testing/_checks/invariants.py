@@ -437,7 +437,7 @@ def attach(life: ObservedLife) -> MachineChecks:
     _after(life, events, "publish", life.after_publish)
     if server.host.guards_state:
         _after(life, server.host, "reach", snapshot.after_reach)
-        _after(life, snapshots, "ask_for_state", snapshot.after_ask_for_state)
+        _after(life, server.trust, "refuse", snapshot.after_refuse)
         _after(life, events, "publish", fence.after_publish)
         _after(life, server.proposals, "submit_if_possible", fence.after_submit)
         _after(life, server, "note_applied", fence.after_note_applied)

@@ -14,7 +14,7 @@ from typing import Any, cast
 
 import attrs
 
-from trio_raft._errors import ReplayDiffers
+from trio_raft._server.core.trust import Refusal
 from trio_raft.abc import LogPosition, SavedState, StateMachine, StoredSnapshot
 from trio_raft.events import SnapshotIgnored
 from trio_raft.testing._checks.ground_truth import CapturedState, Slot
@@ -217,15 +217,15 @@ class SnapshotChecks(LifeChecks):
                 advice=f"Probably apply() is not deterministic: it uses random numbers or a clock. {TEST_ALONE}",
             )
 
-    def after_ask_for_state(self, _: None, error: ReplayDiffers, **__: object) -> None:
+    def after_refuse(self, _: None, refusal: Refusal) -> None:
         """The member would mend itself with the leader's state, and so hide the mistake from the test."""
         self._has_wrong_state = True
-        self._note("asks for the leader's state")
+        self._note("refuses its replay")
         if not self._life.may_differ:
             self._fail(
                 "A replay reaches the state that the member had before (V2)",
                 expected="the same outcomes and the same state",
-                seen=error.finding,
+                seen=refusal.finding,
                 advice=IF_INTENDED,
             )
 

@@ -1,0 +1,192 @@
+"""What a member may do with a state that is in doubt (V4 to V6).  The paper assumes that no state ever is.
+
+A program can be wrong: its command reads a clock, or a deploy changes what an old command did.  Then members differ,
+although their logs agree.  Each member has one durable value, its ``Trust``, which three things change:
+
+    a comparison of digests         ``finding``, and ``after_comparison``
+    a snapshot from the leader      ``after_taking``
+    the operator                    ``after_unfence``
+
+Its ``Condition`` says whether it can apply entries at the moment.  That is not saved, so no restart lifts a fence.
+``permissions`` is the table that turns the two into what the member may do.
+
+Trust never decides who votes or stores entries.  A member in any doubt does both, and takes the leader's snapshot when
+it is behind the log.  So doubt costs the cluster no quorum.
+
+A member that differs from a majority is fenced, but nothing repairs it by itself, because the majority can be the wrong
+side.  Where there is no majority, all sides go on serving, and the leader gives its state to those who need one.  Such
+a copy counts for nothing: otherwise a lost disk would decide which side is right.
+"""
+
+import enum
+from collections.abc import Callable, Container, Mapping
+from typing import NamedTuple
+
+from trio_raft._types.messages import ServerId
+
+
+class Trust(enum.Enum):
+    """How far a member's state is trusted.  The values are stored, and sent to other members."""
+
+    TRUSTED = "trusted"
+    """No difference is known."""
+    CHOSEN = "chosen"
+    """The operator has said that it is right.  No majority fences it before one has had the same state."""
+    DISPUTED = "disputed"
+    """Another member has differed from it, and no majority has said which is right."""
+    COPY = "copy"
+    """It has taken a leader's state while that state, or its own, was in doubt."""
+    WRONG = "wrong"
+    """A majority has had another state."""
+    REPLACED = "replaced"
+    """It is fenced, and its state is a leader's.  So an equal comparison says nothing about its code."""
+
+
+class Condition(enum.Enum):
+    """Whether a member can apply entries at the moment."""
+
+    ABLE = "able"
+    WAITING = "waiting"
+    """Its replay has differed from its record, and the leader's state may still come.  Calls wait for that."""
+    REFUSED = "refused"
+    """Its replay has differed, and no state has come."""
+    HALTED = "halted"
+    """Its code cannot apply the next entry."""
+
+
+class Permissions(NamedTuple):
+    """One row of the table."""
+
+    serve: bool
+    """May it accept reads and commands?  Otherwise it is *fenced*."""
+    lead: bool
+    """Otherwise it campaigns last, and leads only to send its log and hand over."""
+    give: bool
+    """May it send a snapshot?"""
+    take: bool
+    """May a trusted leader's state replace its own at once?  Otherwise it first keeps its own in a file."""
+    vouch: bool
+    """Does its digest count towards a majority?"""
+    dispute: bool
+    """Does its digest make a tie?"""
+    apply: bool = True
+
+
+# fmt: off
+TABLE = {
+    Trust.TRUSTED:  Permissions(serve=True,  lead=True,  give=True,  take=True,  vouch=True,  dispute=True),
+    Trust.CHOSEN:   Permissions(serve=True,  lead=True,  give=True,  take=False, vouch=True,  dispute=True),
+    Trust.DISPUTED: Permissions(serve=True,  lead=True,  give=True,  take=False, vouch=True,  dispute=True),
+    Trust.COPY:     Permissions(serve=True,  lead=True,  give=True,  take=True,  vouch=False, dispute=False),
+    Trust.WRONG:    Permissions(serve=False, lead=False, give=False, take=False, vouch=True,  dispute=False),
+    Trust.REPLACED: Permissions(serve=False, lead=False, give=False, take=True,  vouch=False, dispute=False),
+}
+# fmt: on
+
+_ORIGINALS = (Trust.TRUSTED, Trust.CHOSEN)
+"""A member that takes such a state may be trusted."""
+
+
+def permissions(trust: Trust, condition: Condition = Condition.ABLE) -> Permissions:
+    row = TABLE[trust]
+    if condition is Condition.ABLE:
+        return row
+    return row._replace(serve=row.serve and condition is Condition.WAITING, lead=False, give=False, apply=False)
+
+
+# ------------------------------------------------------------------------------------------ comparisons
+
+
+class Opinion(NamedTuple):
+    """What one member says about the state after one entry."""
+
+    trust: Trust
+    digest: str
+
+
+class Finding(enum.Enum):
+    """What a comparison says about one member."""
+
+    MAJORITY = enum.auto()
+    """A quorum of the voters has its digest."""
+    MINORITY = enum.auto()
+    """A quorum has another one."""
+    LIKE_CHOSEN = enum.auto()
+    """No digest has a quorum, but a chosen member has this one."""
+    TIE = enum.auto()
+    NOTHING = enum.auto()
+    """Too few have answered, and none of them contradicts it."""
+
+
+_AFTER_COMPARISON = {
+    (Trust.TRUSTED, Finding.MINORITY): Trust.WRONG,
+    (Trust.TRUSTED, Finding.TIE): Trust.DISPUTED,
+    (Trust.CHOSEN, Finding.MAJORITY): Trust.TRUSTED,
+    (Trust.DISPUTED, Finding.MAJORITY): Trust.TRUSTED,
+    (Trust.DISPUTED, Finding.MINORITY): Trust.WRONG,
+    (Trust.DISPUTED, Finding.LIKE_CHOSEN): Trust.TRUSTED,
+    (Trust.COPY, Finding.MAJORITY): Trust.TRUSTED,
+    (Trust.COPY, Finding.MINORITY): Trust.REPLACED,
+    (Trust.COPY, Finding.LIKE_CHOSEN): Trust.TRUSTED,
+    (Trust.WRONG, Finding.MAJORITY): Trust.TRUSTED,
+}
+
+
+def finding(
+    member: ServerId, opinions: Mapping[ServerId, Opinion], is_quorum: Callable[[Container[ServerId]], bool]
+) -> Finding:
+    """``opinions``: the member's own, and all that can be compared with it."""
+    own = opinions[member].digest
+    for digest in {each.digest for each in opinions.values()}:
+        holders = [other for other, each in opinions.items() if each.digest == digest and TABLE[each.trust].vouch]
+        if is_quorum(holders):
+            return Finding.MAJORITY if digest == own else Finding.MINORITY
+    if Opinion(Trust.CHOSEN, own) in opinions.values():
+        return Finding.LIKE_CHOSEN
+    if any(each.digest != own and TABLE[each.trust].dispute for each in opinions.values()):
+        return Finding.TIE
+    return Finding.NOTHING
+
+
+def after_comparison(trust: Trust, found: Finding) -> Trust:
+    return _AFTER_COMPARISON.get((trust, found), trust)
+
+
+# ------------------------------------------------------------------------------------------ the leader's state
+
+
+def makes_copies(giver: Trust) -> bool:
+    """Does a member that takes this state count for nothing?"""
+    return giver not in _ORIGINALS
+
+
+def must_keep(own: Trust, giver: Trust) -> bool:
+    """May this member's state be the only right one?  A trusted one may, if it has missed the leader's dispute."""
+    return not TABLE[own].take or (own is Trust.TRUSTED and giver is not Trust.TRUSTED)
+
+
+def may_ask(own: Trust, giver: Trust) -> bool:
+    """May a member whose replay has differed take the leader's state, although it has the log?
+
+    Its own state is gone from memory, and only the earlier code can compute it again from that log.
+    """
+    if own in (Trust.TRUSTED, Trust.DISPUTED):
+        return giver in _ORIGINALS
+    return TABLE[own].take
+
+
+def after_taking(own: Trust, giver: Trust) -> Trust:
+    """A new member has nothing against it, so it takes a state like a trusted one."""
+    if not TABLE[own].serve:
+        return Trust.REPLACED
+    if giver is Trust.CHOSEN or own is giver is Trust.TRUSTED:
+        return Trust.TRUSTED
+    return Trust.COPY
+
+
+# ------------------------------------------------------------------------------------------ the operator
+
+
+def after_unfence(trust: Trust, condition: Condition) -> Trust:
+    """Not for a halted member.  A member in no doubt stays as it is."""
+    return trust if trust is Trust.TRUSTED and condition is Condition.ABLE else Trust.CHOSEN

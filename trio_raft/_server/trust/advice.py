@@ -1,0 +1,140 @@
+"""The steps that ``status`` gives for states in doubt.  A member knows only its own, so these need all reports.
+
+House rules: no I/O.  The cheapest step comes first, and none may cost the cluster its quorum.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+
+import attrs
+
+from trio_raft._rules.trust import Condition, Trust, permissions
+from trio_raft._server.core.trust import MemberTrust, trust_named
+from trio_raft._types.configuration import Configuration
+from trio_raft._types.messages import Problem, ServerId, StatusReply
+
+_MOVE_AWAY = (
+    "move its data directory and its database away, keep them, and start it again with the leader's code, Python and "
+    "SQLite"
+)
+
+
+def is_fenced(report: StatusReply) -> bool:
+    return any(each.code == "fenced" for each in report.problems)
+
+
+def trust_of(report: StatusReply) -> Trust:
+    if report.trust or not report.code_key:
+        return trust_named(report.trust)
+    # Release 0.7.0.
+    if is_fenced(report):
+        return Trust.WRONG if report.fences_itself else Trust.REPLACED
+    return Trust.TRUSTED if report.fences_itself else Trust.CHOSEN
+
+
+def tie_of(member: ServerId, index: int) -> Problem:
+    text = f"the states differ at log index {index}, and no majority says which is right"
+    remedy = (
+        "Delete nothing before you know which state is right. Stop any deploy, and go back to the earlier code. Start "
+        "all members, then run trio-raft verify"
+    )
+    return Problem("diverged", member, text, remedy)
+
+
+def problems_of_trust(member: ServerId, trust: MemberTrust) -> Iterator[Problem]:
+    """What a member reports of itself.  A tie stays a problem when the digests that have shown it are gone."""
+    if not trust.may.serve:
+        fence = trust.fence()
+        yield Problem("fenced", member, f"it is fenced, and serves nothing: {fence.reason}", fence.remedy)
+    if trust.value is Trust.DISPUTED:
+        yield tie_of(member, trust.since)
+    elif trust.value is Trust.COPY:
+        text = f"it has taken the leader's state at log index {trust.since} during a tie, so it counts for neither side"
+        yield attrs.evolve(tie_of(member, trust.since), text=text)
+
+
+@attrs.frozen
+class Advisor:
+    """Gives the steps for one round of reports."""
+
+    _reports: Mapping[ServerId, StatusReply]
+    _configuration: Configuration
+    _working: Collection[ServerId]
+    """The members that run, and can vote and store entries."""
+
+    @property
+    def _voters(self) -> list[ServerId]:
+        """The working ones."""
+        return sorted(each for each in self._working if self._configuration.is_voter(each))
+
+    @property
+    def _fenced(self) -> dict[ServerId, StatusReply]:
+        reports = self._reports
+        return {each: reports[each] for each in self._voters if each in reports and is_fenced(reports[each])}
+
+    def possible_leaders(self) -> list[ServerId]:
+        """The working voters that may serve, and can get all entries."""
+        return [each for each in self._voters if each not in self._fenced and self._is_within_reach(each)]
+
+    def _is_within_reach(self, member: ServerId) -> bool:
+        """A fenced member with the longest log wins each election.  It can send its entries, but no snapshot."""
+        report = self._reports.get(member)
+        others = [self._reports[each] for each in self._voters if each in self._reports and each not in self._fenced]
+        longest = max([*others, *self._fenced.values()], key=lambda each: each.commit_index, default=None)
+        return report is None or longest is None or not is_fenced(longest) or report.commit_index >= longest.log_base
+
+    def standstill(self) -> Problem | None:
+        """Present if a quorum works, but no member of it can lead and serve."""
+        fenced = self._fenced
+        if not fenced or self.possible_leaders() or not self._configuration.is_quorum(self._voters):
+            return None
+        text = f"no voter can lead: {', '.join(fenced)} may not serve, and no other one has the log"
+        able = [each for each in fenced if fenced[each].condition != Condition.HALTED.value]
+        able = [each for each in able if self._is_within_reach(each)]
+        if not able:
+            return Problem("no_leader", ServerId(""), text, f"Follow the remedy for {next(iter(fenced))}")
+        first = min(able, key=lambda each: not permissions(trust_of(fenced[each])).serve)
+        remedy = (
+            f"If a deploy has caused this, go back to the earlier code. Otherwise choose the state that is right, of "
+            f"{', '.join(able)}. For that of {first}, run this on {first}: trio-raft unfence"
+        )
+        return Problem("no_leader", ServerId(""), text, remedy)
+
+    def completed(self, problem: Problem) -> Problem:
+        """With the steps that depend on the other members."""
+        if problem.code not in ("fenced", "diverged") or problem.member not in self._reports:
+            return problem
+        member = problem.member
+        report = self._reports[member]
+        if problem.code == "diverged" and trust_of(report) is Trust.CHOSEN:
+            return attrs.evolve(problem, remedy=self._for_chosen(member))
+        steps = [problem.remedy] if problem.code == "fenced" else self._for_difference(problem)
+        if not self._can_spare(member) and self.possible_leaders():
+            steps.insert(0, self._keep_running(member))
+        elif report.condition != Condition.HALTED.value and set(self.possible_leaders()) - {member}:
+            steps.append(f"If it is wrong, and a right member leads: stop it, {_MOVE_AWAY}. Take one member at a time")
+        return attrs.evolve(problem, remedy=". ".join(steps))
+
+    def _for_difference(self, problem: Problem) -> list[str]:
+        chosen = [member for member, each in sorted(self._reports.items()) if trust_of(each) is Trust.CHOSEN]
+        if chosen:
+            return [f"The operator has chosen the state of {chosen[0]}. Let that member lead: trio-raft transfer"]
+        in_doubt = [Trust.DISPUTED, Trust.COPY]
+        sides = [member for member, each in sorted(self._reports.items()) if trust_of(each) in in_doubt]
+        if problem.member not in sides:
+            return [problem.remedy]
+        return [problem.remedy, f"If the tie stays, run trio-raft unfence on the right one of {', '.join(sides)}"]
+
+    def _for_chosen(self, member: ServerId) -> str:
+        remedy = "The operator has chosen this member's state. Let it lead: trio-raft transfer"
+        needed = [each for each in self._voters if each != member and not self._can_spare(each)]
+        if needed:
+            return f"{remedy}. {self._keep_running(needed[0])}"
+        return f"{remedy}. Then take the others one at a time: stop it, {_MOVE_AWAY}"
+
+    def _can_spare(self, member: ServerId) -> bool:
+        return self._configuration.is_quorum([each for each in self._voters if each != member])
+
+    def _keep_running(self, member: ServerId) -> str:
+        missing = sorted(set(self._configuration.voters) - set(self._voters))
+        step = f"bring back {', '.join(missing)}" if missing else "add a voter: trio-raft member add"
+        return f"The quorum needs {member}, so keep it running with its data, and first {step}"
