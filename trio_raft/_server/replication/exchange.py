@@ -5,7 +5,7 @@ from trio_raft._rules.append_entries import ReadFromStore, ReplyOutcome
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
-from trio_raft._server.snapshots.sending import forget_older_offer, may_give_state
+from trio_raft._server.snapshots.sending import forget_older_offer, gives_fresh_state
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._types.entry import Entry, LogIndex
 from trio_raft._types.messages import AppendEntries, AppendEntriesReply
@@ -29,7 +29,7 @@ class Exchange:
         self.oversized = LogIndex(0)
         """The last entry that was too large for the follower."""
         is_founder = server.standing.bootstrap.incarnations.get(follower.id) == follower.incarnation
-        self.prefers_fresh_snapshot = may_give_state(server) and server.snapshots.are_automatic and not is_founder
+        self.prefers_fresh_snapshot = gives_fresh_state(server) and server.snapshots.are_automatic and not is_founder
         """If the follower is empty, its code shall not run the old commands (V2).  False once that has failed."""
 
     def leads(self) -> bool:

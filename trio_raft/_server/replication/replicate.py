@@ -108,13 +108,10 @@ class ReplicateTask:
     async def _send_snapshot(self) -> None:
         """Send a snapshot.  Keep the entries after the snapshot until the follower has them too (N7)."""
         exchange = self._exchange
-        if self._is_empty and exchange.prefers_fresh_snapshot and would_decide_tie(self._server):
-            advice = "Finish the upgrade, or let a member with the right state lead, and run trio-raft unfence on it"
-            raise ChannelBroken(self._follower.id, f"the leader's state is in a tie with another one. {advice}")
         if self._follower.refusals:
             exchange.prefers_fresh_snapshot = False  # It may be able to read the log.
-        elif exchange.prefers_fresh_snapshot and self._is_empty and self._follower.offer is None:
-            exchange.prefers_fresh_snapshot = await wait_for_fresh_snapshot(self._server, self._leadership)
+        elif exchange.prefers_fresh_snapshot and self._is_empty:
+            exchange.prefers_fresh_snapshot = await self._can_give_fresh_snapshot()
         while exchange.leads() and exchange.spares_rejected_entry():
             rejected = self._server.rejected.last_used
             forget_older_offer(self._server, self._follower, rejected)
@@ -127,6 +124,19 @@ class ReplicateTask:
             await send_snapshot(self._server, self._leadership, self._follower)
             self._follower.asks_for_snapshot = LogIndex(0)
             exchange.pinned_until = self._server.state.log.last_index
+
+    async def _can_give_fresh_snapshot(self) -> bool:
+        """False if none can come, so that the empty follower must replay the log.  Raises ChannelBroken to wait."""
+        server = self._server
+        if not server.trust.may.give:
+            others = [each for each in self._leadership.followers.values() if each.progress.next_index > 1]
+            if any(server.state.configuration.is_voter(each.id) and not each.is_fenced for each in others):
+                raise ChannelBroken(self._follower.id, "the leader is fenced, so its successor gives the state")
+            return False
+        if would_decide_tie(server):
+            advice = "Finish the upgrade, or let a member with the right state lead, and run trio-raft unfence on it"
+            raise ChannelBroken(self._follower.id, f"the leader's state is in a tie with another one. {advice}")
+        return self._follower.offer is not None or await wait_for_fresh_snapshot(server, self._leadership)
 
     @property
     def _is_empty(self) -> bool:

@@ -83,9 +83,9 @@ async def send_snapshot(server: Server, leadership: Leadership, follower: Follow
         follower.progress.become_probe()
 
 
-def may_give_state(server: Server) -> bool:
-    """May this leader send its state to a follower that could also replay the log (V2)?"""
-    return server.host.guards_state and server.snapshots.supported and server.trust.may.give
+def gives_fresh_state(server: Server) -> bool:
+    """Does a leader send its state to a follower that could also replay the log (V2)?"""
+    return server.host.guards_state and server.snapshots.supported
 
 
 def would_decide_tie(server: Server) -> bool:
@@ -98,7 +98,8 @@ def note_request(server: Server, follower: Follower, index: LogIndex) -> None:
     """The follower asks for a snapshot that covers this entry; with 0, for none.  The log flows until there is one."""
     snapshots = server.snapshots
     can_give = (snapshots.covers(index) or not snapshots.has_failed) and not would_decide_tie(server)
-    follower.is_promised_snapshot = index > 0 and can_give and may_give_state(server) and not follower.refusals
+    may_give = gives_fresh_state(server) and server.trust.may.give
+    follower.is_promised_snapshot = index > 0 and can_give and may_give and not follower.refusals
     if not follower.is_promised_snapshot:
         follower.asks_for_snapshot = LogIndex(0)
     elif not snapshots.covers(index):
