@@ -9,6 +9,7 @@ import trio
 from tests.simulation.deploys import ShortFaults
 from tests.simulation.hotels import hotel
 from trio_raft import IncarnationRefused, NoLeader, RaftError, Rejected, Snapshots, Timeouts
+from trio_raft._rules.trust import Trust
 from trio_raft.events import Fenced, FenceLifted, OutcomesDiffer, ReplicaDiverged
 from trio_raft.testing import Cluster, ClusterSettings, _cluster, _final_check
 from trio_raft.testing._mutants.mutant import replaced
@@ -49,6 +50,7 @@ class HotelRun:
         self.calls = 0
         self.is_writing = True
         self.is_deploying = False
+        self.has_doubted = False
         self.past = {}
         """Of the calls that were acknowledged before the deploy: their line in the ledger, or None."""
         self.indexes = {}
@@ -131,6 +133,18 @@ class HotelRun:
                 self.counts[type(event).__name__] += 1
 
         server.events.publish = server.mismatches._publish = watched_publish
+        change = server.trust._change
+
+        async def watched_change(saved, **options):
+            self.note_trust(server, saved.value)
+            await change(saved, **options)
+
+        server.trust._change = watched_change
+
+    def note_trust(self, server, value):
+        """Before the member's trust gets this value."""
+        self.counts[f"trust: {server.trust.value.value} to {value.value}"] += 1
+        self.has_doubted |= value is not Trust.TRUSTED
 
     def note_apply(self, _member, _kind, entry):
         self.indexes[entry.command.number] = entry.index

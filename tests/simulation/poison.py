@@ -90,6 +90,7 @@ class PoisonRun(HotelRun):
                 await self.finish_deploy()
                 await self.check_ledgers()
             await self.check_finally()
+        assert not self.has_doubted
         return self.counts
 
     async def send_poison(self):

@@ -1,4 +1,4 @@
-"""Correct deploys under random faults fence nobody: ``python -m tests.simulation.right_deploys --seeds 0:500``.
+"""Correct deploys under random faults put nobody in doubt: ``python -m tests.simulation.right_deploys --seeds 0:500``.
 
 The run expects no divergence, so the simulator fails it at any alarm, fence or refused start.  Only a rewrite of
 SQL may fail a replay of lost rows, because no digest can decide there.  That member must get the leader's state.
@@ -33,6 +33,7 @@ async def simulate(seed, program):
             hotels.check_past(member, await ledger_of(node), node.last_applied)
         assert (await (await cluster.wait_leader()).verify()).diverged == ()
     assert (hotels.counts["Fenced"], hotels.counts["ReplicaDiverged"]) == (0, 0)
+    assert not hotels.has_doubted
     return hotels.counts
 
 

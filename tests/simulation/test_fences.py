@@ -5,7 +5,7 @@ import trio
 
 from tests.simulation.hotels import WRONG, hotel
 from trio_raft import NoLeader, Snapshots, StateMachineError
-from trio_raft._server.core.fence import Fence
+from trio_raft._server.core.trust import MemberTrust, Saved
 from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, SimulationFailed
 from trio_raft.testing._mutants.mutant import replaced, returning
 
@@ -61,6 +61,15 @@ async def kill_for_wrong_deploy(cluster):
     await cluster.deploy(Dearer)
 
 
+async def refuse_on_all(cluster):
+    await walk_in(cluster, 0)
+    await trio.sleep(2)
+    await cluster.kill(*cluster.ids)
+    await cluster.deploy(Dearer)
+    await cluster.start()
+    await trio.sleep(5)
+
+
 async def test_a_refused_replay_fails_the_run(raft_cluster):
     with pytest.raises(NodeFailed, match=r"n1 refuses to start: .*Hotel\.bookings is not what.*expect_divergence"):
         async with raft_cluster(Hotel, WITH_LOG, size=1) as cluster:
@@ -88,6 +97,23 @@ async def test_a_replay_that_the_leader_would_mend_fails_the_run(raft_cluster):
             await kill_for_wrong_deploy(cluster)
 
 
+async def test_a_refused_replay_ends_no_member_of_a_cluster(raft_cluster):
+    async with raft_cluster(Hotel, WITH_LOG) as cluster:
+        cluster.expect_divergence()
+        await refuse_on_all(cluster)
+        assert cluster.failures == {}
+        with pytest.raises(NoLeader, match="n1 is fenced"):
+            await cluster.nodes["n1"].query(Hotel.ledger())
+        await cluster.deploy(Hotel, "n1")
+
+
+async def test_the_final_check_needs_a_voter_that_may_serve(raft_cluster):
+    with pytest.raises(SimulationFailed, match=r"(?s)all voters are fenced.*Hotel\.bookings is not what.*earlier code"):
+        async with raft_cluster(Hotel, WITH_LOG) as cluster:
+            cluster.expect_divergence()
+            await refuse_on_all(cluster)
+
+
 async def test_a_wrong_rolling_deploy_fails_the_run(raft_cluster):
     with pytest.raises(InvariantViolation, match=r"(?s)\(V[14]\).*n1 (is fenced|differs).*expect_divergence"):
         async with raft_cluster(Hotel) as cluster:
@@ -106,10 +132,8 @@ async def test_a_fence_may_be_expected(raft_cluster):
 
 
 async def test_a_fence_that_is_not_saved_fails_the_run(raft_cluster):
-    async def save_nothing(_, **_options):
-        await trio.lowlevel.checkpoint()
-
-    with pytest.raises(InvariantViolation, match="A fence survives a restart"), replaced(Fence, "_save", save_nothing):
+    saves_nothing = replaced(Saved, "notes", returning([]))
+    with pytest.raises(InvariantViolation, match="A fence survives a restart"), saves_nothing:
         async with raft_cluster(Hotel) as cluster:
             cluster.expect_divergence()
             await fence_n1(cluster)
@@ -117,7 +141,8 @@ async def test_a_fence_that_is_not_saved_fails_the_run(raft_cluster):
 
 
 async def test_a_fenced_member_that_answers_fails_the_run(raft_cluster):
-    with pytest.raises(InvariantViolation, match="it answers a read"), replaced(Fence, "require_none", returning(None)):
+    serves_on = replaced(MemberTrust, "require_serving", returning(None))
+    with pytest.raises(InvariantViolation, match="it answers a read"), serves_on:
         async with raft_cluster(Hotel) as cluster:
             cluster.expect_divergence()
             await fence_n1(cluster)

@@ -38,7 +38,7 @@ async def fenced_after_a_deploy(change, seconds):
         await leader.propose(old.walk_in(2, 2))
         await leader.propose(old.book(3, 2))
         await trio.sleep(seconds)
-        return follower, [server.node_id for server in cluster.servers() if server.fence.reason]
+        return follower, [server.node_id for server in cluster.servers() if not server.trust.may.serve]
 
 
 @pytest.mark.parametrize("kind", changes_of("database", WRONG))

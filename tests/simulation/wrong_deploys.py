@@ -2,7 +2,7 @@
 
 * No member or client gets a changed result of a call that was acknowledged before the deploy (V2).  An entry *escapes*
   only if new code applies it on a member that had not recorded it: one that lagged, or crashed within a second.
-* No replay fails after an orderly close.  After a start was refused, none fails with the earlier code.
+* No replay fails after an orderly close.  After a replay was refused, none fails with the earlier code.
 * In the end, all differences are reported, and exactly the members that differ from a majority are fenced (V3, V4).
 * A fenced member with the longer log and one other member elect a leader, and the other one serves.
 
@@ -18,9 +18,10 @@ from tests.simulation.hotel_runs import VERIFY_SECONDS, HotelRun
 from tests.simulation.hotels import PROGRAMS, WRONG, changes_of
 from tests.store.simulated import main
 from trio_raft._errors import ReplayDiffers
-from trio_raft._server.core.fence import Fence
+from trio_raft._rules.trust import Condition, Trust, permissions
 from trio_raft._server.core.replay_record import ReplayRecord
 from trio_raft._server.core.server import Server
+from trio_raft._server.core.trust import MemberTrust
 from trio_raft._server.machine.record import RECORD_SECONDS
 from trio_raft._server.replication.exchange import Exchange
 from trio_raft._server.snapshots.closing import ClosingSnapshots
@@ -47,6 +48,8 @@ class WrongDeploy(HotelRun):
         """For each member that is being closed in order: its life, and how many faults there had been."""
         self.refused = set()
         """Members that have got the earlier code again."""
+        self.have_refused = []
+        """Lives."""
 
     async def run(self):
         async with self.running() as cluster:
@@ -58,7 +61,6 @@ class WrongDeploy(HotelRun):
                     for member in self.random.sample(cluster.ids, self.random.choice((1, 1, self.size))):
                         await self.deploy(member, orderly=self.is_orderly)
                 await cluster.start()
-                nursery.start_soon(self.decide_ties)
                 await cluster.until(self.have_rejoined, "all members run and have caught up, unless they are fenced")
                 nursery.cancel_scope.cancel()
             await self.check_verdicts()
@@ -73,13 +75,14 @@ class WrongDeploy(HotelRun):
         if self.directories.setdefault(member, server.state.incarnation) != server.state.incarnation:
             self.directories[member] = server.state.incarnation
             self.kept[member] = self.cluster.invariants.truth.committed[-1].index
-        ask_for_state = server.snapshots.ask_for_state
+        refuse = server.trust.refuse
 
-        def watched_ask(error, *, now):
-            self.counts["requests for the leader's state"] += 1
-            ask_for_state(error, now=now)
+        def watched_refuse(refusal):
+            self.counts["refused replays in a cluster"] += 1
+            self.have_refused.append(life)
+            refuse(refusal)
 
-        server.snapshots.ask_for_state = watched_ask
+        server.trust.refuse = watched_refuse
         closed, faults = self.closing.pop(member, (None, None))
         if closed and faults == self.nemesis.injected and not closed.is_ending and closed.server.crash is None:
             self.kept[member] = max(self.kept[member], closed.server.state.last_applied)
@@ -91,7 +94,7 @@ class WrongDeploy(HotelRun):
     async def require_start(self, member, life, how):
         self.counts[f"starts {how}"] += 1
         await self.cluster.until(lambda: life.node or life.ended.is_set(), f"{member} starts")
-        has_failed = isinstance(life.server.crash, ReplayDiffers) or life.server.snapshots.asked_for
+        has_failed = isinstance(life.server.crash, ReplayDiffers) or life in self.have_refused
         assert not has_failed, f"the replay of {member} fails {how}"
 
     async def deploy(self, member, *, orderly):
@@ -111,22 +114,28 @@ class WrongDeploy(HotelRun):
         return may_wipe
 
     async def help_the_refused(self):
-        """The operator takes one of the ways that the error names."""
+        """The operator takes one of the ways that the error or the fence names."""
         cluster = self.cluster
         while True:
             await trio.sleep(0.4)
-            for member, failure in cluster.failures.items():
-                if not isinstance(failure, ReplayDiffers) or self.nemesis.is_reserved(member):
+            for member in self.nemesis.free():
+                if not self.is_refused(member):
                     continue
-                self.counts["refused starts"] += 1
+                self.counts["refusals that need the operator"] += 1
                 with self.nemesis.reserve(member):
-                    if self.random.random() < 0.3 and self.may_wipe(member):
+                    if self.random.random() < 0.3 and cluster.leader() and self.may_wipe(member):
                         await cluster.restart(member, disk="wiped")
                     else:
+                        await cluster.kill(member)
                         self.refused.add(member)
                         await cluster.deploy(self.old, member)
                         await cluster.start(member)
                 break
+
+    def is_refused(self, member):
+        if server := self.nemesis.server(member):
+            return server.trust.condition is Condition.REFUSED and permissions(server.trust.value).serve
+        return isinstance(self.cluster.failures.get(member), ReplayDiffers)
 
     def is_calm(self, member):
         member = self.cluster.members[member]
@@ -160,17 +169,6 @@ class WrongDeploy(HotelRun):
 
     # ------------------------------------------------------------------------------------ the fence
 
-    async def decide_ties(self):
-        """A leader in a tie gives an empty member no state before the operator says so."""
-        cluster = self.cluster
-        while True:
-            await trio.sleep(1)
-            leader = cluster.leader()
-            has_empty = any(not server.state.log.last_index for server in cluster.servers())
-            if leader and has_empty and cluster.members[leader.node_id].life.server.fence.is_disputed:
-                self.counts["ties that the operator decides"] += 1
-                await leader.unfence()
-
     async def check_verdicts(self):
         """Nobody asks for a comparison.  The leader makes one by itself, because there were writes."""
         cluster = self.cluster
@@ -180,6 +178,7 @@ class WrongDeploy(HotelRun):
             while wrong := self.wrong_verdicts():
                 await cluster.clock.sleep(LOOK_SECONDS)
         assert not wrong, f"{wrong}\n{cluster.describe()}"
+        self.counts.update(f"members that end as {server.trust.value.value}" for server in cluster.servers())
 
     def have_rejoined(self):
         cluster = self.cluster
@@ -187,21 +186,23 @@ class WrongDeploy(HotelRun):
         if not all(cluster.nodes.values()) or any(member.disk_damage for member in cluster.members.values()):
             return False
         committed = cluster.invariants.truth.committed[-1].index
-        are_current = all(server.state.last_applied == committed or server.fence.reason for server in cluster.servers())
+        unfenced = [server for server in cluster.servers() if permissions(server.trust.value).serve]
+        are_current = all(server.state.last_applied == committed for server in unfenced)
         return are_current and cluster.leader()
 
     def wrong_verdicts(self):
         cluster = self.cluster
         last = cluster.invariants.truth.committed[-1].index
         current = [server for server in cluster.servers() if server.state.last_applied == last]
-        fenced = {server.node_id for server in cluster.servers() if server.fence.reason}
+        fenced = {server.node_id for server in cluster.servers() if not server.trust.may.serve}
         if behind := set(cluster.ids) - {server.node_id for server in current} - fenced:
             return f"{behind} are behind"
         states = {server.node_id: sorted(server.host.machine.ledger().items()) for server in current}
-        most = [member for member, state in states.items() if 2 * [*states.values()].count(state) > self.size]
-        by_operator = {server.node_id for server in current if server.fence.is_overruled or server.fence.is_set_aside}
-        self.counts["runs with a state that is set aside"] |= any(server.fence.is_set_aside for server in current)
-        if most and set(states) - set(most) - by_operator != (fenced & set(states)) - by_operator:
+        trusts = {server.node_id: server.trust.value for server in current}
+        votes = [state for member, state in states.items() if permissions(trusts[member]).vouch]
+        most = {member for member, state in states.items() if 2 * votes.count(state) > self.size}
+        judged = {member for member in states if trusts[member] is not Trust.REPLACED}
+        if most and judged - most != judged & fenced:
             return f"{most} are the majority, but {fenced} are fenced"
         if len(states) > 1 and not most and not self.counts["ReplicaDiverged"] and not fenced:
             return "no majority has one state, and nobody has reported that"
@@ -210,7 +211,7 @@ class WrongDeploy(HotelRun):
     async def elect_with_the_fenced(self):
         cluster = self.cluster
         leader = await cluster.wait_leader()
-        fenced = [server for server in cluster.servers() if server.fence.reason]
+        fenced = [server for server in cluster.servers() if not server.trust.may.serve]
         if len(fenced) != 1:
             return
         log, leaders_log = fenced[0].state.log, cluster.members[leader.node_id].life.server.state.log
@@ -253,7 +254,7 @@ def forget_record(_notes):
     return ReplayRecord()
 
 
-@replaces("no-fence", "V4", Fence, "note_different")
+@replaces("no-fence", "V4", MemberTrust, "conclude")
 async def serve_on(*_):
     """a member that differs from the majority goes on serving"""
 
@@ -261,7 +262,7 @@ async def serve_on(*_):
 @wraps("fenced-never-campaigns", "V4", Server, "may_campaign")
 def stay_follower(may_campaign, server):
     """a fenced member does not campaign"""
-    return may_campaign(server) and not server.fence.reason
+    return may_campaign(server) and server.trust.may.serve
 
 
 GUARD_MUTANTS = {each.name: each for each in [*globals().values()] if isinstance(each, Mutant)}

@@ -415,8 +415,8 @@ class Cluster(Generic[MachineT_co]):
         """From now on the event ``ReplicaDiverged`` does not fail the run.  Different results or snapshots still do.
 
         But the members of a machine that guards its state, such as a ``Replicated``, must contain those themselves.  So
-        they may differ, be fenced, and refuse a replay; then ``failures`` has the error.  The final check needs a
-        majority that runs, and a member that is not fenced.
+        they may differ and be fenced, also for a refused replay.  A node that is alone stops there instead, and
+        ``failures`` has the error.  The final check needs a majority that runs, and a voter that is not fenced.
         """
         self.checker.may_diverge = True
 
@@ -855,6 +855,8 @@ def _describe_member(member: SimulatedMember[Any], members: Members, network: Me
         "paused" if member.paused else "",
         "" if server.standing.ready else "not ready",
         "fenced" if not server.trust.may.serve else "",
+        server.trust.told,
+        "" if server.trust.may.apply else server.trust.condition.value,
         "lost data" if server.standing.lost_data else "",
         f"receives nothing from {' '.join(unheard)}" if unheard else "",
         member.disk_damage,

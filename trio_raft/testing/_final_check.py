@@ -12,7 +12,7 @@
    one, and compares the two.
 6. Compare the rows in the SQLite databases of the members.
 
-If the test expects divergence, a member may be fenced or refuse its replay, and then states are not compared.
+If the test expects divergence, states are not compared, and a member may be fenced.  One voter must be able to serve.
 
 A member may refuse to take part if its disk was damaged.  One with an empty disk must be readmitted by the others, and
 one with an old copy must be repaired.  If too few are left for a majority, the run is inconclusive: the cluster is not
@@ -140,6 +140,7 @@ async def _converge(cluster: AnyCluster) -> Node[Any]:
     end = cluster.clock.now() + CONVERGE_SECONDS
     while not (_lost_majority(cluster) or converged()):
         if cluster.clock.now() >= end:
+            _require_voter_that_may_serve(cluster)
             change = unfinished_change(cluster)
             raise cluster.too_slow(
                 f"the repaired cluster did not agree on one leader and one log within {CONVERGE_SECONDS:g} virtual "
@@ -165,7 +166,16 @@ async def _converge(cluster: AnyCluster) -> Node[Any]:
     return cast("Node[Any]", cluster.leader())
 
 
+def _require_voter_that_may_serve(cluster: AnyCluster) -> None:
+    voters = [server for server in cluster.servers() if cluster.configuration.is_voter(server.node_id)]
+    if voters and not any(server.trust.may.serve for server in voters):
+        fence = voters[0].trust.fence()
+        problem = f"all voters are fenced, {voters[0].node_id} because {fence.reason}"
+        raise SimulationFailed(cluster.seed, f"{problem}\n{fence.remedy}.", check=SERVES)
+
+
 def _require_majority_that_starts(cluster: AnyCluster) -> None:
+    """Only a member that is a majority by itself stops at a refused replay."""
     refusals = {node_id: error for node_id, error in cluster.failures.items() if isinstance(error, ReplayDiffers)}
     for voters in voter_sets(cluster.configuration):
         refusing = [node_id for node_id in voters if node_id in refusals]

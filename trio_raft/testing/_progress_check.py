@@ -6,7 +6,7 @@ and ends pauses, stalls and disk errors.  It starts no server, and replaces no d
 The cluster *owes progress* if the servers that run with intact data are a majority of every configuration that may be
 in force: the newest committed one, and each later one in the log of a running server.  Earlier configurations do not
 matter, because such a majority includes a server that has the committed one, and the others cannot win against it.
-Fenced servers count, but one voter must be able to serve.
+Fenced servers count, but one voter must be able to serve, and to catch up from their logs.
 
 House rule: whether progress is owed is decided again at each look.  A message that was held up may bring a later
 configuration, and a disk error from before may stop its node only now.
@@ -85,21 +85,19 @@ def _configurations(cluster: Cluster[Any]) -> list[Configuration]:
 
 def _owes_progress(cluster: Cluster[Any]) -> bool:
     intact = [server for server in cluster.servers() if _is_intact(cluster, server)]
-    able = [server for server in intact if server.trust.may.serve]
-    fenced = [
-        server for server in intact if not server.trust.may.serve and all(_have_no_gap(server, each) for each in able)
-    ]
-    identities = [(server.node_id, server.state.incarnation) for server in (*able, *fenced)]
+    able = [server for server in intact if server.trust.may.lead]
+    fenced = [server for server in intact if server not in able]
+    able = [server for server in able if all(_is_within_reach(server, each) for each in fenced)]
+    identities = [(server.node_id, server.state.incarnation) for server in intact]
     return all(
         is_majority(configuration, identities) and any(configuration.is_voter(server.node_id) for server in able)
         for configuration in _configurations(cluster)
     )
 
 
-def _have_no_gap(one: Server, other: Server) -> bool:
-    """Can each catch up from the other's log?  A fenced member neither gives nor takes a snapshot."""
-    starts = max(one.state.log.base_index, other.state.log.base_index)
-    return starts <= min(one.state.commit_index, other.state.commit_index)
+def _is_within_reach(server: Server, fenced: Server) -> bool:
+    """A fenced member may win the election.  It then sends its log, but no snapshot."""
+    return server.state.commit_index >= fenced.state.log.base_index
 
 
 def _is_intact(cluster: Cluster[Any], server: Server) -> bool:
