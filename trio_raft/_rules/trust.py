@@ -170,8 +170,10 @@ def may_ask(own: Trust, giver: Trust) -> bool:
 
     Its own state is gone from memory, and only the earlier code can compute it again from that log.
     """
-    if own in (Trust.TRUSTED, Trust.DISPUTED):
+    if own is Trust.TRUSTED:
         return giver in _ORIGINALS
+    if own is Trust.DISPUTED:
+        return giver is Trust.CHOSEN  # A trusted leader may only have missed the comparison.
     return TABLE[own].take
 
 
