@@ -27,5 +27,7 @@ Reading order:
 * ``properties.py``: what must hold in every cluster that can be reached;
 * ``search.py``: the bounds, and the search: breadth first, so the trace of a violation is a shortest one.
 
+``trust/`` is a search of its own, for members whose states differ.
+
 House rule: the model decides nothing that a rule decides.  It only repeats what ``_server/`` does between the rules.
 """

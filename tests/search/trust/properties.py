@@ -1,0 +1,82 @@
+"""The ways in which a promise can be broken, and what must hold for each member in every condition."""
+
+import enum
+from types import SimpleNamespace
+
+from trio_raft._rules import trust as rules
+from trio_raft._rules.trust import Condition
+from trio_raft._server.core.trust import MemberTrust, Refusal, Saved
+from trio_raft._server.trust.advice import problems_of_trust
+
+
+class Broken(enum.Enum):
+    # V2 and V4
+    FENCED_SERVES = "a state that is outvoted, halted or refused is served"
+    FENCED_LEADS = "a member that cannot serve leads for good"
+    FENCED_GIVES = "a member that cannot serve gives its state"
+    UNABLE_APPLIES = "a member applies entries after a halt or a refused replay"
+    MAJORITY_IGNORED = "a majority decides nothing"
+    FALSE_ALARM = "status reports a difference that is decided, or was never seen"
+    # V5
+    COPY_DECIDES = "a copy decides a known difference"
+    RESTART_DECIDES = "a restart decides a known difference"
+    DIFFERENCE_FORGOTTEN = "status does not report a known difference"
+    STATE_LOST = "a state that may be the only right one is replaced before it is kept"
+    NEEDLESS_FILE = "each snapshot leaves another kept file"
+    FENCED_TIES = "a fenced member makes a tie"
+    COPY_TIES = "a copy makes a tie"
+    # V6
+    NO_SERVICE = "a member is fenced, although nothing speaks against it"
+    NO_LEADER = "the cluster does not serve, although a voter with the log may"
+    NO_RETURN = "a member gets no state from a leader that serves"
+    NO_COMMAND = "the cluster does not serve, and the command of status does not end that"
+    FALSE_STANDSTILL = "status says that no voter can lead, but one can"
+    HARMFUL_STEP = "status advises to stop a member that the cluster needs"
+
+
+class Violation(Exception):
+    """Its argument is the promise, a ``Broken``."""
+
+
+def require(holds, broken):
+    if not holds:
+        raise Violation(broken)
+
+
+def check_member(trust, past):
+    for condition in Condition:
+        may = rules.permissions(trust, condition)
+        is_able = condition is Condition.ABLE
+        require(is_able or not may.apply, Broken.UNABLE_APPLIES)
+        # Calls wait at a waiting member, which answers none before it applies entries again.
+        if past.is_outvoted or condition in (Condition.REFUSED, Condition.HALTED):
+            require(not may.serve, Broken.FENCED_SERVES)
+        else:
+            require(may.serve, Broken.NO_SERVICE)
+        if past.is_outvoted or not is_able:
+            require(not may.lead, Broken.FENCED_LEADS)
+            require(not may.give, Broken.FENCED_GIVES)
+        else:
+            # It may be the only running voter that has the log.
+            require(may.lead and may.apply, Broken.NO_LEADER)
+            require(may.give, Broken.NO_RETURN)
+        # An outvoted member that applied nothing would have no digest for a majority to confirm.
+        require(may.apply or not is_able, Broken.MAJORITY_IGNORED)
+    is_reported = any(each.code == "diverged" for each in problems_of("n1", trust, Condition.ABLE))
+    if (past.knows_difference or past.is_copy) and not past.is_outvoted:
+        require(is_reported, Broken.DIFFERENCE_FORGOTTEN)
+    else:
+        require(not is_reported, Broken.FALSE_ALARM)
+
+
+def problems_of(name, trust, condition):
+    """What a real member reports of itself."""
+    events = SimpleNamespace(publish=lambda event: None)
+    member = MemberTrust(SimpleNamespace(node_id=name, events=events, note_trust_changed=lambda: None))
+    member.begin(Saved(trust, since=1), notes=None, parts=None)
+    if condition is Condition.HALTED:
+        member.halt(SimpleNamespace(problem="it lacks a command", remedy="Deploy that command"), "")
+    elif condition is Condition.REFUSED:
+        member.refuse(Refusal("its replay differs", last=1, can_resume=True))
+        member.stop_waiting()
+    return tuple(problems_of_trust(name, member))

@@ -1,0 +1,108 @@
+"""What the real ``Advisor`` says about a cluster, whoever runs, is behind the log, is halted or refuses its replay.
+
+A waiting member is left out, because it soon has a state or is refused.
+"""
+
+import re
+from functools import cache
+from itertools import combinations, combinations_with_replacement, product
+from typing import NamedTuple
+
+from tests.search.trust.properties import Broken, Violation, problems_of, require
+from tests.search.trust.search import Counterexample
+from tests.search.trust.steps import name
+from trio_raft._rules import trust as rules
+from trio_raft._rules.trust import Condition, Trust
+from trio_raft._server.trust.advice import Advisor
+from trio_raft._types.configuration import Configuration
+from trio_raft._types.messages import StatusReply
+
+CONDITIONS = (Condition.ABLE, Condition.REFUSED, Condition.HALTED)
+
+
+class Running(NamedTuple):
+    trust: Trust
+    condition: Condition
+    is_behind: bool
+    """It lacks entries that the others have compacted, so it wins no election and needs a snapshot."""
+
+
+def check_status():
+    """For three voters with any trust.  Returns the number of situations.  Raises Counterexample."""
+    configuration = Configuration([name(place) for place in range(3)])
+    situations = []
+    for mixture in combinations_with_replacement(Trust, 3):
+        situations += _situations(dict(zip(configuration.voters, mixture, strict=True)), configuration)
+    for running in situations:
+        try:
+            _check(running, configuration)
+        except Violation as violation:
+            raise Counterexample(violation.args[0], [f"{member} is {running[member]}" for member in running]) from None
+    return len(situations)
+
+
+def _situations(trusts, configuration):
+    """A quorum runs.  Of three voters, at most one lacks a committed entry."""
+    for count in range(1, len(trusts) + 1):
+        for names in filter(configuration.is_quorum, combinations(trusts, count)):
+            for behind, conditions in product([None, *names], product(CONDITIONS, repeat=count)):
+                pairs = zip(names, conditions, strict=True)
+                yield {each: Running(trusts[each], condition, each == behind) for each, condition in pairs}
+
+
+def _check(running, configuration):
+    advisor = _advisor(running, configuration)
+    for member, each in running.items():
+        for problem in _report(member, each).problems:
+            if "stop it" in advisor.completed(problem).remedy:
+                # The step begins when another member leads, so that one has caught up.
+                others = {other: running[other]._replace(is_behind=False) for other in running if other != member}
+                require(configuration.is_quorum(others) and _serves(others) and _serves(running), Broken.HARMFUL_STEP)
+    if _serves(running):
+        require(advisor.standstill() is None, Broken.FALSE_STANDSTILL)
+        return
+    # No command cures a halt.  Other code does, one member at a time, and then a command may still be needed.
+    needs_code = all(each.is_behind or each.condition is Condition.HALTED for each in running.values())
+    for _ in range(2 * len(running) if needs_code else 1):
+        running = _after_following(_advisor(running, configuration).standstill(), running)
+        if _serves(running):
+            return
+    raise Violation(Broken.NO_COMMAND)
+
+
+def _serves(running):
+    """A member that may not lead hands over, but only to one that can get its entries."""
+    return any(rules.permissions(each.trust, each.condition).lead and not each.is_behind for each in running.values())
+
+
+def _after_following(standstill, running):
+    require(standstill is not None, Broken.NO_COMMAND)
+    member = re.findall(r"\bn\d\b", standstill.remedy)[-1]
+    trust, condition, is_behind = running[member]
+    if condition is Condition.HALTED:
+        require("trio-raft unfence" not in standstill.remedy, Broken.NO_COMMAND)
+    else:
+        trust = rules.after_unfence(trust, condition)
+    return running | {member: Running(trust, Condition.ABLE, is_behind)}
+
+
+def _advisor(running, configuration):
+    reports = {member: _report(member, each) for member, each in running.items()}
+    return Advisor(reports, configuration, frozenset(running))
+
+
+@cache
+def _report(member, running):
+    last = 10 if running.is_behind else 30
+    return StatusReply(
+        role="follower",
+        term=1,
+        commit_index=last,
+        last_applied=last,
+        version="",
+        votes=True,
+        problems=problems_of(member, running.trust, running.condition),
+        trust=running.trust.value,
+        condition=running.condition.value,
+        log_base=last - 10,
+    )
