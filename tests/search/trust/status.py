@@ -61,9 +61,9 @@ def _check(running, configuration):
     if _serves(running):
         require(advisor.standstill() is None, Broken.FALSE_STANDSTILL)
         return
-    # No command cures a halt.  Other code does, one member at a time, and then a command may still be needed.
+    # No command cures a halt.  Other code does, and then a command may still be needed.
     needs_code = all(each.is_behind or each.condition is Condition.HALTED for each in running.values())
-    for _ in range(2 * len(running) if needs_code else 1):
+    for _ in range(2 if needs_code else 1):
         running = _after_following(_advisor(running, configuration).standstill(), running)
         if _serves(running):
             return

@@ -88,10 +88,10 @@ class Advisor:
         if not fenced or self.possible_leaders() or not self._configuration.is_quorum(self._voters):
             return None
         text = f"no voter can lead: {', '.join(fenced)} may not serve, and no other one has the log"
-        able = [each for each in fenced if fenced[each].condition != Condition.HALTED.value]
-        able = [each for each in able if self._is_within_reach(each)]
+        with_log = [each for each in fenced if self._is_within_reach(each)]
+        able = [each for each in with_log if fenced[each].condition != Condition.HALTED.value]
         if not able:
-            return Problem("no_leader", ServerId(""), text, f"Follow the remedy for {next(iter(fenced))}")
+            return Problem("no_leader", ServerId(""), text, f"Follow the remedy for {with_log[0]}")
         first = min(able, key=lambda each: not permissions(trust_of(fenced[each])).serve)
         remedy = (
             f"If a deploy has caused this, go back to the earlier code. Otherwise choose the state that is right, of "
