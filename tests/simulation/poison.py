@@ -28,7 +28,7 @@ POISON = 13
 
 _SPOIL = f"\n        if nights == {POISON}:\n            raise MemoryError"
 _IN_CLASS = "self.bookings[number] = Booking(70 * nights)"
-_IN_DATABASE = "(number, 70 * nights))"
+_IN_DATABASE = "(number, 70 * nights, None))"
 
 _HOLDS = """
     @command
@@ -39,16 +39,14 @@ _HOLDS = """
 _HOOK = """
     def switch_version(self, entry):
         if entry.version == 3:
-            self.db.execute("insert into bookings values (0, 0)")
+            self.db.execute("insert into bookings (number, price) values (0, 0)")
             if self.db.execute("select count(*) from holds").fetchone()[0] > 1:
                 raise ValueError("held twice")
             self.db.execute("delete from bookings where number = 0")
 
     @query"""
 
-DATABASE = INN.replace(_IN_DATABASE, _IN_DATABASE + _SPOIL).replace(
-    'not null)"', 'not null); create table holds (room)"'
-)
+DATABASE = INN.replace(_IN_DATABASE, _IN_DATABASE + _SPOIL).replace('note)"', 'note); create table holds (room)"')
 DATABASE += _HOLDS
 
 KINDS = {
