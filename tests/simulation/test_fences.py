@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.simulation.hotels import WRONG, hotel
+from tests.simulation.hotels import INN, RIGHT, WRONG, hotel
 from trio_raft import NoLeader, Snapshots, StateMachineError
 from trio_raft._server.core.trust import MemberTrust, Saved
 from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, SimulationFailed
@@ -129,6 +129,30 @@ async def test_a_fence_may_be_expected(raft_cluster):
             await cluster.nodes["n1"].query(Hotel.ledger())
         await walk_in(cluster, 2)
         await cluster.crash("n3")
+
+
+async def test_a_lost_member_is_replaced_in_a_tie_although_the_leader_does_not_know_its_release(raft_cluster):
+    async with raft_cluster(Hotel) as cluster:
+        cluster.expect_divergence()
+        await walk_in(cluster, 0)
+        await cluster.kill("n3")
+        await fence_n1(cluster)
+        leader = await cluster.wait_leader()
+        for server in cluster.servers():
+            server.features.told.pop("n3", None)  # As after a crash before that was saved.
+        with trio.fail_after(5):
+            await leader.replace_member("n3", await cluster.start_new(), "n4:1")
+
+
+async def test_a_comparison_does_not_wait_for_a_halted_member(raft_cluster):
+    inn = hotel(INN)
+    async with raft_cluster(inn) as cluster:
+        cluster.expect_divergence()
+        await cluster.deploy(hotel(*RIGHT["a migration"], "if self.entry.version > 2:", "if True:"), "n1")
+        await cluster.nodes["n2"].propose(inn.walk_in(1, 1))
+        with trio.fail_after(2):
+            assert (await cluster.nodes["n2"].verify()).missing == ("n1",)
+        await cluster.deploy(inn, "n1")
 
 
 async def test_a_fence_that_is_not_saved_fails_the_run(raft_cluster):

@@ -22,6 +22,7 @@ from pathlib import Path
 
 import attrs
 
+from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._errors import SnapshotCorrupt, StorageError
 from trio_raft._rules import install_snapshot
 from trio_raft._rules.progress import NEVER
@@ -90,8 +91,9 @@ def gives_fresh_state(server: Server) -> bool:
 
 def would_decide_tie(server: Server) -> bool:
     """Release 0.7.0 counts a copy like any state.  Beside it, only a member behind the log gets one."""
-    lacking = server.features.lacking(Feature.THIRD_FORMAT, server.state.configuration.members)
-    return makes_copies(server.trust.value) and bool(lacking)
+    if server.versions.format >= THIRD_FORMAT or not makes_copies(server.trust.value):
+        return False
+    return bool(server.features.lacking(Feature.THIRD_FORMAT, server.state.configuration.members))
 
 
 def note_request(server: Server, follower: Follower, index: LogIndex) -> None:

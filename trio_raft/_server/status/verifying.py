@@ -16,7 +16,7 @@ import trio
 from trio_raft._calls.leader_calls import MarkForDigest
 from trio_raft._errors import RaftError
 from trio_raft._log_text import foreign_log_text
-from trio_raft._rules.trust import Finding, after_comparison, permissions
+from trio_raft._rules.trust import Condition, Finding, after_comparison, permissions
 from trio_raft._server.core.digests import indexes_in, report_key
 from trio_raft._server.machine.copying import check_saveable, report_unsaveable
 from trio_raft._server.machine.hashing import hash_state
@@ -130,7 +130,8 @@ class Verifier:
         """Will this member have a digest soon?"""
         report = answers.reports[member]
         if report.last_applied < index:
-            return waited < self._server.config.timeouts.replication_stall_timeout
+            is_stuck = report.condition in (Condition.REFUSED.value, Condition.HALTED.value)
+            return not is_stuck and waited < self._server.config.timeouts.replication_stall_timeout
         return report.digests.get(report_key(index)) == "" and waited < LONGEST_SECONDS
 
     def _compare(self, answers: Answers, index: LogIndex) -> Verification:
