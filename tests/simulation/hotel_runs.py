@@ -35,14 +35,14 @@ IN_THREAD = "    bookings: dict", "    runs_in_thread = True\n    bookings: dict
 class HotelRun:
     """One run.  The seed, modulo the number of changes, selects one."""
 
-    def __init__(self, seed, changes):
+    def __init__(self, seed, changes, sizes=(1, 3, 3, 3)):
         self.random = random = divide(seed, "hotel")
         self.kind = list(changes)[seed % len(changes)]
         source, *change = changes[self.kind]
         both = IN_THREAD if IN_THREAD[0] in source and random.random() < 0.25 else ()
         self.old = hotel(source, *both)
         self.new = hotel(source, *change, *both)
-        self.size = random.choice((1, 3, 3, 3))
+        self.size = random.choice(sizes)
         self.is_orderly = random.random() < 0.5
         self.plan = self.draw_plan(seed)
         how = f"{'alone' if self.size == 1 else 'rolling'}, {'closed in order' if self.is_orderly else 'killed'}"
@@ -85,14 +85,17 @@ class HotelRun:
             self.nemesis = ShortFaults(
                 cluster, self.plan, FAULT_FUNCTIONS, lambda what: cluster.trace.note("sim", what), bool
             )
-            cluster.run_beside(self.write)
-            cluster.run_beside(self.read)
             async with trio.open_nursery() as self.nursery:
-                self.nursery.start_soon(self.call_from_outside)
+                self.start_callers()
                 yield cluster
                 self.nursery.cancel_scope.cancel()
             cluster.invariants.finish()
             self.counts += {f"fault: {fault}": times for fault, times in self.nemesis.injected.items()}
+
+    def start_callers(self):
+        self.cluster.run_beside(self.write)
+        self.cluster.run_beside(self.read)
+        self.nursery.start_soon(self.call_from_outside)
 
     @asynccontextmanager
     async def faults(self):

@@ -1,9 +1,9 @@
-"""The swarms of wrong and of right deploys.  ``make soak`` runs 500 seeds of each."""
+"""The swarms of wrong deploys, of right ones, and of mistakes that combine.  ``make soak`` runs 500 seeds of each."""
 
 import pytest
 import trio
 
-from tests.simulation import right_deploys, wrong_deploys
+from tests.simulation import doubts, right_deploys, wrong_deploys
 from tests.simulation.hotels import INSIDE_SQLITE, REWRITES, RIGHT, WRONG, changes_of, hotel
 from tests.support.extent import extent
 from trio_raft import Timeouts
@@ -22,6 +22,12 @@ def test_a_wrong_deploy_is_contained(seed):
 @pytest.mark.parametrize("seed", extent([1, 7, 10], range(2 * len(RIGHT))))
 def test_a_right_deploy_fences_nobody(seed):
     assert right_deploys.run_seed(seed)["acknowledged"] > 0
+
+
+@pytest.mark.parametrize("seed", extent([0, 1], range(20)))
+def test_the_steps_of_the_status_mend_mistakes_that_combine(seed):
+    """Meanwhile a quorum serves, no copy decides a tie, and no state in doubt is lost (V4, V5, V6)."""
+    assert doubts.run_seed(seed)["acknowledged"] > 0
 
 
 async def fenced_after_a_deploy(change, seconds):
