@@ -127,7 +127,9 @@ class MemberTrust:
         self._parts = parts
         self._saved = saved
         self._update()
-        self._announce()
+        if not self.may.serve:
+            self._announced = self.fence()
+            self._server.events.publish_finding(self._announced)
 
     # ------------------------------------------------------------------------------------ callers
 
