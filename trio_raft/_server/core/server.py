@@ -365,6 +365,8 @@ class Server:
             self._lead_only_to_hand_over(self.leadership)
         if not may.serve:
             self.waiters.wake_all(self.trust.error())
+            if not may.apply:
+                self.links.retire()  # Or its forwarded commands would wait for outcomes that it never computes.
         self.change_lot.wake_all()
         self.apply_lot.unpark_all()
 
