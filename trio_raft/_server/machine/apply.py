@@ -853,6 +853,9 @@ class Applier(Generic[CommandT, ResultT]):
             raise error
         if isinstance(error, StateMachineError):
             failure = error
+        elif self._replay is not None and (difference := self._replay.difference_before(index)):
+            failure = difference
+            failure.__cause__ = error
         else:
             command = self._server.rejected.command_for(index, term) if has_command(record) else ""
             failure = machine_failure(error, index, term, command=command)

@@ -71,6 +71,12 @@ class ReplayCheck:
             raise self._error(f"entry {index} has another outcome than before")
         self._first_changed = self._first_changed or index
 
+    def difference_before(self, failed: LogIndex) -> ReplayDiffers | None:
+        """The machine has failed at this entry.  If an earlier one has differed, that is the likely cause."""
+        if not self._first_changed:
+            return None
+        return self._error(f"entry {self._first_changed} has another outcome than before, and entry {failed} fails")
+
     async def check(self, index: LogIndex) -> None:
         """The machine has reached ``next_check``, and the caller has its turn.  Raises ReplayDiffers."""
         difference = None
