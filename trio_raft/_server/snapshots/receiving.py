@@ -42,7 +42,7 @@ from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.frames import Frame
 from trio_raft._types.entry import LogIndex, LogPosition, Term
 from trio_raft._types.messages import InstallSnapshot, InstallSnapshotReply, SnapshotStatus
-from trio_raft.abc import SnapshotReceiver, StoredSnapshot
+from trio_raft.abc import SnapshotReceiver
 from trio_raft.events import SnapshotFailed, SnapshotReceiving
 
 CHUNKS_READ_AHEAD = 1
@@ -320,18 +320,17 @@ class SnapshotInstaller:
         receiver, key, snapshots = self._receiver, self._key, self._snapshots
         if receiver is None or key is None:
             raise AssertionError("a snapshot is to be installed, but none was received")
+        giver = self._giver
         try:
+            if not self._is_needless():
+                await self._io.run(Worker.SNAPSHOT, self._check, receiver, key)
             if self._is_needless():
                 await self._discard_received()
                 return
-            found = receiver.position
-            if found not in (None, LogPosition(key.index, key.term)):
-                # The announced position was checked, not this one.  And on the disk it would count at the next start.
-                raise ProtocolError("the leader", f"it announced a snapshot up to index {key.index}, but sent {found}")
             has_state = self._server.start_index > 0 or self._server.outcomes.has_state
-            await self._server.trust.before_taking(self._giver, key.index, has_state=has_state)
+            await self._server.trust.before_taking(giver, key.index, has_state=has_state)
             snapshots.is_installing = True
-            stored = await self._io.run(Worker.SNAPSHOT, self._check_and_finish, receiver)
+            stored = await self._io.run(Worker.SNAPSHOT, receiver.finish)
             # A candidate or leader must not replace its log.  Wait until it follows, or has committed these entries.
             while self._server.state.role is not Role.FOLLOWER and not self._is_covered():
                 await self._server.change_lot.park()
@@ -351,8 +350,12 @@ class SnapshotInstaller:
         await self._free_discarded_entries()
         await snapshots.retain()
 
-    def _check_and_finish(self, receiver: SnapshotReceiver) -> StoredSnapshot:
-        """Runs in a thread.  Raises _Unreadable, and what ``finish`` raises."""
+    def _check(self, receiver: SnapshotReceiver, key: _SnapshotKey) -> None:
+        """Runs in a thread.  Raises ProtocolError, _Unreadable, and the errors of reading."""
+        found = receiver.position
+        if found not in (None, LogPosition(key.index, key.term)):
+            # The announced position was checked, not this one.  And on the disk it would count at the next start.
+            raise ProtocolError("the leader", f"it announced a snapshot up to index {key.index}, but sent {found}")
         meta = receiver.received_meta()
         state = receiver.received_state()
         if meta is not None and state is not None:
@@ -360,7 +363,6 @@ class SnapshotInstaller:
                 self._server.host.require_restorable(self._machine_part(state, has_sessions=meta.has_sessions))
             except ValueError as error:
                 raise _Unreadable(foreign_log_text(error).removeprefix("ValueError: ")) from None
-        return receiver.finish()
 
     def _machine_part(self, state: Iterator[bytes], *, has_sessions: bool) -> Iterator[bytes]:
         """Reads nothing for a host that checks nothing."""
