@@ -125,7 +125,7 @@ async def recover_guard(
     """``stored`` is present if the machine has its own storage.  Raises LogCorrupt and StorageError."""
     run_blocking = server.environment.run_blocking
     snapshots = server.snapshots
-    trust = await run_blocking(Worker.JOURNAL, keeping.read_trust, notes)
+    trust = await run_blocking(Worker.JOURNAL, partial(keeping.read_trust, notes, is_alone=server.is_alone))
     closing = ClosingSnapshots(server, notes) if snapshots.supported and stored is None else None
     snapshot = None if closing is None else await closing.load()
     if snapshot is not None:

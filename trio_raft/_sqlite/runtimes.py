@@ -9,6 +9,7 @@ House rule: the note comes before the first entry that the new versions apply.
 import sqlite3
 import sys
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from trio_raft._errors import ConfigurationError, StorageFull
@@ -42,7 +43,8 @@ async def note_start(stored: StoredData) -> LogIndex | Refusal:
     present = present_runtime()
     applied = stored.applied_index
     if not applied and (refusal := await _refusal(stored, earlier, present)):
-        return refusal
+        forget = partial(stored.run_blocking, Worker.PREPARE, notes.replace, [Period(0, present)])
+        return refusal._replace(forget=forget)
     periods = [each for each in earlier if each.after < (applied or 0)][-MOST_PERIODS:]
     if not periods:  # Release 0.6.0 has kept no notes.
         periods = [Period(0, present)]

@@ -11,7 +11,7 @@ The notes have two items.  Release 0.7.0 lets the second override the first::
 House rule: a permission is withdrawn before the disk has that, and announced afterwards.
 """
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
@@ -75,6 +75,10 @@ class Refusal(NamedTuple):
     """The last entry of that replay."""
     can_resume: bool
     """False if the machine has stored a part of an entry's outcome, so that only a new start can go on."""
+    reached: LogIndex = LogIndex(0)
+    """The entry whose state the machine has, if that is after ``last_applied``."""
+    forget: Callable[[], Awaitable[None]] | None = None
+    """Removes from the disk the cause of this refusal, if that is not the record."""
 
 
 class Parts(Protocol):
@@ -216,6 +220,8 @@ class MemberTrust:
         if value is self.value and self.refusal is None:
             return False
         if self.refusal is not None and self._parts is not None:
+            if self.refusal.forget is not None:
+                await self.refusal.forget()
             await self._parts.accept_replay()
             self.refusal = None
             self.condition = Condition.ABLE

@@ -237,7 +237,8 @@ class Applier(Generic[CommandT, ResultT]):
             self._server.apply_now = wake
 
     def _refuse(self, error: ReplayDiffers, *, can_resume: bool) -> None:
-        self._server.trust.refuse(Refusal(error.finding, LogIndex(error.index), can_resume))
+        reached = self._checks_at if self._is_check_due else LogIndex(0)
+        self._server.trust.refuse(Refusal(error.finding, LogIndex(error.index), can_resume, reached))
 
     @trio.lowlevel.enable_ki_protection
     def apply_now(self) -> None:

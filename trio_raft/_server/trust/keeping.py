@@ -14,6 +14,7 @@ from functools import partial
 import attrs
 
 from trio_raft._errors import StorageError, StorageFull
+from trio_raft._rules.trust import permissions
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.notes import FENCE_NOTES, Notes, kept_state_name
 from trio_raft._server.core.server import Server
@@ -21,21 +22,25 @@ from trio_raft._server.core.trust import Saved
 from trio_raft._server.machine.copying import Capture, let_commands_pass, machines_turn
 from trio_raft._server.snapshots.capturing import UnreadPieces, capture_pieces, meta_at, next_step
 from trio_raft._storage.snapshot_format import FOOTER, FOOTER_MAGIC, HEADER_MAGIC, SnapshotEncoder
+from trio_raft._types.entry import LogIndex
 
 
-def read_trust(notes: Callable[[str], Notes]) -> Saved:
+def read_trust(notes: Callable[[str], Notes], *, is_alone: bool) -> Saved:
     """Also removes what a kill has left of an attempt to keep a state.  Blocks.  Raises LogCorrupt and StorageError."""
     saved = Saved.of(notes(FENCE_NOTES).read())
     kept = saved.kept
     # Release 0.7.0 has not counted its file.
     while _is_whole(data := notes(kept_state_name(kept)).read_parts()):
         kept += 1
+    present = saved._replace(kept=kept)
+    if is_alone and permissions(saved.value).serve:
+        present = Saved(kept=kept)  # The only voter is its own majority, as after a recovery.  A fence stays.
     with suppress(StorageFull):
         if data:
             notes(kept_state_name(kept)).clear()
-        if kept > saved.kept:
-            notes(FENCE_NOTES).replace(saved._replace(kept=kept).notes())
-    return saved._replace(kept=kept)
+        if present != saved:
+            notes(FENCE_NOTES).replace(present.notes())
+    return present
 
 
 def _is_whole(data: bytes) -> bool:
@@ -52,8 +57,7 @@ async def keep_state(server: Server, notes: Notes) -> bool:
     await let_commands_pass(server)
     machine = server.host.machine
     async with machines_turn(server):
-        # A refused replay is ahead of ``last_applied``.
-        meta = meta_at(server, machine, max(server.state.last_applied, server.start_index))
+        meta = meta_at(server, machine, _reached(server))
         capture = partial(capture_pieces, server, machine)
         pieces = await Capture(server, "snapshot", server.host.in_steps(capture)).finish()
     io = server.snapshots.io
@@ -70,6 +74,12 @@ async def keep_state(server: Server, notes: Notes) -> bool:
     finally:
         io.abandon(UnreadPieces(pieces))
     return True
+
+
+def _reached(server: Server) -> LogIndex:
+    """The entry whose state the machine has.  A snapshot needs an entry, so an empty state gets the first."""
+    refusal = server.trust.refusal
+    return max(server.state.last_applied, refusal.reached if refusal else LogIndex(0), LogIndex(1))
 
 
 async def _next_step(server: Server, pieces: Iterator[bytes]) -> list[bytes]:
