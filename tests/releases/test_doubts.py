@@ -1,0 +1,68 @@
+"""Real processes of release 0.7.0 and of this checkout agree on which states are in doubt (V4 to V6)."""
+
+import shutil
+
+import pytest
+import trio
+
+from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, cluster, ports
+
+__all__ = ["cluster", "ports"]
+
+pytestmark = [pytest.mark.processes, pytest.mark.parametrize("old", ["ef95b71f"])]
+
+
+async def start(cluster, *releases):
+    """n1 leads."""
+    cluster.program = "tests.releases.doubting_member"
+    cluster.machine = "Till"
+    async with trio.open_nursery() as nursery:
+        for name, release in zip(FOUNDERS, releases, strict=True):
+            nursery.start_soon(cluster.start, name, release)
+    await cluster.call_all("wait_leader")
+    await cluster.call("n1", "wait_voters", list(FOUNDERS))
+    await cluster.call("n1", "lead")
+
+
+async def income_after_start(cluster, name, release):
+    if name in cluster.processes:
+        await cluster.kill(name)
+    await cluster.start(name, release)
+    await cluster.call(name, "catch_up", await cluster.call("n1", "last_applied"))
+    return await cluster.call(name, "income")
+
+
+async def test_a_fence_outlasts_the_upgrade_and_the_way_back(cluster, old):
+    await start(cluster, old, old, old)
+    assert await cluster.call("n1", "differ", {"n1": 10, "n2": 10, "n3": 11}) == ["n3"]
+    await cluster.call("n1", "wait_problem", "n3", "it is fenced")
+    assert await income_after_start(cluster, "n3", NEW) == [11, "fenced"]
+
+    # This version keeps the state and writes the notes.  The old one reads them.
+    await cluster.kill("n3")
+    await cluster.call("n1", "differ", {"n1": 10, "n2": 10, "n3": 10})
+    await cluster.call("n1", "snapshot")
+    assert await income_after_start(cluster, "n3", NEW) == [20, "fenced"]
+    kept = (cluster.root / "n3" / "fenced-state.notes").read_bytes()
+    assert await income_after_start(cluster, "n3", old) == [20, "fenced"]
+    assert await income_after_start(cluster, "n3", NEW) == [20, "fenced"]
+    await cluster.call("n3", "unfence")
+    assert await income_after_start(cluster, "n3", old) == [20, "serves"]
+    assert (cluster.root / "n3" / "fenced-state.notes").read_bytes() == kept
+
+
+async def test_a_disputed_leader_gives_no_empty_member_its_state_beside_the_old_release(cluster, old):
+    """That release would count the copy.  It accepts heartbeats, snapshots and reports that tell of the doubt."""
+    await start(cluster, NEW, old, old)
+    assert await cluster.call("n1", "differ", {"n1": 10, "n2": 11, "n3": 12}) == list(FOUNDERS)
+    await cluster.kill("n3")
+    shutil.rmtree(cluster.root / "n3")
+    await cluster.start("n3", old)
+    await cluster.call("n1", "wait_problem", "n3", "in a tie")
+    assert await cluster.call("n3", "last_applied") == 0
+    assert await cluster.call("n2", "income") == [11, "serves"]
+    await cluster.call("n2", "wait_problem", "n1", "no majority says")
+
+    await cluster.call("n1", "unfence")
+    await cluster.call("n3", "catch_up", await cluster.call("n1", "last_applied"))
+    assert await cluster.call("n3", "income") == [10, "serves"]
