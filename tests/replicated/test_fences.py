@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import trio_raft
-from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, lose_closing_snapshot, make_past, three_members
+from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, make_past, three_members
 from trio_raft import recovery
 from trio_raft._server.machine import record
 from trio_raft._server.status import verifying
@@ -209,7 +209,7 @@ async def test_a_comparison_from_before_the_difference_lifts_no_fence(raft_clust
 
 
 async def test_a_member_whose_replay_differs_takes_the_leaders_state(tmp_path):
-    """Without a leader that has passed its check, it stops (V2, N2)."""
+    """It serves at once, and is never fenced (V2, N2)."""
     async with three_members(tmp_path, OLD) as members:
         await make_past(members["n1"])
         await members["n1"].verify()  # Its mark must not fence the replay.
@@ -219,21 +219,6 @@ async def test_a_member_whose_replay_differs_takes_the_leaders_state(tmp_path):
         assert await members["n3"].read(lambda hotel: hotel.show(), consistency="stale") == PAST
         await members["n3"].propose(OLD.pay(1))
         assert (await members["n1"].verify()).diverged == ()
-
-        for name in ("n1", "n2", "n3"):
-            await members[name].barrier()
-        for name in ("n3", "n2", "n1"):
-            await members.stop(name)
-            lose_closing_snapshot(members.configs[name])
-
-        async def is_refused(name):
-            with pytest.raises(trio_raft.StateMachineError, match="would change what was acknowledged"):
-                async with trio_raft.open_node(members.configs[name], DEARER()):
-                    await trio.sleep_forever()
-
-        async with trio.open_nursery() as nursery:
-            for name in ("n1", "n2"):
-                nursery.start_soon(is_refused, name)
 
 
 class Wordy(OLD):
@@ -276,24 +261,6 @@ async def test_with_snapshots_turned_off_an_empty_member_gets_the_log(tmp_path):
             assert (await anext(aiter(members[name].changes(after=0)))).command == OLD.book("Ann", 1, 3)
 
 
-async def test_a_leader_in_a_tie_gives_its_state_only_when_the_operator_says_so(tmp_path):
-    async with three_members(tmp_path, OLD) as members:
-        await members.deploy("n2", DEARER)
-        await members.deploy("n3", hotel(fee=2))
-        await members.lead("n1")
-        await members["n1"].propose(OLD.pay(10))
-        assert (await members["n1"].verify()).diverged == ("n1", "n2", "n3")
-        while not members["n1"]._server.fence.is_in_tie:  # noqa: ASYNC110
-            await trio.sleep(0.02)
-        await members.deploy("n3", OLD, directory="empty")
-        while "in a tie" not in repr([each.problem for each in members["n1"]._server.leadership.followers.values()]):  # noqa: ASYNC110
-            await trio.sleep(0.02)
-        assert members["n3"].last_applied == 0
-        await members["n1"].unfence()
-        await members.until_voter("n3")
-        assert (await members["n1"].verify()).diverged == ("n2",)
-
-
 async def test_members_that_close_together_have_all_applied_the_last_write(tmp_path):
     timeouts = trio_raft.Timeouts(close_timeout=60, commit_timeout=0.09)
     async with three_members(tmp_path, OLD, timeouts=timeouts) as members:
@@ -329,7 +296,7 @@ async def hash_slowly(hash_state, *arguments):
     return await hash_state(*arguments)
 
 
-async def test_a_fenced_member_behind_the_log_sets_its_state_aside_and_goes_on_storing(tmp_path):
+async def test_a_fenced_member_behind_the_log_keeps_its_state_and_goes_on_storing(tmp_path):
     short = trio_raft.Snapshots(trailing_entries=0, pinned_entries=0)
     async with three_members(tmp_path, OLD, snapshots=short) as members:
         await make_differ(members, "n3")

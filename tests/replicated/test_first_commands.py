@@ -2,6 +2,8 @@
 
 from contextlib import asynccontextmanager
 
+import attrs
+import pytest
 import trio
 
 import trio_raft
@@ -40,14 +42,13 @@ async def test_a_new_member_writes_at_once(raft_cluster):
         assert [await ticket.wait() for ticket in tickets] == [3, 4, 5]
 
 
-async def test_its_commands_leave_although_no_snapshot_comes(raft_cluster):
-    async with raft_cluster(OLD, FEW_SNAPSHOTS, size=1) as cluster, busy_leader(cluster, 20) as leader:
+@pytest.mark.parametrize("seconds", [12, pytest.param(15 * 60, marks=pytest.mark.slow)])
+async def test_its_first_write_gets_its_result_however_long_the_snapshot_takes(raft_cluster, seconds):
+    calm = trio_raft.Timeouts(heartbeat_timeout=10, election_timeout=10)
+    settings = attrs.evolve(FEW_SNAPSHOTS, time_limit=3600, timeouts=calm if seconds > 60 else trio_raft.Timeouts())
+    async with raft_cluster(OLD, settings, size=1) as cluster, busy_leader(cluster, seconds) as leader:
         node = await add_empty_member(cluster, leader)
-        with trio.fail_after(8):
-            await node.submit(OLD.book("Dan", 20, 21))
-        await trio.sleep(1)
-        assert node.last_applied == 0
-        assert await leader.query(OLD.show()) == (["Ann", "Cat", "Dan"], 10)
+        assert await node.propose(OLD.book("Dan", 20, 21)) == 3
 
 
 async def test_its_sessions_do_not_wait(raft_cluster):
