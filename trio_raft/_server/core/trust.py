@@ -77,7 +77,7 @@ class Refusal(NamedTuple):
     """False if the machine has stored a part of an entry's outcome, so that only a new start can go on."""
     reached: LogIndex = LogIndex(0)
     """The entry whose state the machine has, if that is after ``last_applied``."""
-    forget: Callable[[], Awaitable[None]] | None = None
+    forget: Callable[[], Awaitable[object]] | None = None
     """Removes from the disk the cause of this refusal, if that is not the record."""
 
 
