@@ -55,13 +55,19 @@ async def return_behind_the_log(cluster, leader, name):
     await trio.sleep(5)
 
 
+async def require_caught_up(cluster, leader):
+    """The leader may have only just appended the mark of a comparison."""
+    with trio.fail_after(1):
+        await cluster.nodes["n3"].wait_applied(leader.last_applied)
+
+
 @both_kinds
 @pytest.mark.parametrize("fees", [{"n3": 5}, {"n2": 1, "n3": 5}], ids=["fenced", "disputed"])
 async def test_a_member_in_doubt_keeps_its_state(raft_cluster, income_in, program, fees):
     async with raft_cluster(program(), SETTINGS) as cluster:
         leader = await differ(cluster, program, **fees)
         await return_behind_the_log(cluster, leader, "n3")
-        assert cluster.nodes["n3"].last_applied == leader.last_applied
+        await require_caught_up(cluster, leader)
         files = kept_files(cluster, "n3")
     assert list(files) == [FIRST]
     assert await income_in(files[FIRST], program()) == 15
@@ -91,7 +97,7 @@ async def test_a_refused_member_keeps_what_its_replay_has_reached(raft_cluster, 
         await rebuild(cluster, program(), "n3")
         reached = recorded if program is hotel else cluster.nodes["n3"].last_applied
         await return_behind_the_log(cluster, leader, "n3")
-        assert cluster.nodes["n3"].last_applied == leader.last_applied
+        await require_caught_up(cluster, leader)
         files = kept_files(cluster, "n3")
     assert await income_in(files[FIRST], program()) == (13 if program is hotel else 3)
     assert recovery.inspect_snapshot(tmp_path / "kept").index == reached
@@ -113,7 +119,7 @@ async def test_a_halted_member_in_doubt_keeps_its_state(raft_cluster, income_in)
         await trio.sleep(2)
         assert "needs version" in (await problems(leader, "fenced"))["n3"].text
         await return_behind_the_log(cluster, leader, "n3")
-        assert cluster.nodes["n3"].statistics().last_index == leader.statistics().last_index
+        assert cluster.nodes["n3"].statistics().snapshots.installed == 1
         files = kept_files(cluster, "n3")
     assert await income_in(files[FIRST], Unguarded) == 15
 
@@ -146,7 +152,7 @@ async def test_a_full_disk_leaves_no_remains_and_replaces_no_state(raft_cluster,
         assert not any(kept_files(cluster, "n3").values())
         cluster.disks["n3"].mend()
         await trio.sleep(20)
-        assert cluster.nodes["n3"].last_applied == leader.last_applied
+        await require_caught_up(cluster, leader)
         files = kept_files(cluster, "n3")
     assert list(files) == [FIRST]
     assert await income_in(files[FIRST], OLD) == 15
