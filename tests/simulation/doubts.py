@@ -29,6 +29,7 @@ from trio_raft import RaftError, StateMachineError, Timeouts
 from trio_raft._rules import trust
 from trio_raft._rules.trust import Trust
 from trio_raft._server.core.notes import kept_state_name
+from trio_raft._server.machine.record import RECORD_SECONDS
 from trio_raft._storage.snapshot_format import FOOTER, FOOTER_MAGIC
 from trio_raft.testing import _cluster, run
 from trio_raft.testing._checks import observed_server
@@ -109,10 +110,13 @@ class Doubts(HotelRun):
     def draw_plan(self, seed):
         """With few calls and comparisons, a seed is cheap.  With short logs, a member soon needs a snapshot."""
         plan = super().draw_plan(seed)
-        entries = self.random.choice((5, 5, 1000))
-        snapshots = attrs.evolve(plan.settings.snapshots, threshold_entries=entries, trailing_entries=1)
-        settings = attrs.evolve(plan.settings, snapshots=snapshots, timeouts=Timeouts(verify_interval=5))
-        return attrs.evolve(plan, settings=settings, fault_pause=0.4)
+        self.has_short_logs = self.random.random() < 0.6
+        entries = 5 if self.has_short_logs else 1000
+        snapshots = attrs.evolve(
+            plan.settings.snapshots, threshold_entries=entries, trailing_entries=1, pinned_entries=4
+        )
+        settings = attrs.evolve(plan.settings, snapshots=snapshots, timeouts=Timeouts(verify_interval=30))
+        return attrs.evolve(plan, settings=settings, fault_pause=0.6)
 
     def class_of(self, code):
         return hotel(*KINDS[self.kind], *(NEXT_VERSIONS[self.kind] if code.is_next_version else ()), *FLAWS[code.flaw])
@@ -129,8 +133,12 @@ class Doubts(HotelRun):
             with replaced(_cluster, "DEPLOY_SECONDS", 0.1), replaced(observed_server, "SNAPSHOTS_READ_LATE", 0):
                 for number in range(ROUNDS):
                     await self.make_trouble(number)
+                    if self.random.random() < 0.7:
+                        await operator.reject_entries()
                     await self.require_service()
-                    for _ in range(self.random.choice((0, 0, 1, 2))):
+                    await self.strike()
+                    await self.require_service()
+                    for _ in range(self.random.choice((0, 0, 1))):
                         await operator.take_step()
                         await self.require_service()
                 await self.mend_all(operator)
@@ -155,8 +163,6 @@ class Doubts(HotelRun):
         faults = (*FAULTS, *self.random.sample(OTHER_FAULTS, 2))
         plan = attrs.evolve(self.plan, seed=ROUNDS * self.seed + number, faults=faults)
         nemesis = ShortFaults(cluster, plan, FAULT_FUNCTIONS, lambda what: cluster.trace.note("sim", what), bool)
-        if self.random.random() < 0.25:
-            await self.lose_a_machine()
         mistakes = [self.deploy_next_version, self.send_poison]
         if not self.is_correct:
             mistakes += 2 * [self.deploy_wrong_code, self.call_with_chance]
@@ -164,7 +170,7 @@ class Doubts(HotelRun):
         with nemesis.reserve(*self.gone):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(nemesis.run)
-                for mistake in self.random.sample(mistakes, 1 if self.is_correct else 2):
+                for mistake in self.random.sample(mistakes, 1 if self.is_correct or number else 2):
                     await mistake()
                     await self.call_the_leader()
                     await trio.sleep(self.random.uniform(0.2, 0.5))
@@ -228,10 +234,44 @@ class Doubts(HotelRun):
             with trio.move_on_after(0.3):
                 await self.call(leader)
 
-    async def lose_a_machine(self):
+    async def strike(self):
+        """With a fault that makes a member need a state.  By chance, one would seldom meet a doubt."""
+        faults = (self.lose_a_machine, self.wipe, self.leave_behind, self.leave_behind, self.kill_after_the_record)
+        await self.random.choice(faults)(self.random.choice(self.members()))
+
+    async def wipe(self, member):
+        if self.cluster.can_lose(member):
+            self.note("fault: wiped disk", member)
+            await self.cluster.kill(member)
+            await self.cluster.restart(member, disk="wiped")
+
+    async def leave_behind(self, member):
+        cluster = self.cluster
+        if (leader := cluster.leader()) and not self.gone & set(cluster.configuration.voters):
+            member = member if member != leader.node_id else min(set(self.members()) - {member})
+            self.note("fault: a member is cut off", member)
+            cluster.partition([member])
+            behind = cluster.invariants.truth.committed[-1].index
+            log = cluster.members[leader.node_id].life.server.state.log
+            with trio.move_on_after(1):
+                for _ in range(16 if self.has_short_logs else 1):
+                    if log.base_index <= behind:
+                        await self.call(leader)
+                        await trio.sleep(0.01)
+            cluster.network.reset(leader.node_id, member)  # Or the entries that are held up would still arrive.
+            cluster.heal()
+
+    async def kill_after_the_record(self, member):
+        """So that the replay is checked."""
+        victims = self.random.choice(([member], self.members()))
+        self.note("fault: a kill after the record", *victims)
+        await trio.sleep(RECORD_SECONDS)
+        await self.cluster.kill(*victims)
+        await self.cluster.start(*victims)
+
+    async def lose_a_machine(self, member):
         cluster = self.cluster
         voters = cluster.configuration.voters
-        member = self.random.choice(voters)
         if set(voters) == set(self.members()) and cluster.can_lose(member):
             self.note("fault: lost machine", member)
             self.gone.add(member)

@@ -27,6 +27,8 @@ class Operator:
         """False if no remedy asks for one."""
         if await self.reject_entries():
             return True
+        if self.random.random() < 0.3:
+            await self.verify()
         nodes = [node for node in self.cluster.nodes.values() if node]
         with suppress(trio.ClosedResourceError):
             self.status = await (self.cluster.leader() or self.random.choice(nodes)).status()
@@ -84,7 +86,9 @@ class Operator:
         return leader if is_right and leader not in self.reported("fenced") else None
 
     def replacements(self, problem):
-        if problem.member in self.run.gone and "trio-raft member replace" in problem.remedy and self.cluster.leader():
+        # A status may share a round of reports that has begun before the replacement.
+        is_lost = problem.member in self.run.gone and problem.member in self.cluster.configuration.voters
+        if is_lost and "trio-raft member replace" in problem.remedy and self.cluster.leader():
             yield partial(self.replace, problem.member)
 
     def corrections(self, problem):

@@ -7,7 +7,7 @@ from tests.simulation import doubts, right_deploys, wrong_deploys
 from tests.simulation.hotels import INSIDE_SQLITE, REWRITES, RIGHT, WRONG, changes_of, hotel
 from tests.support.extent import extent
 from trio_raft import Timeouts
-from trio_raft.testing import Cluster, ClusterSettings, run
+from trio_raft.testing import Cluster, ClusterSettings, SimulationFailed, run
 from trio_raft.testing._running_cluster import checked_cluster
 
 VERIFY_SECONDS = 30
@@ -24,7 +24,7 @@ def test_a_right_deploy_fences_nobody(seed):
     assert right_deploys.run_seed(seed)["acknowledged"] > 0
 
 
-@pytest.mark.parametrize("seed", extent([0, 1], range(20)))
+@pytest.mark.parametrize("seed", extent([2, 3], range(20)))
 def test_the_steps_of_the_status_mend_mistakes_that_combine(seed):
     """Meanwhile a quorum serves, no copy decides a tie, and no state in doubt is lost (V4, V5, V6)."""
     assert doubts.run_seed(seed)["acknowledged"] > 0
@@ -75,4 +75,19 @@ def test_the_wrong_deploys_catch_each_mutant(name, failure, likely_seed):
     with wrong_deploys.GUARD_MUTANTS[name].applied(), pytest.raises((AssertionError, ExceptionGroup)) as caught:
         for seed in (likely_seed, *range(50)):
             wrong_deploys.run_seed(seed)
+    assert failure in repr(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("name", "failure"),
+    [
+        ("copies-vouch", "copies have"),
+        ("nothing-kept", "without keeping its own"),
+        pytest.param("no-state-in-a-tie", "a wiped member returns", marks=pytest.mark.soak),
+    ],
+)
+def test_the_combined_mistakes_catch_each_mutant(name, failure):
+    with doubts.TRUST_MUTANTS[name].applied(), pytest.raises((SimulationFailed, ExceptionGroup)) as caught:
+        for seed in range(3, 50):
+            doubts.run_seed(seed)
     assert failure in repr(caught.value)
