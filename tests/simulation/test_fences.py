@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from tests.simulation.hotels import INN, RIGHT, WRONG, hotel
-from trio_raft import NoLeader, Snapshots, StateMachineError
+from trio_raft import NoLeader, Snapshots, StateMachineError, TransferFailed
 from trio_raft._server.core.trust import MemberTrust, Saved
 from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, SimulationFailed
 from trio_raft.testing._mutants.mutant import replaced, returning
@@ -104,6 +104,17 @@ async def test_a_refused_replay_ends_no_member_of_a_cluster(raft_cluster):
         assert cluster.failures == {}
         with pytest.raises(NoLeader, match="n1 is fenced"):
             await cluster.nodes["n1"].query(Hotel.ledger())
+        await cluster.deploy(Hotel, "n1")
+
+
+async def test_a_transfer_ends_although_a_fenced_leader_finds_no_successor(raft_cluster):
+    async with raft_cluster(Hotel, WITH_LOG) as cluster:
+        cluster.expect_divergence()
+        await refuse_on_all(cluster)
+        await cluster.until(lambda: any(each.leadership for each in cluster.servers()), "a fenced member leads")
+        [leader] = [each.node_id for each in cluster.servers() if each.leadership]
+        with trio.fail_after(4), pytest.raises(TransferFailed):
+            await cluster.nodes[leader].transfer_leadership()
         await cluster.deploy(Hotel, "n1")
 
 

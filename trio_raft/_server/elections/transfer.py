@@ -53,9 +53,11 @@ async def transfer_leadership(server: Server, to: ServerId | None) -> ServerId:
     """Let ``to``, or the best voter, lead.  Returns the new leader.  Raises as ``Node.transfer_leadership`` does."""
     leadership = server.require_leadership()
     transfer = _join_or_begin(server, leadership, to)
-    while server.leadership is leadership and not transfer.over:
-        await server.change_lot.park()
-        server.check_open()
+    # The transfer of a fenced leader lasts until it finds a successor.  Any other has ended long before.
+    with server.environment.clock.move_on_after(2 * server.config.timeouts.election_timeout):
+        while server.leadership is leadership and not transfer.over:
+            await server.change_lot.park()
+            server.check_open()
     if server.leadership is leadership:
         raise TransferFailed(server.node_id, to, transfer.problem)
     return await _wait_for_successor(server, to)
