@@ -155,6 +155,14 @@ async def test_unfence_accepts_a_replay_with_another_outcome(raft_cluster):
         await require_accepted_for_good(cluster, (["Ann", "Bob"], 20))
 
 
+async def test_the_simulator_lets_a_database_apply_its_refused_command_again(raft_cluster):
+    async with raft_cluster(ledger(), WITH_LOG) as cluster:
+        await differ(cluster, ledger)
+        await rebuild(cluster, ledger(fee=1), *cluster.ids)
+        await follow_the_status(cluster, "has another outcome")
+        await require_accepted_for_good(cluster, ([], 11))
+
+
 async def test_unfence_resumes_a_database_in_the_middle_of_a_batch(tmp_path):
     """Each command of a session counts once, also if another session expires at the entry that differs."""
     code = ledger()

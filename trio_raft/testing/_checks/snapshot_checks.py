@@ -221,6 +221,9 @@ class SnapshotChecks(LifeChecks):
         """The member would mend itself with the leader's state, and so hide the mistake from the test."""
         self._has_wrong_state = True
         self._note("refuses its replay")
+        if refusal.can_resume and self._server.host.notes_changes:
+            # A database has rolled its last command back, and gets it again if the operator accepts the replay.
+            self._life.last_received = max(self._life.last_received - 1, 0)
         if not self._life.may_differ:
             self._fail(
                 "A replay reaches the state that the member had before (V2)",
