@@ -83,7 +83,9 @@ def rows_of(tables: int, arguments: argparse.Namespace) -> list[Row]:
         running_node(BENCHMARKS.parent, tables, arguments.directory) as ours,
         running_node(arguments.baseline.resolve(), tables, arguments.directory) as baseline,
     ):
-        loads = product(arguments.form or FORMS, arguments.rows)
+        forms: list[str] = arguments.form or list(FORMS)
+        sizes: list[int] = arguments.rows
+        loads = product(forms, sizes)
         return [{"tables": tables, **measure([ours, baseline], form, rows, arguments.rounds)} for form, rows in loads]
 
 

@@ -11,7 +11,8 @@ ROOT = Path(__file__).parent.parent
 
 def problems_in_the_code():
     """Each (code, effect)."""
-    for path in [*ROOT.glob("trio_raft/_server/status/*.py"), *ROOT.glob("trio_raft/store/_host/*.py")]:
+    packages = ("_server/status", "_server/trust", "store/_host")
+    for path in [path for package in packages for path in ROOT.glob(f"trio_raft/{package}/*.py")]:
         for call in ast.walk(ast.parse(path.read_bytes())):
             makes = isinstance(call, ast.Call) and ast.unparse(call.func) in ("Problem", "self._own")
             if makes and isinstance(call.args[0], ast.Constant):

@@ -16,13 +16,11 @@ from contextlib import contextmanager
 from typing import cast
 
 from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.machine_calls import TRIAL
 from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.server import Server
 from trio_raft._types.entry import LogIndex, seconds_of
 from trio_raft.abc import Committed
-
-TRIAL = "the trial of the migration"
-"""The name of its call in the machine's thread."""
 
 
 class SwitchTrial:

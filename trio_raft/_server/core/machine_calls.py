@@ -15,6 +15,8 @@ from trio_raft._settings.config import Timeouts
 from trio_raft.events import MachineResumed, MachineStalled
 
 READ = "a query or a read function"
+TRIAL = "the trial of the migration"
+"""The names of two such calls."""
 
 
 @attrs.frozen(eq=False)

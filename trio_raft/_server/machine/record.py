@@ -85,7 +85,7 @@ class Recorder:
 
     async def begin_anew(self) -> None:
         """The operator has accepted a replay that differs from the record.  Raises StorageError and StorageFull."""
-        await self._server.environment.run_blocking(Worker.PREPARE, self._notes.replace, [])
+        await self._server.environment.run_blocking(Worker.PREPARE, self._notes.clear)
         self._changes_through = 0
         self._state_at = 0
 

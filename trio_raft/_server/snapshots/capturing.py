@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import attrs
 
@@ -72,7 +72,7 @@ class UnreadPieces:
     def abort(self) -> None:
         if isinstance(self._pieces, Generator):
             with suppress(Exception):  # The snapshot has its error already.
-                self._pieces.close()
+                cast("Generator[bytes, None, None]", self._pieces).close()
 
 
 def next_piece(pieces: Iterator[bytes]) -> bytes:

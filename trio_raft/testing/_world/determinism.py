@@ -97,13 +97,18 @@ def in_this_run(function: Callable[[], None]) -> Callable[[], None]:
     run_context = getattr(scheduler, _RUN_CONTEXT, None)
     if run_context is None:
         raise DeterminismUnavailable(f"has no trio._core._run.{_RUN_CONTEXT}")
-    context = dict(vars(run_context))
+    context = _variables_of(run_context).copy()
 
     def call() -> None:
-        vars(run_context).update(context)
+        _variables_of(run_context).update(context)
         function()
 
     return call
+
+
+def _variables_of(local: object) -> dict[str, object]:
+    """Those of the calling thread."""
+    return vars(local)
 
 
 async def finish_moment() -> None:
