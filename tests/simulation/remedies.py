@@ -108,7 +108,7 @@ class Operator:
             yield partial(self.unfence, first)
         for sides in re.findall(r"trio-raft unfence on the right one of ([n\d, ]+)", remedy):
             yield partial(self.unfence, self.random.choice(sides.split(", ")))
-        if "If it is wrong, and a right member leads" in remedy and leader not in (None, member):
+        if f"If {member} is wrong, and a right member leads" in remedy and leader not in (None, member):
             yield partial(self.move_data_away, member)
         if "take the others one at a time" in remedy and leader == member:
             for other in sorted({each.id for each in self.status.members} - {member} - self.renewed):

@@ -135,8 +135,10 @@ def _verify(options: argparse.Namespace) -> int:
 def _unfence(options: argparse.Namespace) -> int:
     found = _ask(options, "unfence", {}, limit=options.timeout)
     member = found["member"]
-    done = f"{member} {'serves again' if found['was_fenced'] else 'was not fenced'}."
-    _show(options, found, [done, f"To spread its state, run trio-raft transfer {member}, and then replace the others."])
+    done = (
+        f"{member} {'serves again' if found['was_fenced'] else 'was not fenced; if it was in a tie, it is chosen now'}."
+    )
+    _show(options, found, [done, f"To spread its state, run trio-raft transfer {member}, and then follow the status."])
     return 0
 
 

@@ -267,7 +267,8 @@ def _refused(refusal: Refusal) -> Fenced:
     accept = "run trio-raft unfence on it" if refusal.can_resume else f"start it with accept_replay={refusal.last}"
     return Fenced(
         refusal.finding,
-        f"Go back to the earlier code, Python and libraries; its data is as it was. Or accept the new result: {accept}",
+        f"Go back to the earlier code, Python and libraries on every member. Or say that its new result is the right "
+        f"one: {accept}",
     )
 
 
@@ -278,7 +279,8 @@ def _outvoted(saved: Saved, refusal: Refusal | None) -> Fenced:
         file = f"{kept_state_name(saved.kept - 1)}.notes"
         return Fenced(
             f"{reason}. It then needed the leader's snapshot, and keeps its own in {file}",
-            f"{remedy}. If its own state is the right one, pass that file to trio-raft snapshot restore",
+            f"{remedy}. If its own state is the right one, pass that file to trio-raft snapshot restore. If it has the "
+            f"leader's code now, and trio-raft verify gives it the leader's digest, trio-raft unfence lifts the fence",
         )
     if refusal is not None:
         reason += ", and its replay differs from that state"

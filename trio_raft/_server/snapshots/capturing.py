@@ -70,9 +70,10 @@ class UnreadPieces:
     _pieces: Iterator[bytes]
 
     def abort(self) -> None:
-        if isinstance(self._pieces, Generator):
+        pieces = self._pieces
+        if isinstance(pieces, Generator):
             with suppress(Exception):  # The snapshot has its error already.
-                cast("Generator[bytes, None, None]", self._pieces).close()
+                cast("Generator[bytes, None, None]", pieces).close()
 
 
 def next_piece(pieces: Iterator[bytes]) -> bytes:

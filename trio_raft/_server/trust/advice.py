@@ -71,6 +71,12 @@ class Advisor:
         reports = self._reports
         return {each: reports[each] for each in self._voters if each in reports and is_fenced(reports[each])}
 
+    @property
+    def _trusted(self) -> list[ServerId]:
+        """The voters that serve, and are in no doubt."""
+        serving = [each for each in self._voters if each in self._reports and each not in self._fenced]
+        return [each for each in serving if trust_of(self._reports[each]) is Trust.TRUSTED]
+
     def possible_leaders(self) -> list[ServerId]:
         """The working voters that may serve, and can get all entries."""
         return [each for each in self._voters if each not in self._fenced and self._is_within_reach(each)]
@@ -111,25 +117,31 @@ class Advisor:
         if not self._can_spare(member) and self.possible_leaders():
             steps.insert(0, self._keep_running(member))
         elif report.condition != Condition.HALTED.value and set(self.possible_leaders()) - {member}:
-            steps.append(f"If it is wrong, and a right member leads: stop it, {_MOVE_AWAY}. Take one member at a time")
+            steps.append(f"If {member} is wrong, and a right member leads: stop it, {_MOVE_AWAY}")
+            steps.append("Take one member at a time")
         return attrs.evolve(problem, remedy=". ".join(steps))
 
     def _for_difference(self, problem: Problem) -> list[str]:
         chosen = [member for member, each in sorted(self._reports.items()) if trust_of(each) is Trust.CHOSEN]
         if chosen:
-            return [f"The operator has chosen the state of {chosen[0]}. Let that member lead: trio-raft transfer"]
+            return [f"The operator has chosen the state of {chosen[0]}{self._let_lead(chosen[0])}"]
         in_doubt = [Trust.DISPUTED, Trust.COPY]
         sides = [member for member, each in sorted(self._reports.items()) if trust_of(each) in in_doubt]
         if problem.member not in sides:
             return [problem.remedy]
+        if is_fenced(self._reports[problem.member]) and self._configuration.is_quorum(self._trusted):
+            return ["A majority is no longer in doubt, but this member cannot compare its state with theirs"]
         return [problem.remedy, f"If the tie stays, run trio-raft unfence on the right one of {', '.join(sides)}"]
 
     def _for_chosen(self, member: ServerId) -> str:
-        remedy = "The operator has chosen this member's state. Let it lead: trio-raft transfer"
+        remedy = f"The operator has chosen this member's state{self._let_lead(member)}"
         needed = [each for each in self._voters if each != member and not self._can_spare(each)]
         if needed:
             return f"{remedy}. {self._keep_running(needed[0])}"
         return f"{remedy}. Then take the others one at a time: stop it, {_MOVE_AWAY}"
+
+    def _let_lead(self, member: ServerId) -> str:
+        return "" if self._reports[member].role == "leader" else f". Let it lead: trio-raft transfer {member}"
 
     def _can_spare(self, member: ServerId) -> bool:
         return self._configuration.is_quorum([each for each in self._voters if each != member])
