@@ -25,7 +25,7 @@ LOST_TABLES = "(?s)A command has the same result on every member.*no such table"
 
 CATCHING_SEEDS = {
     "index-outside-savepoint": (without_readers, 24, OTHER_INDEX),
-    "lost-transaction-unnoticed": (only_with("host error"), 5, "a query has missed acknowledged transfers"),
+    "lost-transaction-unnoticed": (only_with("host error"), 6, "Your invariant each_transfer_once"),
     "index-before-lock": (takeovers.run_seed, 6, APPLIED_AGAIN),
     "snapshots-before-lock": (takeovers.run_seed, 9, r"opening of \S+\.snapshot failed: No such file"),
     "abandoned-call-unlocked": (takeovers.run_seed, 3, APPLIED_AGAIN),
@@ -38,9 +38,9 @@ CATCHING_SEEDS = {
     "checkpoints-by-sqlite": (without_readers, 2, REBUILT),
     "always-rebuilt": (without_readers, 35, REBUILT),
     "failed-commit-noted": (without_readers, 26, REBUILT),
-    "replaced-file-unnoticed": (only_with("replaced file"), 1, OTHER_STATE),
+    "replaced-file-unnoticed": (only_with("replaced file"), 2, OTHER_STATE),
     "replaced-file-read": (without_readers, 34, LOST_TABLES),
-    "overwritten-file-unnoticed": (only_with("replaced file"), 0, LOST_TABLES),
+    "overwritten-file-unnoticed": (only_with("replaced file"), 4, LOST_TABLES),
 }
 """For each mutant: the run, a seed that catches it, and a pattern for the violation."""
 
