@@ -71,7 +71,7 @@ def check_member(trust, past):
 
 def problems_of(name, trust, condition):
     """What a real member reports of itself."""
-    events = SimpleNamespace(publish=lambda event: None)
+    events = SimpleNamespace(publish=lambda event: None, publish_finding=lambda event: None)
     member = MemberTrust(SimpleNamespace(node_id=name, events=events, note_trust_changed=lambda: None))
     member.begin(Saved(trust, since=1), notes=None, parts=None)
     if condition is Condition.HALTED:
