@@ -4,7 +4,7 @@ import pytest
 import trio
 
 import trio_raft
-from tests.replicated.deploys import DEARER, OLD, hotel
+from tests.replicated.deploys import DEARER, FIXED, OLD, hotel, make_past
 from tests.sqlite.machines import Sql, with_migrations
 from trio_raft.testing import ClusterSettings, Latency
 
@@ -161,3 +161,20 @@ async def test_an_emptied_member_with_a_slow_disk_costs_the_leader_one_snapshot(
             await trio.sleep(1)
         assert await cluster.nodes["n3"].query(OLD.show()) == ([], 210)
         assert leader.statistics().snapshots.taken == cluster.nodes["n3"].statistics().snapshots.installed == 1
+
+
+async def test_the_outcomes_of_a_removed_member_are_no_problem(raft_cluster):
+    """No comparison can ever include that member again."""
+    async with raft_cluster(OLD, SETTINGS) as cluster:
+        cluster.expect_divergence()
+        await cluster.deploy(FIXED, "n3")
+        leader = await lead(cluster, "n1")
+        with leader.events() as events:
+            await make_past(leader)
+            async for event in events:
+                if isinstance(event, trio_raft.events.OutcomesDiffer):
+                    break
+        await cluster.kill("n3")
+        assert await members_with("outcomes_differ", leader) == ["n3"]
+        await leader.remove_member("n3")
+        assert await members_with("outcomes_differ", leader) == []

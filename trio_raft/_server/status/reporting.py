@@ -183,10 +183,10 @@ class Reporter:
     def _mismatches(self) -> Iterator[Problem]:
         """Those that this server has found as the leader."""
         server = self.server
+        members = server.state.configuration.members
+        current = {member: each for member, each in server.mismatches.current().items() if member in members}
         # Where the digests differ, they say more.
-        found = {
-            member: each for member, each in server.mismatches.current().items() if each.has_equal_state is not False
-        }
+        found = {member: each for member, each in current.items() if each.has_equal_state is not False}
         is_own_fault = len(found) > 1 and server.state.configuration.is_quorum(found)
         for member, mismatch in sorted(found.items()):
             text = f"{mismatch.event} of that time, {server.node_id}"
