@@ -30,7 +30,7 @@ from typing import Any, TypeVar, overload
 from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._classes.machine import Replicated
-from trio_raft._errors import Rejected, error_text
+from trio_raft._errors import MethodFailed, Rejected, error_text
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import host_of
 from trio_raft._sqlite.machine import ReplicatedSQLite
@@ -40,7 +40,7 @@ from trio_raft.testing._checks.result_comparison import readable
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts, reorder_sets
 from trio_raft.testing._machine_check.messages import MachineCheckFailed, Messages
 from trio_raft.testing._machine_check.other_processes import Assignment, NotRepeatable, Report, is_repeating, repeat
-from trio_raft.testing._machine_check.replica import ApplyOutcome, Pieces, Replica, Replicas, try_out
+from trio_raft.testing._machine_check.replica import FIRST_TIME, ApplyOutcome, Pieces, Replica, Replicas, try_out
 from trio_raft.testing._machine_check.restarts import IN_MEMORY, RestartMistake, Restarts, check_threads
 from trio_raft.testing._machine_check.round_trips import command_change, outcome_change, results_travel
 from trio_raft.testing._machine_check.stops import SHOWN, MachineCall, Stop, Stopped
@@ -100,6 +100,10 @@ UNSEEN = (
     "check_machine saw no command change the state, so it compared only results. It sees attributes and SQLite tables; "
     "for other storage, define __eq__."
 )
+NO_ROLLBACK = (
+    "A class rolls nothing back, so the change stays although the caller gets an error. Check the arguments and look "
+    "up all keys before the first change. If the change is meant to stay, raise Rejected."
+)
 UNKNOWN_CAUSE = "apply() may use nothing but the state and the command."
 
 
@@ -148,7 +152,8 @@ def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_t
     For a ``Replicated``, the first command that leaves a value that cannot be saved is reported, with the value's path.
 
     A warning names the first result or rejection that would not reach a session or a client unchanged.  Another
-    names a write that a database's ``switch_version`` repeats for several versions.
+    names a write that a database's ``switch_version`` repeats for several versions.  A class gets one for each method
+    that has changed the state and then raised anything but ``Rejected``, because that change stays.
 
     Raises MachineCheckFailed, whose message names the first command with a wrong result or state, and the probable
     mistake; TypeError and ValueError if a command cannot be encoded, or if there is none; ValueError for a
@@ -197,7 +202,9 @@ def _check(make_machine: MakeMachine, commands: list[Any], watchdog: Watchdog) -
             _compare_runs(checks, stops)
             if not stops:
                 doubts = dict.fromkeys(each.doubt for each in checks)
-                return [_compare_processes(checks), checks[0].warning, *checks[0].switch_warnings, *doubts]
+                usual = checks[0]
+                found = [usual.warning, *usual.switch_warnings, *usual.half_done.values(), *doubts]
+                return [_compare_processes(checks), *found]
     raise messages.of_stops(stops if watchdog.stuck is None else [*stops, watchdog.stuck])
 
 
@@ -249,6 +256,8 @@ class _Check:
         self.replicas = replicas
         self.warning = ""
         self.switch_warnings: list[str] = []
+        self.half_done: dict[str, str] = {}
+        """A warning for each method that has changed the state and then failed."""
         self.doubt = ""
         """A warning about the first command that may lack a guard."""
         replica = replicas.new()
@@ -288,6 +297,8 @@ class _Check:
             sees_state = sees_state or plain.state() != self._empty
             if step.data is not None:
                 self._check_travel(index, outcome)
+            if isinstance(outcome.value, MethodFailed) and not restarts:
+                self._check_half_done(index, outcome.value, plain, used)
             self._check_new_machine(index)
             results.append((index, outcome))
             self._check_results(results[-2:-1])
@@ -387,6 +398,14 @@ class _Check:
         travels = self._results_travel or isinstance(outcome.value, Rejected)
         if travels and not self.warning and (difference := outcome_change(self._outcomes, outcome.value)):
             self.warning = str(self._fail(index, "sessions and clients get another outcome", difference))
+
+    def _check_half_done(self, index: int, failure: MethodFailed, plain: Replica, used: Replica) -> None:
+        """``used`` holds the state before this command.  Only a warning, because all members make the same change."""
+        # What has expired before the command is not its change.
+        used.pass_time(index - 1, FIRST_TIME + index, after=index)
+        if difference := used.difference(plain, ("before it", "after it")):
+            problem = f"it changed the state, and then raised {failure.exception}"
+            self.half_done.setdefault(failure.method, str(self._fail(index, problem, difference, NO_ROLLBACK)))
 
     def _check_new_machine(self, index: int) -> None:
         """A new machine starts empty, whatever other machines have applied."""
