@@ -108,6 +108,7 @@ def files_in(directory):
     ("change", "place", "problem"),
     [
         (("def put", "def add"), "log", "Shop has no command 'put'"),
+        (("def put", "def add"), "log", "trio-raft backup or call node.snapshot"),
         (("command", "query"), "log", "Shop has no command 'put'"),
         (("name: str, count", "key: str, count"), "log", "Shop.put has no parameter 'name'"),
         (("name: str, count", "name: str, shelf: int, count"), "log", "Shop.put lacks 'shelf'"),

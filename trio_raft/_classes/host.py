@@ -64,7 +64,7 @@ class ClassHost(MachineHost):
         if outline == earlier:
             return
         try:
-            has_commands = await stored.decode_log()
+            has_commands = await _decode_log(stored)
             await stored.read_snapshot(self.require_restorable)
             if not has_commands and stored.snapshot is None:
                 outline = evolution.outline_of(self._declaration, b"")
@@ -156,6 +156,17 @@ class ClassHost(MachineHost):
     def digest_version(self) -> int:
         """The digests of a class hold for all its versions."""
         return 0
+
+
+async def _decode_log(stored: "StoredData") -> bool:
+    """An orderly close is not enough for a command to go, because other members and ``changes`` still read the log."""
+    try:
+        return await stored.decode_log()
+    except ValueError as error:
+        raise ValueError(
+            f"{error}. A command may go or change once a snapshot covers its calls: with the earlier code, stop "
+            f"calling it, and then run trio-raft backup or call node.snapshot() on every member"
+        ) from None
 
 
 def _read_outline(notes: "Notes") -> bytes:
