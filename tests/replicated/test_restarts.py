@@ -167,6 +167,42 @@ async def test_a_new_attribute_changes_no_past(config, one_node):
     assert await shown(config, Counting) == (["Ann", "Bob"], 10)
 
 
+def till(*, total="total", cents="cents", fee=0):
+    """The first two arguments are the names of an attribute and of a field."""
+    Sale = dataclasses.make_dataclass("Sale", [(cents, int)])
+
+    class Base(trio_raft.Replicated):
+        sales: list[Sale] = []
+
+        @trio_raft.command
+        def pay(self, amount: int) -> None:
+            setattr(self, total, getattr(self, total) + amount - fee * (cents == "cents"))
+            self.sales.append(Sale(amount - fee * (cents != "cents")))
+
+        @trio_raft.query
+        def show(self) -> int:
+            return getattr(self, total)
+
+    return type("Till", (Base,), {"__annotations__": {total: int}, total: 0})
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize(
+    ("change", "finding"), [({"total": "sum"}, "Till.sum is not"), ({"cents": "price"}, "Till.sales is not")]
+)
+async def test_a_new_name_hides_no_changed_past(config, one_node, change, finding, is_killed):
+    old = till()
+    async with one_node(old()) as node:
+        await node.propose(old.pay(10))
+    if is_killed:
+        lose_closing_snapshot(config)
+    text = str(await refusal(config, till(**change, fee=1)))
+    assert finding in text
+    assert "that is gone" in text
+    assert await shown(config, old) == 10
+    assert await shown(config, till(total="sum")) == 10
+
+
 @pytest.mark.parametrize("name", ["closing-1.notes", "replay.notes"])
 async def test_damaged_notes_stop_no_start(config, past, name):
     path = config.data_directory / name

@@ -11,6 +11,7 @@ check has passed.  So nothing is read from a state that differs, and no snapshot
 """
 
 import logging
+from collections import Counter
 
 from trio_raft._errors import ReplayDiffers
 from trio_raft._server.core.digests import Digest
@@ -19,7 +20,7 @@ from trio_raft._server.core.replay_record import RecordedState, ReplayRecord
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.hashing import capture_now, hash_state
 from trio_raft._types.entry import LogIndex, LogPosition
-from trio_raft._values.digest_parts import changed_attributes
+from trio_raft._values.digest_parts import Parts, changed_attributes
 
 
 class ReplayCheck:
@@ -101,10 +102,14 @@ class ReplayCheck:
             return None
         if digest.parts:
             names = changed_attributes(recorded.digest.parts, digest.parts)
-            what = ", ".join(f"{server.versions.code.name}.{name}" if name else "the state" for name in names)
+            renamed = _changed_under_new_names(recorded.digest.parts, digest.parts)
+            owner = server.versions.code.name
+            what = ", ".join(f"{owner}.{name}" if name else "the state" for name in names or renamed)
+            hint = "" if names else " under the name of an attribute or a field that is gone"
         else:
             what = "" if digest.hash == recorded.digest.hash else "the state"
-        return what and f"after entry {recorded.position.index}, {what} is not what it was"
+            hint = ""
+        return what and f"after entry {recorded.position.index}, {what} is not what it was{hint}"
 
     def _error(self, problem: str) -> ReplayDiffers:
         server = self._server
@@ -112,6 +117,18 @@ class ReplayCheck:
         if server.host.notes_changes:
             problem += " (the check compares statements and parameters, so a harmless rewrite of SQL can be the cause)"
         return ReplayDiffers(server.versions.code.name, self._first, self.last, term, problem)
+
+
+def _changed_under_new_names(before: Parts, now: Parts) -> list[str]:
+    """The attributes with new data, if other data is gone, and the new data is not the same under another name.
+
+    A class may drop data, as on the way back from a deploy, or compute more.  Only both at once can hide a change.
+    """
+    lost = Counter(part.hash for key, part in before.items() if key not in now and not part.is_optional)
+    gained = [part for key, part in now.items() if key not in before]
+    if lost <= Counter(part.hash for part in gained):
+        return []
+    return sorted({part.attribute for part in gained if not part.is_optional and part.hash not in lost})
 
 
 def _forget_invalid(server: Server, record: ReplayRecord) -> None:
