@@ -169,15 +169,15 @@ async def test_a_new_attribute_changes_no_past(config, one_node):
 
 def till(*, total="total", cents="cents", fee=0):
     """The first two arguments are the names of an attribute and of a field."""
-    Sale = dataclasses.make_dataclass("Sale", [(cents, int)])
+    sale = dataclasses.make_dataclass("Sale", [(cents, int)])
 
     class Base(trio_raft.Replicated):
-        sales: list[Sale] = []
+        sales: list[sale] = []
 
         @trio_raft.command
         def pay(self, amount: int) -> None:
             setattr(self, total, getattr(self, total) + amount - fee * (cents == "cents"))
-            self.sales.append(Sale(amount - fee * (cents != "cents")))
+            self.sales.append(sale(amount - fee * (cents != "cents")))
 
         @trio_raft.query
         def show(self) -> int:

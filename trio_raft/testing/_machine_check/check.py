@@ -297,7 +297,6 @@ class _Check:
             sees_state = sees_state or plain.state() != self._empty
             if step.data is not None:
                 self._check_travel(index, outcome)
-            if isinstance(outcome.value, MethodFailed) and not restarts:
                 self._check_half_done(index, outcome.value, plain, used)
             self._check_new_machine(index)
             results.append((index, outcome))
@@ -399,8 +398,10 @@ class _Check:
         if travels and not self.warning and (difference := outcome_change(self._outcomes, outcome.value)):
             self.warning = str(self._fail(index, "sessions and clients get another outcome", difference))
 
-    def _check_half_done(self, index: int, failure: MethodFailed, plain: Replica, used: Replica) -> None:
+    def _check_half_done(self, index: int, failure: object, plain: Replica, used: Replica) -> None:
         """``used`` holds the state before this command.  Only a warning, because all members make the same change."""
+        if not isinstance(failure, MethodFailed) or self.replicas.have_files:
+            return
         # What has expired before the command is not its change.
         used.pass_time(index - 1, FIRST_TIME + index, after=index)
         if difference := used.difference(plain, ("before it", "after it")):
