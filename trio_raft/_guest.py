@@ -5,6 +5,7 @@ other members like any other.  Its results and answers travel as bytes, so the o
 """
 
 import enum
+import math
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
@@ -30,7 +31,7 @@ from trio_raft._errors import ConfigurationError
 from trio_raft._log_text import with_log_text
 from trio_raft._server.machine.hooks import defines_expiry, hooks_of
 from trio_raft._server.machine.host import ExtraTask, MachineHost, Propose, Steps, check_state_version, host_of
-from trio_raft._server.machine.lifetime import defines_check, defines_digest, migrate, next_expiry_of
+from trio_raft._server.machine.lifetime import defines_check, defines_digest, migrate
 from trio_raft._types.entry import SLEW, seconds_of
 from trio_raft._values import classes
 from trio_raft._values.digest_parts import StateInParts
@@ -123,8 +124,9 @@ class Guest(_Outcomes):
         self.has_check = defines_check(machine)
         self.has_node_closed = hooks_of(machine).node_closed
         self.has_figures = hooks_of(machine).status_figures
-        self.next_expiry = partial(next_expiry_of, machine)
-        self.expire: Callable[..., None] = self.host.expire if defines_expiry(machine) else lambda *_: None
+        self.has_expiry = defines_expiry(machine)
+        self.next_expiry: Callable[[], float] = self.host.next_expiry if self.has_expiry else lambda: math.inf
+        self.expire: Callable[..., None] = self.host.try_expire if self.has_expiry else lambda *_: None
 
 
 class GuestCalls(_Outcomes):

@@ -175,7 +175,7 @@ def test_a_failure_changes_nothing(shell, monkeypatch):
         ("select datetime('now', 'localtime')", "time zone"),
         (ENDLESS, "budget of 1,000,000 steps"),
         ("select zeroblob(600000)", "more than 1 MiB"),
-        ("update users set expires = 'tomorrow'", "next_expiry or expire would stop every member: TypeError"),
+        ("update users set expires = 'tomorrow'", "next_expiry or expire would fail: TypeError"),
         (f"select '{'x' * 140_000}'", "more than limits.max_command_bytes"),
     ]:
         for mode in ("--dry-run", "--write"):

@@ -74,7 +74,7 @@ class Code:
     migrates: bool = False
     """Does it define ``switch_version``?"""
     scripts: int = 0
-    """Of a database: a hash of its migrations, which is never 0.  The leader tries its switches first."""
+    """Unless this is 0, the leader tries its switches first.  A database has a hash of its migrations here."""
 
     @property
     def latest_for_peers(self) -> int:

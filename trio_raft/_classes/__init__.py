@@ -6,6 +6,8 @@
 * ``class_body.py``: finds the methods and the state in a class statement, and refuses mistakes.
 * ``declaration.py``: their types and codecs.
 * ``failures.py``: which exceptions of a method are rejections.
+* ``hook_failures.py``: the exceptions of its hooks that a node has survived.
+* ``failed_switch.py``: what a member remembers of a switch whose trial has failed.
 * ``query_guard.py``: notices a query that changes the state.
 * ``snapshots.py``: the attributes, their defaults, and their values as bytes (``_state/``).
 * ``first_format.py`` and ``sharing.py``: the snapshots of release 0.6.0.

@@ -4,21 +4,30 @@ The node keeps an outline of the class in its notes.  If that has changed, it de
 before it serves.  So a method or an attribute may go as soon as no stored data has it, and not before.
 """
 
+import math
 import zlib
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from trio_raft._classes import evolution
+import attrs
+
+from trio_raft._calls.versions import FIRST_VERSION, Code
+from trio_raft._classes import evolution, failed_switch
 from trio_raft._classes.declaration import Declaration
+from trio_raft._classes.failures import is_of_this_host
+from trio_raft._classes.hook_failures import HookFailures
 from trio_raft._classes.query_guard import read_without_adding_keys
 from trio_raft._classes.snapshots import Copy
 from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._log_text import foreign_log_text
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.machine.host import MachineHost, Steps
+from trio_raft._runtime.topics import applying
+from trio_raft._server.machine.host import MachineHost, Steps, host_of
 from trio_raft._state.hashing import parts_of
+from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
+from trio_raft._types.messages import Problem, ServerId
 from trio_raft._values.digest_parts import StateInParts
 from trio_raft.abc import Committed, StateMachine
 
@@ -38,13 +47,22 @@ class ClassHost(MachineHost):
     has_formats = True
 
     def __init__(
-        self, machine: StateMachine[Any, Any], declaration: Declaration, *, has_own_digest: bool, has_own_snapshot: bool
+        self,
+        machine: StateMachine[Any, Any],
+        declaration: Declaration,
+        *,
+        has_own_digest: bool,
+        has_own_snapshot: bool,
+        has_own_switch: bool,
     ) -> None:
-        """The flags say whether the program has overridden ``state_digest`` and ``snapshot``."""
+        """The flags say whether the program has overridden ``state_digest``, ``snapshot`` and ``switch_version``."""
         super().__init__(machine)
         self.has_digest_of_all_versions = not has_own_digest
         self.finds_unsaveable = not has_own_snapshot
         self._declaration = declaration
+        self._has_own_switch = has_own_switch
+        self._hook_failures = HookFailures()
+        self._failure_memory: failed_switch.FailureMemory | None = None
         self._why_unsaveable = ""
 
     def require_new(self) -> None:
@@ -156,6 +174,116 @@ class ClassHost(MachineHost):
     def digest_version(self) -> int:
         """The digests of a class hold for all its versions."""
         return 0
+
+    # ------------------------------------------------------------------------------------ exceptions of hooks
+
+    def _is_of_host(self, error: Exception) -> bool:
+        """Then it stops the node.  This holds in all formats: an earlier release stops at any exception of a hook."""
+        return is_of_this_host(error, has_second_format=True)
+
+    def next_expiry(self) -> float:
+        failures = self._hook_failures
+        try:
+            answer = self.machine.next_expiry()
+            due = answer if answer is not None and answer < math.inf else math.inf
+        except Exception as error:
+            if self._is_of_host(error):
+                raise
+            failures.note_next_expiry(error)
+            return math.inf
+        if failures.of_next_expiry or failures.of_expire:
+            failures.note_due(due)
+        return due
+
+    def next_expiry_entry(self, time: float) -> float:
+        due = self.next_expiry()
+        return due if due > time else self._hook_failures.next_attempt(time)
+
+    def try_expire(self, time: float, index: LogIndex, term: Term) -> None:
+        try:
+            self.expire(time, index, term)
+        except Exception as error:
+            if self._is_of_host(error):
+                raise
+            self._hook_failures.note_expire(error, time=time, due=self.next_expiry())
+        else:
+            self._hook_failures.note_expired()
+
+    def is_expiry_held_up(self) -> bool:
+        return self._hook_failures.holds_up_expiry
+
+    def last_hook_error(self) -> Exception | None:
+        return self._hook_failures.last_error
+
+    def hook_problems(self, member: ServerId) -> Iterable[Problem]:
+        return self._hook_failures.problems(member)
+
+    def switch_version(self, entry: Committed[None]) -> None:
+        self._hook_failures.of_switch = ""
+        super().switch_version(entry)
+
+    def survive_switch(self, entry: Committed[None], error: Exception) -> bool:
+        """No trial has found it.  As in a command, the changes before the exception stay."""
+        if self._is_of_host(error):
+            return False
+        self._hook_failures.note_switch(error, entry.version)
+        self.set_version(entry.version)
+        return True
+
+    # ------------------------------------------------------------------------------------ the trial of a switch
+
+    _has_scripts = False
+    """Does ``_migration_hash`` change when the migration is corrected?"""
+
+    def _migration_hash(self, version: int) -> str:
+        return str(version)
+
+    def code(self) -> Code:
+        code = super().code()
+        return attrs.evolve(code, scripts=1) if self._has_own_switch and code.announced > FIRST_VERSION else code
+
+    async def recall_failed_switch(self, stored: "StoredData") -> None:
+        code = self.code()
+        if code.scripts:
+            notes = stored.notes(failed_switch.NOTES_NAME)
+            scripts = self._migration_hash(code.announced)
+            recall = partial(failed_switch.FailureMemory, notes, scripts, outlasts_restart=self._has_scripts)
+            self._failure_memory = await stored.run_blocking(Worker.JOURNAL, recall)
+
+    def attach(self, server: "Server") -> None:
+        self._server = server
+        if self._failure_memory is not None:
+            server.versions.failed = self._failure_memory.failure
+
+    def check_record(self, record: bytes) -> None:
+        data = no_op_data_in(record)
+        if self._failure_memory is not None and data.startswith(failed_switch.RECORD):
+            index, _ = index_and_term(record)
+            self._failure_memory.note_record(LogIndex(index), data)
+            self._server.versions.failed = self._failure_memory.failure
+
+    def try_switch(self, entry: Committed[None]) -> Steps[bytes]:
+        """On a copy, off the event loop.  A state that cannot be copied passes."""
+        copy = yield from self._copy()
+        errors: list[Exception] = []
+        if isinstance(copy, Copy):
+            yield partial(self._switch_copy, copy, entry, errors.append)
+        if not errors:
+            return b""
+        problem = f"switch_version has raised {foreign_log_text(errors[0])}"
+        return failed_switch.record_of_failure(self._migration_hash(entry.version), problem)
+
+    def _switch_copy(self, copy: Copy, entry: Committed[None], report: Callable[[Exception], None]) -> None:
+        self._build(copy)
+        if copy.attributes is None:
+            return
+        token = applying.set(lambda _topic: None)
+        try:
+            host_of(cast("Any", self.machine)._raft_twin(copy.attributes)).switch_version(entry)  # noqa: SLF001
+        except Exception as error:  # Also a fault of this host: the other members may well have it, too.
+            report(error)
+        finally:
+            applying.reset(token)
 
 
 async def _decode_log(stored: "StoredData") -> bool:

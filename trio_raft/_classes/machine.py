@@ -60,6 +60,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     An exception in a method reaches the caller as ``MethodFailed``, a ``Rejected`` with its class and text.  The
     changes before it stay.  But a command that meets a sick host stops the node, because other replicas may apply it:
     MemoryError, ImportError, and an OSError for a full, failing or read-only disk, or too many open files.
+    The same holds for ``expire``, ``next_expiry`` and ``switch_version``, whose exceptions are problems in the status.
 
     The class statement or the first instance raises TypeError for what cannot be replicated.  Setting an attribute
     without an annotation raises AttributeError.
@@ -183,7 +184,10 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
             return _answer(self, declaration, typed, question)
 
     def switch_version(self, entry: Committed[None]) -> None:
-        """Define this to migrate the state: see ``StateMachine.switch_version``."""
+        """Define this to migrate the state: see ``StateMachine.switch_version``.
+
+        The leader first calls it on a copy.  If it raises there, the old version stays in force.
+        """
 
     def snapshot(self) -> Iterable[bytes]:
         """Copy the annotated attributes.  Raises ValueError for a value that cannot be saved."""
@@ -214,7 +218,15 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
             _declaration_of(cls),
             has_own_digest=cls.state_digest is not Replicated.state_digest,
             has_own_snapshot=cls.snapshot is not Replicated.snapshot,
+            has_own_switch=cls.switch_version is not Replicated.switch_version,
         )
+
+    def _raft_twin(self, attributes: dict[str, Any]) -> "Replicated":
+        """An instance with this state, which belongs to no node."""
+        twin = Replicated.__new__(type(self))
+        vars(twin).update(vars(self), **attributes)
+        object.__setattr__(twin, "_raft_format", self._raft_format)
+        return twin
 
     def _raft_copy(self) -> Copy:
         """Raises ValueError."""

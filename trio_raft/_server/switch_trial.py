@@ -1,7 +1,7 @@
-"""The leader tries a database's migrations on the very state that their switch would find (C7).
+"""The leader tries the migration of a class or a database on the very state that their switch would find (C7).
 
     the trial     the leader logs           and then
-    passes        the switch                each member migrates, and one that cannot, stops
+    passes        the switch                each member migrates
     fails         a record of the error     the old version stays in force, and no member has run anything
 
 So a log holds no switch that is known to fail, and a replay needs to know nothing of trials.
@@ -13,12 +13,11 @@ void.
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import cast
 
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.machine_calls import TRIAL
-from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.server import Server
+from trio_raft._server.machine.copying import Capture, machines_turn
 from trio_raft._types.entry import LogIndex, seconds_of
 from trio_raft.abc import Committed
 
@@ -30,7 +29,9 @@ class SwitchTrial:
         self._server = server
         self._leadership = leadership
         self._time = leadership.time
-        self._index = LogIndex(server.append_no_op(leadership, data) + 1)
+        if server.state.log.last_index > 1:  # In a new cluster, the leader's first entry serves.
+            server.append_no_op(leadership, data)
+        self._index = LogIndex(server.state.log.last_index + 1)
         leadership.is_trying_switch = True
         if server.is_alone:
             leadership.reads_after = self._index  # Its program may expect the new tables in its first query.
@@ -56,10 +57,10 @@ class SwitchTrial:
     async def run(self, version: int) -> bytes:
         """The record of the failure; empty if the switch would pass.  Cancelled: it is still rolled back."""
         server = self._server
-        thread = cast("MachineThread", server.machine_thread)
         entry = Committed(self._index, self._leadership.term, None, seconds_of(self._time), version, server.host.seed)
-        async with thread.turn:
-            return await thread.run(TRIAL, server.host.try_switch, entry)
+        async with machines_turn(server):
+            with server.machine_calls.waiting_for(TRIAL):
+                return await Capture(server, TRIAL, server.host.try_switch(entry), is_copy=False).finish()
 
     def is_void(self) -> bool:
         return self._server.state.log.last_index >= self._index

@@ -6,7 +6,7 @@ answer now.  A member of an earlier release announces the first version.
     the leader                                  and then
     finds that all announce a higher version    waits until each has answered once more
     has these answers                           appends the switch
-    and its machine is a database               first tries the switch (``switch_trial.py``)
+    and its class or database migrates          first tries the switch (``switch_trial.py``)
     hears of a failed trial, or other scripts   waits for a deploy, or for the operator
     and its members know a later format         does the same, with that format in the switch
     knows of no committed entry                 holds commands back until all have answered, or for heartbeat_timeout
@@ -94,7 +94,7 @@ class VersionSwitch:
         return versions.newest if len(scripts) > 1 or failed_at > retry_at else lowest
 
     def _needs_trial(self, version: int) -> bool:
-        """A new cluster has no earlier version that could stay in force."""
+        """A new database has no earlier version that could stay in force."""
         versions = self._server.versions
         return bool(versions.code.scripts) and version > versions.newest and not self._leadership.needs_switch
 

@@ -15,7 +15,6 @@
 * ``script_text.py`` and ``script_statements.py``: their line ends, and which of their statements run.
 * ``temporary_tables.py``: those of a script end with it.
 * ``switching.py``: a switch of the version, its trial, and the check of new scripts at a start.
-* ``failed_switch.py``: what a member remembers of one that has failed.
 * ``repeated_writes.py``: a ``switch_version`` without guards.
 * ``guards.py``: a command that needs a later migration.
 * ``runtimes.py``: an upgrade of SQLite or Python.

@@ -70,6 +70,8 @@ class Database:
         """The migrations as the file has recorded them, once a node has it.  Any thread may read this."""
         self.check_rejection: Callable[[Committed[Any], Exception], object] = lambda _entry, _rejection: None
         """A node's.  It may raise another error."""
+        self.has_warned_of_probe = False
+        """Of a write in ``next_expiry``."""
         self.switch_warnings: list[str] = []
         """For ``check_machine``.  A trial logs its own."""
         self.note_copied: Callable[[int], object] = lambda _size: None

@@ -15,6 +15,7 @@ import attrs
 
 from trio_raft._calls.machine_types import Asking
 from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION, Code
+from trio_raft._classes import failed_switch
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.host import ClassHost
 from trio_raft._classes.machine import Replicated
@@ -23,9 +24,8 @@ from trio_raft._log_text import with_log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._sqlite import failed_switch
 from trio_raft._sqlite.script_text import normalized
-from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
+from trio_raft._types.entry import LogIndex, Term, no_op_data_in
 from trio_raft._values.method_calls import OperatorCommand
 from trio_raft.abc import Committed
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from trio_raft._server.core.machine_thread import MachineThread
     from trio_raft._server.core.server import Server
     from trio_raft._server.core.trust import Refusal
-    from trio_raft._server.machine.host import ExtraTask, Propose, SqlNode, SqlRequest
+    from trio_raft._server.machine.host import ExtraTask, Propose, SqlNode, SqlRequest, Steps
     from trio_raft._server.machine.stored_data import Claim, StoredData
     from trio_raft._sqlite.caller_reads import DatabaseCallerReads
     from trio_raft._sqlite.machine import ReplicatedSQLite
@@ -62,9 +62,17 @@ class DatabaseHost(ClassHost):
     notes_changes = True
     checksum_scheme = 2
     """See ``changes.py``."""
+    _has_scripts = True
 
     def __init__(self, machine: "ReplicatedSQLite", *, has_own_digest: bool) -> None:
-        super().__init__(machine, machine.__raft_declaration__, has_own_digest=has_own_digest, has_own_snapshot=True)
+        has_own_switch = type(machine).switch_version is not Replicated.switch_version
+        super().__init__(
+            machine,
+            machine.__raft_declaration__,
+            has_own_digest=has_own_digest,
+            has_own_snapshot=True,
+            has_own_switch=has_own_switch,
+        )
         self._machine = machine
         self._accepts_replay: Callable[[LogIndex], bool] = lambda _index: False
         self._snapshot_due = LogIndex(0)
@@ -89,8 +97,7 @@ class DatabaseHost(ClassHost):
 
     def _claim(self, claim: "Claim") -> None:
         tried = self._migration_hash(type(self._machine).state_version)
-        has_hook = type(self._machine).switch_version is not Replicated.switch_version
-        self._machine._raft_open().claim(claim, tried, has_hook=has_hook)
+        self._machine._raft_open().claim(claim, tried, has_hook=self._has_own_switch)
 
     async def require_readable(self, stored: "StoredData") -> None:
         """Also refuses to build the database again with another SQLite or Python."""
@@ -110,9 +117,6 @@ class DatabaseHost(ClassHost):
             with_triggers = await old_triggers.note_start(stored, self._machine._raft_open().writer.db.format)
             self._snapshot_due = max(self._snapshot_due, with_triggers)
         self._accepts_replay = stored.accepts_replay
-        notes = stored.notes(failed_switch.NOTES_NAME)
-        scripts = self._migration_hash(version)
-        self._failure_memory = await stored.run_blocking(Worker.JOURNAL, failed_switch.FailureMemory, notes, scripts)
 
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
         from trio_raft._sqlite.database import contents_of
@@ -135,8 +139,7 @@ class DatabaseHost(ClassHost):
         self.client_queries = partial(DatabaseQueries, server, self._reads)
         server.snapshots.timing.spaces_small_snapshots = True
         server.snapshots.keeps_way_back = True
-        server.versions.failed = self._failure_memory.failure
-        self._server = server
+        super().attach(server)
         if self.guards_state:
             database.writer.note_change = server.outcomes.note_change
         database.check_rejection = self._require_guard
@@ -221,6 +224,9 @@ class DatabaseHost(ClassHost):
     def is_fault_of_storage(self, error: Exception) -> bool:
         return isinstance(error, StorageError)
 
+    def _is_of_host(self, error: Exception) -> bool:
+        return super()._is_of_host(error) or self._machine._raft_open().writer.is_at_fault(error)
+
     def read(self, thread: "MachineThread", function: Callable[[Any], T]) -> Awaitable[T]:  # noqa: ARG002
         """Not in that thread, but beside it."""
         return self._reads.call(function, function.question if isinstance(function, Asking) else None)
@@ -258,9 +264,15 @@ class DatabaseHost(ClassHost):
         code = super().code()
         return attrs.evolve(code, scripts=1 + int(self._migration_hash(code.announced)[:15], 16))
 
-    def try_switch(self, entry: Committed[None]) -> bytes:
+    def survive_switch(self, entry: Committed[None], error: Exception) -> bool:  # noqa: ARG002
+        """The migration is rolled back, so the next entries would not find their tables."""
+        return False
+
+    def try_switch(self, entry: Committed[None]) -> "Steps[bytes]":
+        """In one step, and in a transaction that is rolled back."""
         from trio_raft._sqlite.switching import problem_of
 
+        yield from ()
         token = applying.set(lambda _topic: None)
         try:
             self.rehearse(entry)
@@ -314,10 +326,7 @@ class DatabaseHost(ClassHost):
 
     def check_record(self, record: bytes) -> None:
         data = no_op_data_in(record)
-        if data.startswith(failed_switch.RECORD):
-            index, _ = index_and_term(record)
-            self._failure_memory.note_record(LogIndex(index), data)
-            self._server.versions.failed = self._failure_memory.failure
+        super().check_record(record)
         if not data.startswith(_MIGRATIONS):
             return
         version = int(data.split()[1])

@@ -135,8 +135,7 @@ class OperatorRequests:
             self._try_expiry(entry)
         except Exception as error:
             raise SqlFailed(
-                f"with these rows, next_expiry or expire would stop every member: {error_text(error)}. Nothing was "
-                f"changed"
+                f"with these rows, next_expiry or expire would fail: {error_text(error)}. Nothing was changed"
             ) from None
 
 

@@ -3,7 +3,7 @@
 Each member calls them at other times, and a different number of times.
 
     their SQL                                 in ``next_expiry``    in ``status_figures``
-    a write                                   is refused            is refused
+    a write                                   is undone             is refused
     ``changes()``, ``last_insert_rowid()``    is refused            is refused
     ``'now'``, ``current_timestamp``          is the state's time   is its argument ``time``
     ``random()``                              gives the same numbers in each call
@@ -14,11 +14,14 @@ House rule: a probe finds nothing on the connection that an earlier method has l
 """
 
 import inspect
+import logging
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial, wraps
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
+
+from trio_raft._errors import text_of
 
 if TYPE_CHECKING:
     from trio_raft._sqlite.database import Database
@@ -58,10 +61,26 @@ def _guard(cls: type, base: type, hook: str, probe: Callable[..., Any], *, witho
 
 
 def _next_expiry(db: "WriteConnection", call: "partial[Any]") -> Any:
+    """One that writes, as release 0.6.0 has allowed, is called again in a savepoint.  A unit test gets the refusal."""
     if not db.has_second_format:
         return call()
     machine = call.args[0]
-    return db.probe(call, machine.entry.time if machine._raft_database.is_without_node else None)  # noqa: SLF001
+    database: Database = machine._raft_database  # noqa: SLF001
+    if database.is_without_node:
+        return db.probe(call, machine.entry.time)
+    try:
+        return db.probe(call, None)
+    except Exception as error:
+        from trio_raft._sqlite.refused_sql import NO_WRITES_IN_PROBES  # noqa: PLC0415  # It needs sqlite3.
+
+        if NO_WRITES_IN_PROBES not in text_of(error):
+            raise
+    if not database.has_warned_of_probe:
+        database.has_warned_of_probe = True
+        logging.getLogger("trio_raft").warning(
+            "the writes of next_expiry are undone, because each member calls it at other times. Move them into expire"
+        )
+    return database.writer.persist(partial(database.writer.without_effect, call))
 
 
 def _status_figures(db: "WriteConnection", call: "partial[Any]") -> Any:

@@ -18,10 +18,10 @@ import errno
 import logging
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar, cast
 
 from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, ReplayDiffers, StorageError
 from trio_raft._sqlite import full_disks, migrations, outdated_indexes
@@ -36,9 +36,11 @@ from trio_raft._sqlite.own_tables import (
     STORE_LABEL,
     Label,
     add_time,
+    time_of_state,
 )
 from trio_raft._sqlite.owned_file import OwnedFile
 from trio_raft._sqlite.write_connection import WriteConnection
+from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Committed
 
 T = TypeVar("T")
@@ -50,6 +52,10 @@ class _SeemsFull(StorageError):
 
 class _SeemsDamaged(StorageError):
     """SQLite says so, but an index may only be outdated.  Otherwise like ``_SeemsFull``."""
+
+
+class _Undo(Exception):
+    """Rolls a method back."""
 
 
 _OBSTACLES = (NoTemporaryFile, _SeemsFull, _SeemsDamaged)
@@ -73,6 +79,8 @@ class Writer:
         self._is_in_batch = False
         self._repeats: list[tuple[Committed[Any], Callable[[], object]]] = []
         """The commands of the open transaction, each with a function that calls it again."""
+        self._owes_commands = False
+        """Are some of them rolled back, and not yet repeated?"""
         self.note_change: Callable[[int, int], object] | None = None
         """A node's.  It gets the index and the checksum of each command, which is rolled back if it raises."""
         db.run("pragma synchronous = normal")
@@ -208,6 +216,29 @@ class Writer:
         except BaseException as error:
             self._undo_after(error)
             raise
+
+    def without_effect(self, call: Callable[[], T]) -> T:
+        """Call it between two entries, at the state's time, and undo its writes.  Raises as ``method``."""
+        with reporting_faults(self.db.path):
+            entry = Committed(LogIndex(self._applied), Term(0), None, time_of_state(self.db))
+        results: list[T] = []
+        try:
+            with suppress(_Undo), self.method(entry, "probe"):
+                results.append(call())
+                raise _Undo
+        finally:
+            if not self._is_in_batch:
+                self.commit()
+        return results[0]
+
+    def is_at_fault(self, error: Exception) -> bool:
+        """Did a hook end with this error because of this member's database, and not of the program?"""
+        if self._owes_commands or isinstance(error, StorageError):
+            return True
+        if isinstance(error, OSError):
+            return isinstance(error.__cause__, sqlite3.Error)
+        is_unwatched = isinstance(error, sqlite3.Error) and not self.db.has_second_format
+        return is_unwatched and not is_callers_mistake(cast("sqlite3.Error", error))
 
     def begin(self) -> None:
         if not self.db.in_transaction:
@@ -385,9 +416,11 @@ class Writer:
         repeats = self._repeats
         self._roll_back()
         self._applied = self.committed
+        self._owes_commands = True
         for entry, repeat in repeats:
             self.persist(partial(self._repeat, entry, repeat))
             self.commit()  # So it is not lost again.
+        self._owes_commands = False
 
     def _repeat(self, entry: Committed[Any], call: Callable[[], object]) -> None:
         try:

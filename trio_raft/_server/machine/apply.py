@@ -833,7 +833,7 @@ class Applier(Generic[CommandT, ResultT]):
         expiry = seconds_of(self._server.sessions.next_expiry)
         if self._expiry is not None:
             try:
-                return min(expiry, self._expiry.next_time())
+                return min(expiry, self._host.next_expiry_entry(self._seconds))
             except Exception:
                 # At the next entry with a later time, it raises on every server, and that error names the entry.
                 return math.nextafter(self._seconds, math.inf)

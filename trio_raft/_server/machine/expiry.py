@@ -1,13 +1,13 @@
 """When ``StateMachine.expire`` is called, and with which arguments (C2).
 
 It runs before the command of an entry whose time has reached ``next_expiry``, and after a command that has set an
-expiry in the past.
+expiry in the past.  An exception that the host survives changes nothing about that: what is still due afterwards is
+tried again at the next such place.
 
 House rule: ``expire`` gets only an index that is safe to store.  A machine that stored the index of a command or a
 switch still to come, and then crashed, would lose that command or that migration (S8).
 """
 
-import math
 from typing import Any
 
 from trio_raft._calls.versions import switch_in
@@ -26,6 +26,7 @@ class Expiry:
     def __init__(self, host: MachineHost, history: MachineHistory, notes: MachineNotes | None) -> None:
         self._host = host
         self._machine = host.machine
+        self._next_time = host.next_expiry
         self._history = history
         self._notes = notes
         self.before_batch = LOG_START
@@ -41,22 +42,22 @@ class Expiry:
     def apply(self, entry: Committed[Any]) -> Any:
         """Apply a command, which may set an expiry that has passed already.  Raises what the machine raises."""
         result = self._machine.apply(entry)
-        if self.next_time() <= entry.time:
+        if self._next_time() <= entry.time:
             self.after_command(entry.index, entry.term, entry.time)
         return result
 
     def apply_and_watch(self, entry: Committed[Any]) -> Any:
         """``apply`` for a machine with its own storage: notice whether the command changes ``next_expiry``."""
-        before = self.next_time()
+        before = self._next_time()
         changed_at = self._changed_at
         self._changed_at = entry.index
         try:
             result = self._machine.apply(entry)
         except Rejected:
-            if self.next_time() == before:
+            if self._next_time() == before:
                 self._changed_at = changed_at
             raise
-        after = self.next_time()
+        after = self._next_time()
         if after <= entry.time:
             self.after_command(entry.index, entry.term, entry.time)
         elif after == before:
@@ -76,11 +77,6 @@ class Expiry:
         """The state was replaced by this snapshot, or migrated at this entry."""
         self._changed_at = position.index
 
-    def next_time(self) -> float:
-        """The machine's ``next_expiry``, with infinity for None.  Raises what the machine raises."""
-        time = self._machine.next_expiry()
-        return math.inf if time is None else time
-
     def _covered(self, index: LogIndex, term: Term, record: bytes) -> LogPosition:
         """The last entry that the state includes after an expiry at the beginning of this one."""
         [command] = commands_in([record])
@@ -94,7 +90,7 @@ class Expiry:
             self._notes.note_expiry(place, arguments, self._changed_at)
         self._history.note_expiry(place, arguments)
         try:
-            self._host.expire(time, covered.index, covered.term)
+            self._host.try_expire(time, covered.index, covered.term)
         except Exception as error:
             if self._host.is_fault_of_storage(error):
                 raise
@@ -102,7 +98,7 @@ class Expiry:
 
     def _is_due(self, index: LogIndex, term: Term, time: float) -> bool:
         try:
-            return self.next_time() <= time
+            return self._next_time() <= time
         except Exception as error:
             raise _failure(index, term, error) from error
 

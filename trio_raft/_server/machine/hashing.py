@@ -46,7 +46,7 @@ async def hash_state(server: Server, state: object, *, share: float = HASHING_SH
     """The digest of a captured state, or why there is none."""
     environment = server.environment
     outcome: Digest | Exception | None = state if isinstance(state, Exception) else None
-    steps = _steps(state, server.host.digest_version())
+    steps = _steps(state, _version_of(server.host))
     seconds = 0.0
     while outcome is None:
         if isinstance(state, StateOnDisk):
@@ -58,6 +58,12 @@ async def hash_state(server: Server, state: object, *, share: float = HASHING_SH
             await environment.clock.sleep(took * (1 / share - 1))
     server.digests.seconds = seconds
     return outcome
+
+
+def _version_of(host: MachineHost) -> int:
+    """Members whose expiry fails compare only with each other.  So one with a corrected hook is not fenced for it."""
+    version = host.digest_version()
+    return -1 - version if host.is_expiry_held_up() else version
 
 
 def _steps(state: object, version: int) -> _Steps:

@@ -17,6 +17,7 @@ To add a kind of machine:
 House rule: clients load this module with their machine's class, so of the server it imports only ``hooks.py``.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from functools import cached_property
@@ -30,7 +31,7 @@ from trio_raft._runtime.environment import Worker
 from trio_raft._server.machine.hooks import defines_both, expire_of, hooks_of
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.figure import Figure
-from trio_raft._types.messages import Problem
+from trio_raft._types.messages import Problem, ServerId
 from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
@@ -117,6 +118,9 @@ class MachineHost:
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
         """Raises ValueError if ``restore`` would fail on this state, as far as that is known.  Runs in a thread."""
 
+    async def recall_failed_switch(self, stored: "StoredData") -> None:
+        """The machine fits the stored data.  Read what this member remembers of a failed trial."""
+
     def attach(self, server: "Server") -> None:
         """The server is made, and none of its tasks runs yet."""
 
@@ -162,6 +166,27 @@ class MachineHost:
     def during(self, entry: Committed[None]) -> AbstractContextManager[None]:
         """The block calls ``expire`` or ``switch_version`` for this entry."""
         return nullcontext()
+
+    def next_expiry(self) -> float:
+        """The machine's, with infinity for None.  Runs where the machine is called.  Raises what stops the node."""
+        time = self.machine.next_expiry()
+        return math.inf if time is None else time
+
+    def next_expiry_entry(self, time: float) -> float:
+        """When the leader shall append an entry for an expiry, if the last one has this time.  As ``next_expiry``."""
+        return self.next_expiry()
+
+    def try_expire(self, time: float, index: LogIndex, term: Term) -> None:
+        """``expire``, which raises only what stops the node."""
+        self.expire(time, index, term)
+
+    def is_expiry_held_up(self) -> bool:
+        """Has an exception of a hook kept something from expiring?"""
+        return False
+
+    def last_hook_error(self) -> Exception | None:
+        """The last exception of a hook after which the node would go on."""
+        return None
 
     def expire(self, time: float, index: LogIndex, term: Term) -> None:
         """Runs where the machine is called.  Raises what the machine raises."""
@@ -212,8 +237,12 @@ class MachineHost:
                 self.machine.switch_version(entry)
             self.set_version(entry.version)
 
-    def try_switch(self, entry: Committed[None]) -> bytes:
-        """If its code has ``scripts``: switch, and roll that back.  Runs in the machine's thread, and never raises.
+    def survive_switch(self, entry: Committed[None], error: Exception) -> bool:
+        """``switch_version`` has raised this.  True if the node goes on, in the entry's version."""
+        return False
+
+    def try_switch(self, entry: Committed[None]) -> Steps[bytes]:
+        """If its code has ``scripts``: switch, without an effect.  The steps run as a capture's, and never raise.
 
         Returns the data of an entry that records the failure; empty if there is none.
         """
@@ -329,6 +358,10 @@ class MachineHost:
     def format_in_force(self) -> int:
         """Of the machine's own commands and snapshots, for the status; 0 if it has no formats."""
         return 0
+
+    def hook_problems(self, member: ServerId) -> Iterable[Problem]:
+        """The exceptions of hooks that this member has survived, while they matter."""
+        return ()
 
     def problem_in(self, figure: Figure) -> Problem | None:
         """For a figure that is not near a limit."""

@@ -45,12 +45,15 @@ def describe_machine(host: MachineHost) -> MachineInfo:
 
 
 async def ask_next_expiry(host: MachineHost, version: int, environment: Environment) -> float:
-    """Of a machine with its own storage, whose state has this version.  Raises what the machine raises."""
+    """Of a machine with its own storage, whose state has this version.  Raises what stops the node."""
     machine = host.machine
     host.set_version(version)
+    if not hooks_of(machine).expiry:
+        return math.inf
     if not machine.runs_in_thread:
-        return next_expiry_of(machine)
-    return await environment.run_blocking(Worker.MACHINE, next_expiry_of, machine)
+        return host.next_expiry()
+    time = await environment.run_blocking(Worker.MACHINE, host.next_expiry)
+    return -math.inf if host.is_expiry_held_up() else time  # A failure proves no expiry to be stored.
 
 
 def next_expiry_of(machine: StateMachine[Any, Any]) -> float:
@@ -72,15 +75,18 @@ def machine_failure(
 
 
 def migrate(host: MachineHost, before: int, entry: Committed[None]) -> None:
-    """Switch a machine from the version ``before`` to the entry's.  Raises StateMachineError, also for ``Rejected``.
+    """Switch a machine from the version ``before`` to the entry's.
 
-    Raises StorageError for a fault of the machine's own storage.
+    Unless its host survives the exception, raises StateMachineError, also for ``Rejected``.  Raises StorageError for a
+    fault of the machine's own storage.
     """
     try:
         host.switch_version(entry)
     except Exception as error:
         if host.is_fault_of_storage(error):
             raise
+        if host.survive_switch(entry, error):
+            return
         doing = f"the switch from version {before} to {entry.version} at entry"
         raise machine_failure(error, entry.index, entry.term, doing) from error
 

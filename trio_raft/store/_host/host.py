@@ -155,6 +155,35 @@ class StoreWithOwnHost(StoreHost):
     def switch_version(self, entry: Committed[None]) -> None:
         self._with_own.switch_guest(entry)
 
+    def survive_switch(self, entry: Committed[None], error: Exception) -> bool:
+        return self._own.survive_switch(entry, error)
+
+    def try_switch(self, entry: Committed[None]) -> Steps[bytes]:
+        return self._own.try_switch(entry)
+
+    async def recall_failed_switch(self, stored: "StoredData") -> None:
+        await self._own.recall_failed_switch(stored)
+
+    def attach(self, server: "Server") -> None:
+        super().attach(server)
+        self._own.attach(server)
+
+    def check_record(self, record: bytes) -> None:
+        super().check_record(record)
+        self._own.check_record(record)
+
+    def next_expiry_entry(self, time: float) -> float:
+        return self._with_own.next_expiry_entry(time)
+
+    def is_expiry_held_up(self) -> bool:
+        return self._own.is_expiry_held_up()
+
+    def last_hook_error(self) -> Exception | None:
+        return self._own.last_hook_error()
+
+    def hook_problems(self, member: ServerId) -> Iterable[Problem]:
+        return self._own.hook_problems(member)
+
     @cached_property
     def code_key(self) -> int:
         return self._own.code_key

@@ -111,6 +111,12 @@ class StoreWithOwn(PlainStore, HasGuest):
             return super().next_expiry()
         return min(super().next_expiry(), self._guest.next_expiry())
 
+    def next_expiry_entry(self, time: float) -> float:
+        """A failed expiry of the own machine delays none of the store's."""
+        if not self._has_begun or not self._guest.has_expiry:
+            return super().next_expiry()
+        return min(super().next_expiry(), self._guest.host.next_expiry_entry(time))
+
     def expire(self, time: float, term: int, index: int = 0) -> None:
         if super().next_expiry() <= time:
             super().expire(time, term)

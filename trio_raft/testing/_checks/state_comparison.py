@@ -5,7 +5,6 @@ The bytes of two snapshots are never compared, because a set, for example, may b
 House rule: only new state machines are changed here, never one that belongs to a running node.
 """
 
-import contextlib
 import datetime
 import re
 from collections.abc import Iterable, Sequence
@@ -22,7 +21,7 @@ from trio_raft._runtime.environment import unix_time
 from trio_raft._runtime.stack import call_at_depth
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import host_of
-from trio_raft._server.machine.lifetime import next_expiry_of
+from trio_raft._server.machine.lifetime import migrate
 from trio_raft._types.entry import EntryKind, LogIndex, Term, command_in, is_in_session
 from trio_raft.abc import Committed, SavedState
 from trio_raft.testing._checks.equality import AnyMachine, Compared, Equality, defines_equality, find_equality, spare
@@ -189,19 +188,24 @@ class Replay:
         for slot in slots:
             has_command = slot.kind is EntryKind.COMMAND or is_in_session(slot.record)
             is_to_come = has_command or bool(switch_in(slot.record))
-            self._expire(slot.time, covered=self._committed[slot.index - 1] if is_to_come else slot)
+            previous = self._committed[slot.index - 1]
+            if slot.time > previous.time:
+                self._expire(slot.time, covered=previous if is_to_come else slot)
             index, term = LogIndex(slot.index), Term(slot.term)
             if slot.version > self._version:
+                switch = Committed(index, term, None, slot.time, slot.version, self._host.seed)
+                migrate(self._host, self._version, switch)
                 self._version = slot.version
-                self._host.switch_version(Committed(index, term, None, slot.time, self._version, self._host.seed))
                 self._expire(slot.time, covered=slot)
             if slot.is_applied:
                 command = self._decode(command_in(slot.record))
                 entry = Committed(index, term, command, slot.time, self._version, self._host.seed)
-                with contextlib.suppress(Rejected):
+                try:
                     call_at_depth(slot.stack_depth, self.machine.apply, entry)
+                except Rejected:
+                    continue
                 self._expire(slot.time, covered=slot)
 
     def _expire(self, time: float, *, covered: Slot) -> None:
-        if next_expiry_of(self.machine) <= time:
-            self._host.expire(time, LogIndex(covered.index), Term(covered.term))
+        if hooks_of(self.machine).expiry and self._host.next_expiry() <= time:
+            self._host.try_expire(time, LogIndex(covered.index), Term(covered.term))

@@ -12,6 +12,7 @@ import attrs
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
 from trio_raft._errors import Rejected, text_of
+from trio_raft._guest import HasGuest
 from trio_raft._server.machine.hooks import expire_of, hooks_of
 from trio_raft._server.machine.host import check_state_version, host_of
 from trio_raft._server.machine.lifetime import next_expiry_of
@@ -23,7 +24,15 @@ from trio_raft.testing._checks.result_comparison import readable
 from trio_raft.testing._checks.sqlite_rows import connections_of, database_of
 from trio_raft.testing._checks.state_comparison import restore_state
 from trio_raft.testing._checks.value_comparison import Parts, parts
-from trio_raft.testing._machine_check.stops import APPLY, MachineCall, Stop, is_over_budget, shown, stop_for_error
+from trio_raft.testing._machine_check.stops import (
+    APPLY,
+    SWITCH,
+    MachineCall,
+    Stop,
+    is_over_budget,
+    shown,
+    stop_for_error,
+)
 from trio_raft.testing._machine_check.timelines import Step, Timeline, Trial
 from trio_raft.testing._machine_check.watchdog import Interrupted, Watchdog
 from trio_raft.testing._world.machine_files import Directory, Image
@@ -186,6 +195,8 @@ class Replica:
                     host_of(self.machine).switch_version(entry)
                 else:
                     result = self.machine.apply(entry)
+                    call.method = SWITCH  # A store's own machine catches up at its first command.
+                    self._raise_survived()
                 call.when = " after it"
                 self._expire(call, time, index)
             except BaseException as error:
@@ -241,12 +252,19 @@ class Replica:
         if self.expires and self._ask_expiry(call) <= time:
             call.method = "expire()"
             host_of(self.machine).expire(time, LogIndex(index), Term(1))
+            self._raise_survived()
             self._ask_expiry(call)
 
     def _ask_expiry(self, call: MachineCall) -> float:
         call.method = "next_expiry()"
         self._due = next_expiry_of(self.machine)
+        self._raise_survived()
         return self._due
+
+    def _raise_survived(self) -> None:
+        """A store goes on after an exception in a hook of the class beside it.  It is a finding all the same."""
+        if isinstance(self.machine, HasGuest) and (error := host_of(self.machine).last_hook_error()):
+            raise error
 
     def read_snapshot(self, pieces: Iterable[bytes] | None = None, version: int | None = None) -> Pieces:
         """All pieces of a snapshot that was captured earlier with this version, or of one that is captured now."""

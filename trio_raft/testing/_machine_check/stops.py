@@ -1,4 +1,4 @@
-"""What would stop a node: an exception of the machine, or a call that does not return.  Says where, and why."""
+"""What would stop a node or fail a hook: an exception, or a call that does not return.  Says where, and why."""
 
 import linecache
 import os
@@ -9,9 +9,10 @@ from types import FrameType
 
 import attrs
 
+from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.machine import Replicated
 from trio_raft._errors import MethodFailed, error_text, leaves, one_line
-from trio_raft._sqlite.machine import ReplicatedSQLite
+from trio_raft._guest import HasGuest
 from trio_raft.testing._machine_check.timelines import Step, Timeline
 from trio_raft.testing._world.surroundings import OWN_LIBRARIES
 
@@ -39,6 +40,10 @@ NO_EXCEPTION = (
 EXPIRY_STOPS_CLUSTER = (
     "expire() and next_expiry() have no caller to reject, so the whole cluster would stop. They must accept every "
     "state that commands can make."
+)
+EXPIRY_FAILS = (
+    "The cluster would go on, but what is due might never expire. expire() and next_expiry() must accept every state "
+    "that commands can make."
 )
 SWITCH_STOPS_CLUSTER = (
     "Every member runs the same migration, so the whole cluster would stop. It must accept every state of the earlier "
@@ -107,10 +112,12 @@ def is_over_budget(error: BaseException) -> bool:
 
 
 def _advice(call: MachineCall, error: BaseException, machine: object) -> str:
+    is_class = isinstance(machine.own if isinstance(machine, HasGuest) else machine, Replicated)
     if call.method == SWITCH:
-        return SWITCH_FAILS if isinstance(machine, ReplicatedSQLite) else SWITCH_STOPS_CLUSTER
+        return SWITCH_FAILS if is_class else SWITCH_STOPS_CLUSTER
     if call.method != APPLY:
-        return EXPIRY_STOPS_CLUSTER
+        goes_on = is_class and isinstance(error, Exception) and not is_of_this_host(error, has_second_format=True)
+        return EXPIRY_FAILS if goes_on else EXPIRY_STOPS_CLUSTER
     if not isinstance(error, Exception):
         return NO_EXCEPTION
     if is_over_budget(error):

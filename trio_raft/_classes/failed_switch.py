@@ -4,6 +4,7 @@ No leader tries again while a member remembers, unless the operator asks.  Other
 ``switch_version`` would switch while the others still have the faulty one.  A lone node tries at each start.
 
 House rule: a member forgets when it starts with other migrations, so the deploy after a rollback is a new attempt.
+A class has no scripts that would show a correction, so its member forgets at each start.
 """
 
 import logging
@@ -33,7 +34,7 @@ def record_of_failure(scripts: str, problem: str) -> bytes:
 class FailureMemory:
     """Of one member, whose migrations have the hash ``scripts``.  Its methods block, and never raise."""
 
-    def __init__(self, notes: "Notes", scripts: str) -> None:
+    def __init__(self, notes: "Notes", scripts: str, *, outlasts_restart: bool) -> None:
         self._notes = notes
         self._scripts = scripts
         self._read_through = 0
@@ -43,7 +44,7 @@ class FailureMemory:
         with suppress(RaftError):
             saved = notes.read()
         for index, failed_scripts, problem in saved:
-            self._note(index, failed_scripts, problem)
+            self._note(index, failed_scripts if outlasts_restart else "", problem)
             if failed_scripts and self.failure is None:
                 self._save()
 

@@ -1,0 +1,96 @@
+"""What a node knows about the exceptions of a class's ``next_expiry``, ``expire`` and ``switch_version`` (X4).
+
+    an exception in       means                                        and is a problem until
+    ``next_expiry``       that nothing is due                          it answers again
+    ``expire``            the same as a return: it may still be due    a call succeeds, or a command removes what is due
+    ``switch_version``    the same as a return: the version is new     the next switch or start
+
+House rule: nothing here decides where a hook is called.  That follows from the log and the state alone, so a member
+that has restarted agrees with the others.  This only tells the operator, and paces the entries of an idle leader.
+"""
+
+import logging
+import math
+from collections.abc import Iterator
+
+from trio_raft._classes.failures import MOST_LOGGED
+from trio_raft._log_text import foreign_log_text
+from trio_raft._types.messages import Problem, ServerId
+
+SHORTEST_PAUSE = 1.0
+LONGEST_PAUSE = 10.0
+"""Seconds between the entries that an idle leader appends to try a failed expiry again."""
+
+_EXPIRY_REMEDY = (
+    "Correct the data by a command, or deploy a corrected hook. Commands go on meanwhile, but may find what should "
+    "have expired"
+)
+_SWITCH_REMEDY = "Finish the migration by a command, or in the switch_version of a further version"
+
+
+class HookFailures:
+    """Of one machine.  It changes where the machine is called, and any thread may read it."""
+
+    def __init__(self) -> None:
+        self.of_next_expiry = ""
+        self.of_expire = ""
+        self.of_switch = ""
+        """Each is empty, or says what was raised, without the program's data."""
+        self.last_error: Exception | None = None
+        self._stuck_at: float | None = None
+        """The answer of ``next_expiry`` after the last failed call, if that has left something due."""
+        self._stuck_since = 0.0
+        """The log time of the first failed call that has left this answer."""
+        self._failed_at = 0.0
+        """That of the last one."""
+        self._logged: set[str] = set()
+
+    def note_next_expiry(self, error: Exception) -> None:
+        self.of_next_expiry = self._report("next_expiry", error, "Nothing expires until it answers")
+
+    def note_switch(self, error: Exception, version: int) -> None:
+        self.of_switch = self._report("switch_version", error, f"Version {version} is in force, but partly migrated")
+
+    def note_expire(self, error: Exception, *, time: float, due: float) -> None:
+        """``due``: the answer of ``next_expiry`` after the call."""
+        self.of_expire = self._report("expire", error, "It is called again while something is due")
+        self._failed_at = time
+        if due != self._stuck_at:
+            self._stuck_since = time
+        self._stuck_at = due if due <= time else None
+
+    def note_expired(self) -> None:
+        self.of_expire = ""
+        self._stuck_at = None
+
+    def note_due(self, due: float) -> None:
+        """``next_expiry`` has answered."""
+        self.of_next_expiry = ""
+        if self._stuck_at is not None and due > self._failed_at:
+            self.note_expired()
+
+    @property
+    def holds_up_expiry(self) -> bool:
+        """May the state have something that a corrected hook would have removed?"""
+        return bool(self.of_next_expiry) or self._stuck_at is not None
+
+    def next_attempt(self, time: float) -> float:
+        """For an expiry that is still due after an entry with this time.  The pause doubles if nothing changes."""
+        if not self.of_expire:
+            return -math.inf
+        return time + min(max(time - self._stuck_since, SHORTEST_PAUSE), LONGEST_PAUSE)
+
+    def problems(self, member: ServerId) -> Iterator[Problem]:
+        """They do not degrade the cluster, because that would hold up the deploy that corrects the hook."""
+        if text := self.of_next_expiry or self.of_expire:
+            yield Problem("expiry_failed", member, text, _EXPIRY_REMEDY, degrades=False)
+        if self.of_switch:
+            yield Problem("migration_failed", member, self.of_switch, _SWITCH_REMEDY, degrades=False)
+
+    def _report(self, hook: str, error: Exception, effect: str) -> str:
+        self.last_error = error
+        text = f"{hook} has raised {foreign_log_text(error)}. {effect}"
+        if text not in self._logged and len(self._logged) < MOST_LOGGED:
+            self._logged.add(text)
+            logging.getLogger("trio_raft").error("%s", text)
+        return text
