@@ -10,7 +10,7 @@ import pytest
 
 from tests.replicated.graphs import World, drawn_world, restored
 from tests.support.extent import extent, seeds
-from trio_raft._state.graph import BLOCK, HEADER, KIND, MORE, ROOT, TYPES, Form
+from trio_raft._state.graph import BLOCK, HEADER, KIND, MORE, ROOT, THIRD_HEADER, TYPES, Form
 from trio_raft._state.hash_costs import DEEPEST
 
 
@@ -21,7 +21,7 @@ def snapshot_of(frames):
 
 def frames_in(data):
     frames = msgpack.Unpacker()
-    frames.feed(data.removeprefix(HEADER))
+    frames.feed(data.removeprefix(THIRD_HEADER))
     return [msgpack.unpackb(each, unicode_errors="surrogatepass") for each in frames]
 
 
@@ -71,6 +71,14 @@ HOSTILE = {
     ),
     "an unknown class": ([*root(), kind("this.Class"), collections(1, 1, [[]])], "'this.Class', which World does not"),
     "a function as a factory": (leaf("(factory)", "os.system", Form.NAME), "cannot be made"),
+    "an enum of a module that is not imported": (leaf("signal.Signals", 15), "does not know"),
+    "a plain class of an imported module": (leaf("random.Random", 1), "does not know"),
+    "an unknown sentinel": (leaf("(sentinel)", b""), "does not know"),
+    "a mark that is no text": ([*root(), [*kind("list"), 5], collections(1, 1, [[]])], "a name is no text"),
+    "codes of another length": (
+        [kind(ROOT, Form.RECORD, ["anything"]), [BLOCK, 0, [0], [], [False], [[[1], b"", [1, 1], [[1, "A"]]]], []]],
+        "malformed",
+    ),
     "a class of another form": (leaf("list", 1), "of another kind"),
     "a wrong leaf": (leaf("bytearray", 1 << 40), "cannot be made"),
     "a dangling reference": (root(), "an object that it lacks"),

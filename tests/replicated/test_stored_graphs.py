@@ -51,6 +51,7 @@ def filled():
 
 
 def written(forum):
+    host_of(forum).set_format(2)
     parts, _ = to_the_end(parts_of(host_of(forum).capture_for_digest()))
     return {"snapshot": b"".join(forum.snapshot()).hex(), "digest": packed(parts).hex()}
 

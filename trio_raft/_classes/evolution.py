@@ -18,7 +18,6 @@ from trio_raft._classes import first_format
 from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.defaults import Group, unpacked
 from trio_raft._classes.enums import StoredEnums
-from trio_raft._classes.snapshots import to_the_end
 from trio_raft._values.classes import are_alike
 from trio_raft._values.vocabulary import Vocabulary
 
@@ -94,7 +93,7 @@ def _first_state(declaration: Declaration) -> tuple[bytes, bytes]:
             codec.encode(others[name])
             plain[name] = others.pop(name)
     first = b"".join(first_format.write(codecs, plain, plain, size=1 << 40))
-    return first, b"".join(to_the_end(declaration.state.writing(others))) if others else b""
+    return first, declaration.state.as_oldest_graph(others) if others else b""
 
 
 def _names(group: Group, earlier: _Names | None) -> _Names:

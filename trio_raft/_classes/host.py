@@ -6,14 +6,14 @@ before it serves.  So a method or an attribute may go as soon as no stored data 
 
 import math
 import zlib
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import attrs
 
-from trio_raft._calls.versions import FIRST_VERSION, Code
+from trio_raft._calls.versions import FIRST_VERSION, LATEST_FORMAT, Code
 from trio_raft._classes import evolution, failed_switch
 from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.failures import is_of_this_host
@@ -25,6 +25,7 @@ from trio_raft._log_text import foreign_log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.host import MachineHost, Steps, host_of
+from trio_raft._state.approximations import Approximations
 from trio_raft._state.hashing import parts_of
 from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
 from trio_raft._types.messages import Problem, ServerId
@@ -64,6 +65,7 @@ class ClassHost(MachineHost):
         self._hook_failures = HookFailures()
         self._failure_memory: failed_switch.FailureMemory | None = None
         self._why_unsaveable = ""
+        self._approximations = Approximations()
 
     def require_new(self) -> None:
         state = vars(self.machine)
@@ -149,8 +151,11 @@ class ClassHost(MachineHost):
 
     def _copy(self) -> Generator[None, None, Copy | Exception]:
         copy: Copy | Exception
+        number = cast("Any", self.machine)._raft_format or LATEST_FORMAT  # noqa: SLF001
+        approximations = self._approximations if self.finds_unsaveable else None
+        steps = self._declaration.state.writing(vars(self.machine), number, approximations=approximations)
         try:
-            copy = Copy((yield from self._declaration.state.writing(vars(self.machine))))
+            copy = Copy((yield from steps))
         except Exception as error:
             copy = error
         if self.finds_unsaveable:
@@ -170,6 +175,9 @@ class ClassHost(MachineHost):
 
     def why_unsaveable(self) -> str:
         return self._why_unsaveable
+
+    def inexact_values(self) -> Sequence[tuple[str, str]]:
+        return self._approximations.current
 
     def digest_version(self) -> int:
         """The digests of a class hold for all its versions."""

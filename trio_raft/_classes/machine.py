@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
 from trio_raft._calls.method_results import ResultCodec
-from trio_raft._calls.versions import FIRST_FORMAT, SECOND_FORMAT
+from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT
 from trio_raft._classes.class_body import ClassBody, read_class
 from trio_raft._classes.declaration import Declaration, TypedMethod
 from trio_raft._classes.failures import is_of_this_host, rejection_for
@@ -192,7 +192,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     def snapshot(self) -> Iterable[bytes]:
         """Copy the annotated attributes.  Raises ValueError for a value that cannot be saved."""
         declaration: Declaration = self.__raft_declaration__
-        return declaration.state.in_format(self._raft_format or SECOND_FORMAT, self._raft_copy().pieces)
+        return declaration.state.in_format(self._raft_format or LATEST_FORMAT, self._raft_copy().pieces)
 
     def restore(self, state: SavedState) -> None:
         """Replace the annotated attributes.  Those that the snapshot lacks get their defaults."""
@@ -233,7 +233,8 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
         if isinstance(self._raft_copied, Exception):
             raise self._raft_copied
         declaration: Declaration = self.__raft_declaration__
-        return self._raft_copied or Copy(to_the_end(declaration.state.writing(vars(self))))
+        steps = declaration.state.writing(vars(self), self._raft_format or LATEST_FORMAT)
+        return self._raft_copied or Copy(to_the_end(steps))
 
     def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
         """``ResultCodec.prepare`` for a command.  What this raises counts as raised by the method."""

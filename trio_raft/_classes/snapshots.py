@@ -11,10 +11,11 @@ from typing import Any, TypeVar
 
 import attrs
 
-from trio_raft._calls.versions import FIRST_FORMAT, SECOND_FORMAT
+from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
 from trio_raft._classes import first_format
 from trio_raft._log_text import log_text, with_log_text
 from trio_raft._state import fitting, writing
+from trio_raft._state.approximations import Approximations
 from trio_raft._state.building import Unreadable, build
 from trio_raft._state.declared import Declared
 from trio_raft._state.graph import HEADER, THIRD_HEADER, Damaged, Graph, read_graph
@@ -66,6 +67,7 @@ class State:
         defaults = {name: getattr(owner, name) for name in attributes}
         hints = {name: each.hint for name, each in attributes.items()}
         self.declared = Declared(owner, hints, defaults, parameters if attributes else ())
+        self.declared.constants.update()
         self._default_graphs = [self._default_graph(name, value) for name, value in defaults.items()]
         defaults |= self.defaults()
         for name, attribute in attributes.items():
@@ -76,7 +78,7 @@ class State:
         is_checked = False
         with suppress(TypeError, ValueError):
             # As in release 0.6.0, each place gets an object of its own: ``[[0] * 3] * 3`` has three rows.
-            default = codec.decode(codec.encode(default))
+            default = self._with_constants(codec.decode(codec.encode(default)), default)
             is_checked = not codec.has_stand_ins
         try:
             graph = self._graph_of({name: default})
@@ -84,19 +86,45 @@ class State:
         except ValueError as error:
             raise TypeError(f"{self._name}.{name}: {error}") from None
 
+    def _with_constants(self, decoded: object, default: object) -> object:
+        """An equal of the decoded default that has the constants of the original, if there is one."""
+        with suppress(Exception):  # Not every record can be copied.
+            if are_alike(decoded, copied := self.declared.constants.unshared(default)):
+                return copied
+        return decoded
+
     def defaults(self) -> dict[str, Any]:
         """New copies."""
         return {name: each for graph in self._default_graphs for name, each in build(graph, self.declared).items()}
 
     # ------------------------------------------------------------------------------------ writing
 
-    def writing(self, state: Mapping[str, Any], *, with_types: bool = True) -> writing.Steps:
-        """A copy of these attributes as bytes.  Raises ValueError for a value that cannot be saved."""
+    def writing(
+        self,
+        state: Mapping[str, Any],
+        number: int = LATEST_FORMAT,
+        *,
+        with_types: bool = True,
+        approximations: Approximations | None = None,
+    ) -> writing.Steps:
+        """A copy of these attributes for a format.  Raises ValueError for a value that cannot be saved."""
         values = {name: state[name] for name in self.attributes if name in state}
-        return writing.write(self.declared, values, with_types=with_types)
+        return writing.write(
+            self.declared,
+            values,
+            with_types=with_types,
+            is_third_format=number >= THIRD_FORMAT,
+            approximations=approximations,
+        )
+
+    def as_oldest_graph(self, state: Mapping[str, Any]) -> bytes:
+        """A snapshot that release 0.7.0 can read, unless that could not have held these values."""
+        with suppress(ValueError):
+            return b"".join(to_the_end(self.writing(state, SECOND_FORMAT)))
+        return b"".join(to_the_end(self.writing(state)))
 
     def in_format(self, number: int, pieces: list[bytes]) -> Iterator[bytes]:
-        """What ``writing`` has returned.  The iterator raises TypeError and ValueError if it does not fit."""
+        """What ``writing`` has returned for it.  The iterator raises TypeError and ValueError if it does not fit."""
         if number == FIRST_FORMAT:
             return self._in_first_format(pieces)
         first, *others = pieces
@@ -110,7 +138,7 @@ class State:
 
     def _graph_of(self, state: Mapping[str, Any]) -> Graph:
         first, *others = to_the_end(self.writing(state, with_types=False))
-        return to_the_end(read_graph([first.removeprefix(HEADER), *others]))
+        return to_the_end(read_graph([first.removeprefix(HEADER), *others], self.declared.constants.original_of))
 
     # ------------------------------------------------------------------------------------ reading
 
@@ -123,7 +151,11 @@ class State:
         try:
             if not start.startswith((HEADER, THIRD_HEADER)):
                 return self._read_first_format(chain([start], rest))
-            graph = to_the_end(read_graph(chain([start[len(HEADER) :]], rest)))
+            constants = self.declared.constants
+            constants.update()
+            graph = to_the_end(read_graph(chain([start[len(HEADER) :]], rest), constants.original_of))
+            if start.startswith(HEADER):
+                constants.put_texts_into(graph)
             return self._build(graph if graph.terms is None else fitting.fitted(graph, self.declared))
         except Damaged as error:
             raise with_log_text(ValueError(f"the snapshot of {self._name} is damaged: {error}")) from None

@@ -8,13 +8,18 @@ classes exist, and what becomes of stored values when a type changes.
 * ``leaves.py``: values without parts, such as a ``Decimal``.
 * ``layouts.py``: where the objects of one class keep their parts.
 * ``declared.py``: the types that a class declares, and the classes that a snapshot may name.
+* ``modules.py``: the modules of a class, and those that they import.
+* ``constants.py``: the program's constants, which come back as themselves.
 * ``writing.py``: from objects to bytes, in short steps.
 * ``columns.py``: reads the attributes of many objects at once.
 * ``paths.py``: where a value lies that cannot be saved.
+* ``approximations.py``: notices about values that do not come back exactly.
+* ``zones.py``: time zones of other libraries.
 * ``rebuilding.py``: attributes that cannot be saved, and that a constructor makes.
 * ``fitting.py``: converts a graph that was written with other types.
 * ``set_order.py``: sorts a set that becomes a sequence.
 * ``building.py``: from a graph to objects.
+* ``computing.py``: new fields that a constructor computes.
 * ``sealing.py``: builds tuples, frozen sets and keys that lie on cycles.
 * ``hash_costs.py``: refuses keys whose hashes would never end.
 * ``shallow.py``: a quick copy of a small state, to notice a change and undo it.

@@ -1,11 +1,13 @@
 """From a graph to objects.  It calls no constructor, so a cycle is no obstacle:
 
+0. Build the stored constants by themselves, and take the program's own where they are equal (``constants.py``).
 1. Make all leaves, and all mutable objects, still empty.
 2. Make the tuples and frozen sets (``sealing.py``).
 3. Set the attributes, and fill the collections.  Those whose keys are objects come last, because they need hashes.
 
 Of the program's code it runs ``__hash__`` and ``__eq__`` of keys, ``_missing_`` of a flag, the default of a new field,
-and the constructor of a record with an attribute that cannot be saved.  Python runs ``__del__`` of what is dropped.
+and the constructor of a record with a new field (``computing.py``) or an attribute that cannot be saved.  Python runs
+``__del__`` of what is dropped.
 
 House rule: an attribute or a field that the class lacks is passed over if it has its default.  Nothing else is.
 """
@@ -19,7 +21,9 @@ from operator import is_
 from typing import Any
 
 from trio_raft._log_text import foreign_log_text, with_log_text
-from trio_raft._state.declared import Declared
+from trio_raft._state import computing
+from trio_raft._state.constants import stored_constants
+from trio_raft._state.declared import SENTINEL, Declared
 from trio_raft._state.graph import CHUNK, PLAIN, ROOT, Block, Column, Damaged, Graph
 from trio_raft._state.hash_costs import require_hashable_keys
 from trio_raft._state.layouts import RAW, Layout
@@ -39,13 +43,41 @@ def build(graph: Graph, declared: Declared) -> dict[str, Any]:
     """The attributes that the graph has.  Raises Unreadable and Damaged."""
     builder = _Builder(graph, declared)
     try:
-        return builder.run()
+        builder.require_hashable_keys()
+        return vars(builder.run(_constants_in(graph, declared))[0])
     except (Unreadable, Damaged, MemoryError):
         raise
     except (Exception, Needed) as error:  # A hash may raise anything.
         problem = f"a stored {builder.label[:200]} cannot be made"
         text = f"{problem}: {foreign_log_text(error)}"
         raise with_log_text(Unreadable(f"{problem}: {error!r:.200}"), text) from error
+
+
+def _constants_in(graph: Graph, declared: Declared) -> dict[Block, list[Any]]:
+    """The objects of the blocks that need not be built."""
+    known = {
+        block: [_sentinel(block.kind.constant, declared)] * len(block.numbers)
+        for block in graph.blocks
+        if block.kind.label == SENTINEL
+    }
+    marked = [block for block in graph.blocks if block.kind.constant and block not in known]
+    copies = _Builder(stored_constants(graph), declared).run(known) if marked else []
+    for block in marked:
+        stored = [copies[number] for number in block.numbers]
+        originals = [declared.constants.original_of(block.kind.constant, each) for each in stored]
+        if not any(map(is_, originals, stored)):
+            known[block] = originals
+    return known
+
+
+def _sentinel(name: str, declared: Declared) -> object:
+    sentinel = declared.constants.sentinel(name)
+    if sentinel is None:
+        raise Unreadable(
+            f"the snapshot has the constant {name[:200]!r}, an object() that {declared.name} does not know. If newer "
+            f"code wrote it, upgrade this node. Otherwise put it back, or keep its name as an alias of the new one"
+        )
+    return sentinel
 
 
 def unknown_class(label: str, declared: Declared) -> Unreadable:
@@ -93,8 +125,14 @@ class _Builder:
         self._has_own_hashes = any(each.hashed_fields is None for each in {layout for _, layout in self._blocks})
         self._plans: dict[tuple[object, ...], list[tuple[int, Callable[[Any, Any], object]]]] = {}
 
-    def run(self) -> dict[str, Any]:
+    def require_hashable_keys(self) -> None:
         require_hashable_keys(self._graph, dict(self._blocks))
+
+    def run(self, constants: dict[Block, list[Any]]) -> list[Any]:
+        """The objects, by their numbers."""
+        for block, objects in constants.items():
+            self._store(block, objects)
+        self._blocks = [each for each in self._blocks if each[0] not in constants]  # Nothing may be set on these.
         for block, layout in self._each(self._blocks):
             if not layout.is_sealed:
                 self._make_empty(block, layout)
@@ -106,8 +144,8 @@ class _Builder:
         self._fill(self._blocks)
         self._fill_keyed()
         self._rebuild()
-        root: object = self._objects[0]
-        return vars(root)
+        self._compute()
+        return self._objects
 
     def _each(self, blocks: Iterable[tuple[Block, Layout]]) -> Iterator[tuple[Block, Layout]]:
         for each in blocks:
@@ -259,6 +297,27 @@ class _Builder:
         for put, record, value in kept:
             put(record, value)
 
+    def _compute(self) -> None:
+        """Run the constructors that compute new fields.  Then put back all else that they have changed."""
+        records = {
+            id(record): (record, layout, names, given)
+            for block, layout in self._each(self._blocks)
+            if (names := computing.new_fields(block.kind, layout))
+            for record, given in zip(self._objects_of(block), self._indirect_values(block, layout), strict=False)
+        }
+        if not records:
+            return
+        results: list[tuple[Any, Layout, dict[str, Any]]] = []
+        ordered = _parts_first([each[0] for each in records.values()], self._declared)
+        for record, layout, names, given in [records[id(each)] for each in ordered if id(each) in records]:
+            self.label = layout.cls.__name__
+            results.append((record, layout, _computed(record, layout, names, given)))
+        self._fill(self._blocks)
+        self._fill_keyed()
+        for result in results:
+            computing.put(*result)
+        self._fill_keyed()  # A new field may count for a hash.
+
     def _indirect_values(self, block: Block, layout: Layout) -> Iterator[dict[str, Any]]:
         """For each record.  Its descriptors may not work before the constructor has run."""
         stored = zip(block.kind.names, block.fields, strict=True)
@@ -352,6 +411,17 @@ def _construct(record: Any, layout: Layout, given: dict[str, Any]) -> dict[str, 
     made = layout.attributes(record)
     derived = [name for name in saved if name in made and not (name in layout.fields and layout.fields[name].parameter)]
     return {name: made[name] for name in derived if _are_same(made[name], saved[name])}
+
+
+def _computed(record: Any, layout: Layout, names: list[str], given: dict[str, Any]) -> dict[str, Any]:
+    try:
+        return computing.computed(record, layout, names, given)
+    except computing.NotComputable as error:
+        name, cause = error.args
+        raise Unreadable(
+            f"a value lacks the field {name!r} of {layout.cls.__name__}, because older code wrote it, and the "
+            f"constructor {cause}. Make the field a property; or give it a default, and set it in switch_version"
+        ) from error
 
 
 def _are_same(made: Any, saved: Any) -> bool:

@@ -4,7 +4,9 @@ A snapshot names a class by its *label*: its name, without its module unless ano
 
 * the built-in types and the standard collections,
 * the classes in the annotations of the attributes, the parameters and their fields, and all their subclasses,
-* the records, enums and collections that the modules of those classes define or import.
+* the records, enums and collections that the modules of those classes define or import,
+* from format 3 on, sentinels (``constants.py``), and the enums and subclasses of built-in values in the modules that
+  the class's modules import (``modules.py``).  The label of such a class has its module.
 
 The types are *terms*, which refer to each other by position.  A term has an alternative for each of its classes::
 
@@ -28,6 +30,8 @@ from typing import Any, Literal, cast, get_args
 
 import attrs
 
+from trio_raft._state import modules
+from trio_raft._state.constants import Constants
 from trio_raft._state.graph import PLAIN, ROOT, Form
 from trio_raft._state.layouts import Layout, layout_of
 from trio_raft._state.leaves import LEAVES, Leaf
@@ -43,6 +47,9 @@ WHOLE = 1
 
 FACTORY = "(factory)"
 """The label of a class or a function that is a value, as in a ``defaultdict``."""
+
+SENTINEL = "(sentinel)"
+"""The label of a bare ``object()``."""
 
 _COLLECTIONS: list[Any] = [
     *(list, tuple, set, frozenset, dict, collections.deque),
@@ -88,8 +95,11 @@ class Declared:
         self._by_label = _BUILT_IN | {label: cls for cls, label in self._declared.items()}
         fields = {name: classes.Field(name, Any, name, None) for name in attributes}
         self._layouts: dict[type, Layout | None] = {
-            Root: Layout(Root, Form.RECORD, has_dict=True, fields=fields, defaults=defaults)
+            Root: Layout(Root, Form.RECORD, has_dict=True, fields=fields, defaults=defaults),
+            # All have one plain value, so that no digest depends on a name.
+            object: Layout(object, Form.VALUE, Leaf(self._plain_sentinel, lambda _: object())),
         }
+        self.constants = Constants(self._namespaces, self.layout_of)
         self.doubtful: set[tuple[type, str]] = set()
         """Attributes that an instance could not save, and that its constructor makes."""
 
@@ -173,6 +183,14 @@ class Declared:
         origin = _generic_model_of(cls)
         return None if origin is None else self.label_of(origin)
 
+    def third_label_of(self, cls: type) -> str | None:
+        """``label_of`` in format 3."""
+        if cls is object:
+            return SENTINEL
+        label = self.label_of(cls) or _full_name(cls)
+        layout = self.layout_named(label)
+        return label if layout is not None and layout.cls in (cls, _generic_model_of(cls)) else None
+
     def class_of(self, label: str) -> Any:
         """None if there is none, or several."""
         if label == ROOT:
@@ -200,19 +218,32 @@ class Declared:
                 members = list(getattr(sys.modules.get(name), "__dict__", {}).values())
                 yield from (each for each in members if issubclass(type(each), type) and _may_be_named(each))
 
+    def _imported_class(self, label: str) -> Any:
+        imported = {each for module in modules.modules_of(self._own_classes()) for each in modules.imported_by(module)}
+        members = [modules.namespace_of(module).get(label.rpartition(".")[2]) for module in imported]
+        candidates: list[Any] = [each for each in members if issubclass(classes.type_of(each), type)]
+        found = {each for each in candidates if _full_name(each) == label and _is_value_class(each)}
+        return found.pop() if len(found) == 1 else None
+
+    def _own_classes(self) -> list[type]:
+        others = [
+            each for each in [*self._owner.__mro__[1:], *self._declared] if modules.is_of_program(each.__module__)
+        ]
+        return [self._owner, *others]
+
     def layout_of(self, cls: type) -> Layout | None:
         """None if its objects cannot be saved."""
         if cls not in self._layouts:
-            try:
+            with suppress(TypeError):  # Its annotations may name a class that is not defined yet.
                 self._layouts[cls] = layout_of(cls) if _may_be_named(cls) else None
-            except TypeError:
-                self._layouts[cls] = None
-        return self._layouts[cls]
+        return self._layouts.get(cls)
 
     def layout_named(self, label: str) -> Layout | None:
         if label == FACTORY:
             return self.factories
-        cls = self.class_of(label)
+        cls = object if label == SENTINEL else self.class_of(label)
+        if cls is None and "." in label:
+            cls = self._imported_class(label)
         return None if cls is None else self.layout_of(cls)
 
     @cached_property
@@ -238,6 +269,29 @@ class Declared:
             return factory
 
         return attrs.evolve(Layout(type, Form.NAME), leaf=Leaf(name_of, factory_of, Form.NAME))
+
+    # ------------------------------------------------------------------------------------ constants
+
+    def _namespaces(self) -> list[Mapping[str, Any]]:
+        """The nearest first, so that a new import changes no name."""
+        own = modules.modules_of(self._own_classes())
+        imported = [modules.namespace_of(each) for module in own for each in modules.imported_whole(module)]
+        return [
+            *map(modules.namespace_of, own),
+            *(vars(each) for each in self._own_classes() if not issubclass(each, enum.Enum)),
+            *(each for each in imported if modules.is_of_program(each.get("__name__"))),
+        ]
+
+    def _plain_sentinel(self, value: object) -> bytes:
+        if not self.constants.name_of(value):
+            raise ValueError("it is no constant at the top of the class or its module")
+        return SENTINEL.encode()
+
+
+def _is_value_class(cls: Any) -> bool:
+    """Is it an enum or a subclass of a built-in value, whose objects do nothing when they are dropped?"""
+    is_value = issubclass(cls, (enum.Enum, str, bytes, int, float, tuple, frozenset, list, set, dict))
+    return is_value and not hasattr(cls, "__del__")
 
 
 def _may_be_named(cls: Any) -> bool:

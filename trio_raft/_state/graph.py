@@ -11,12 +11,16 @@ it.  Object 0 has the attributes.  The bytes are ``HEADER``, and then *frames*: 
 The first block has only object 0.  A field that an instance does not hold itself is stored by its value, and its
 ``__dict__`` under further names (``layouts.py``).
 
+Format 3 marks constants (``constants.py``).  One that is an object has a kind of its own, whose frame ends with its
+name.  A column in which some stand in place is [values, mask, codes, names]: a code for each value, 0 for most, and
+[code, name] for each other code.
+
 House rule: nothing is allocated for a count.  Counts are only compared with what has arrived.
 """
 
 import enum
 from array import array
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import accumulate, compress
 from typing import Any, NamedTuple, cast
@@ -40,6 +44,9 @@ PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 
 CHUNK = 1000
 """Objects in a block, and items in a frame, at most."""
+
+LONG_TEXT = 256
+"""A longer text is an object, so that it is stored once.  So are longer bytes."""
 
 MOST_FIELDS = 10_000
 """That one class declares."""
@@ -79,6 +86,8 @@ class Kind(NamedTuple):
     """Those that the writer's class declares."""
     rebuilt: tuple[str, ...] = ()
     """Attributes that only the constructor can make."""
+    constant: str = ""
+    """The name of the constant that the object was."""
 
 
 class Number(int):
@@ -106,6 +115,9 @@ class Column:
 
     def part(self, places: range) -> Iterator[Any]:
         return map(self.at if self.mask else self.values.__getitem__, places)
+
+    def numbers(self) -> Iterator[int]:
+        return compress(self.values, self.mask)
 
     def take(self, places: Sequence[int]) -> "Column":
         mask = bytearray(map(self.mask.__getitem__, places) if self.mask else ())
@@ -198,9 +210,13 @@ class Damaged(ValueError):
     """The text has none of the program's data."""
 
 
-def read_graph(pieces: Iterable[bytes]) -> Generator[None, None, Graph]:
+Originals = Callable[[str, Any], Any]
+"""Takes the name of a constant and its stored plain value.  Returns that value, or an equal one."""
+
+
+def read_graph(pieces: Iterable[bytes], originals: Originals | None = None) -> Generator[None, None, Graph]:
     """From the bytes after ``HEADER``, in steps.  Raises Damaged, and what the pieces raise."""
-    reader = _Reader()
+    reader = _Reader(originals)
     frames = msgpack.Unpacker(max_buffer_size=0, max_array_len=0, max_map_len=0)
     size = 0
     for piece in pieces:
@@ -217,7 +233,8 @@ def read_graph(pieces: Iterable[bytes]) -> Generator[None, None, Graph]:
 
 
 class _Reader:
-    def __init__(self) -> None:
+    def __init__(self, originals: Originals | None) -> None:
+        self._originals = originals
         self._graph = Graph([], 0)
         self._kinds: list[Kind] = []
         self._last_of_sort: dict[tuple[int, ...], Block] = {}
@@ -251,12 +268,11 @@ class _Reader:
         self._skipper.skip()
         _require(self._skipper.tell() == end, "a frame is malformed")
 
-    def _take_kind(self, label: str, form: int, *lists: list[str]) -> None:
-        names, fields, rebuilt = map(tuple, lists)
-        _require({str} >= {*map(type, [label, *names, *fields, *rebuilt])}, "a name is no text")
+    def _take_kind(self, label: str, form: int, names: Any, fields: Any, rebuilt: Any, constant: str = "") -> None:
+        _require({str} >= {*map(type, [label, constant, *names, *fields, *rebuilt])}, "a name is no text")
         _require(len({*names}) == len(names), "two attributes have one name")
         _require(len(fields) + len(rebuilt) <= MOST_FIELDS, "a class has too many fields")
-        self._kinds.append(Kind(label, Form(form), names, fields, rebuilt))
+        self._kinds.append(Kind(label, Form(form), tuple(names), tuple(fields), tuple(rebuilt), constant))
 
     def _take_block(
         self, place: int, numbers: list[int], lengths: list[int], at_default: list[bool], fields: Any, content: Any
@@ -308,9 +324,11 @@ class _Reader:
         _require(self._missing >= 0, "a collection has too many items")
 
     def _column(self, plain: Any) -> Column:
-        values, mask = plain
+        values, mask, *marks = plain
         _require(values.__class__ is list and PLAIN.issuperset(map(type, values)), "a value is not plain")
         _require(mask.__class__ is bytes and len(mask) in (0, len(values)), "a mask is wrong")
+        if marks and self._originals is not None:
+            values = _with_originals(values, self._originals, *marks)
         if mask:
             self._note_numbers(list(compress(values, mask)))
         return Column(values, bytearray(mask))
@@ -324,6 +342,12 @@ class _Reader:
         _require(not self._missing, "a collection lacks items")
         _require(self._highest < graph.count, "it refers to an object that it lacks")
         return graph
+
+
+def _with_originals(values: list[Any], originals: Originals, codes: list[int], names: list[Any]) -> list[Any]:
+    stored = dict(zip(codes, values, strict=True))
+    constants = {code: originals(name, stored[code]) for code, name in names}
+    return list(map(constants.get, codes, values))
 
 
 def _are_counts(values: Any) -> bool:

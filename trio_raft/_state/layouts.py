@@ -146,6 +146,19 @@ class Layout:
         return is_built and not classes.only_stores(self.cls)
 
     @cached_property
+    def private_names(self) -> tuple[str, ...]:
+        """Of a model's private attributes."""
+        return tuple(self.cls.__private_attributes__) if classes.is_model(self.cls) else ()
+
+    @cached_property
+    def computed_fields(self) -> tuple[str, ...]:
+        """Those that a constructor with code of the program may set without an argument.  Also private attributes."""
+        if not (classes.has_validators(self.cls) if classes.is_model(self.cls) else self._constructor_computes):
+            return ()
+        optional = [name for name, field in self.fields.items() if field.default or not field.parameter]
+        return (*optional, *self.private_names)
+
+    @cached_property
     def _arguments(self) -> set[str]:
         """Without fields behind a descriptor, which may store something else than it gets."""
         return {name for name, field in self.fields.items() if field.parameter} - self._behind_descriptors

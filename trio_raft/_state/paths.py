@@ -1,4 +1,4 @@
-"""Where a value lies that cannot be saved.  The writer keeps no paths, so this walks the state again."""
+"""Where a value lies that cannot be saved exactly.  The writer keeps no paths, so this walks the state again."""
 
 import reprlib
 from collections import defaultdict, deque
@@ -18,8 +18,8 @@ SHOWN_STEPS = 6
 """At each end of a long path."""
 
 _ADVICE = (
-    "Replace it by a command. The state may hold built-in values, standard collections, and the dataclasses, attrs "
-    "classes, named tuples, pydantic models and enums that are named in the class's annotations or in its module"
+    "Replace it by a command. Make a plain class a dataclass, and import a record or an enum by name at the top of the "
+    "class's module. In place of a function, a lock or another library's object, store a name or plain data"
 )
 
 
@@ -112,8 +112,11 @@ def _shown(key: Any) -> str:
 def unsaveable(declared: Declared, path: list[Step], value: object, reason: str) -> ValueError:
     what = f"cannot be saved: its type is {type(value).__name__}{f', and {reason}' if reason else ''}. {_ADVICE}"
     text = _joined([step.text for step in path])
-    log_text = _joined([step.log_text for step in path])
-    return with_log_text(ValueError(f"{declared.name}{text} {what}"), f"{declared.name}{log_text} {what}")
+    return with_log_text(ValueError(f"{declared.name}{text} {what}"), f"{log_text_of(declared, path)} {what}")
+
+
+def log_text_of(declared: Declared, path: list[Step]) -> str:
+    return declared.name + _joined([step.log_text for step in path])
 
 
 def _joined(steps: list[str]) -> str:

@@ -39,10 +39,10 @@ class Lost(NamedTuple):
 class Rebuilding:
     """Of one snapshot."""
 
-    def __init__(self, declared: Declared) -> None:
+    def __init__(self, declared: Declared, label_of: Callable[[type], str | None]) -> None:
         self._declared = declared
         self._doubtful = set(declared.doubtful)
-        self._label_of = cache(declared.label_of)
+        self._label_of = cache(label_of)
 
     def concerns(self, layout: Layout) -> bool:
         return any(cls is layout.cls for cls, _ in self._doubtful)
@@ -82,7 +82,11 @@ class Rebuilding:
             layout = declared.layout_of(cls)
             if layout is None and self._is_factory(each):
                 continue
-            if layout is None or self._label_of(cls) is None:
+            if (
+                layout is None
+                or self._label_of(cls) is None
+                or (cls is object and not declared.constants.name_of(each))
+            ):
                 return each
             parts = paths.parts_in(layout, each, lambda layout, name, _: layout.is_rebuildable(name))
             objects += [part for _, _, part in islice(parts, MOST_SEARCHED - len(objects))]

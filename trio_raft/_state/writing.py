@@ -4,21 +4,20 @@ House rule: the state must not change between the steps.  What they return share
 """
 
 from collections import defaultdict, deque
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
+from functools import partial
 from itertools import chain, islice, repeat
 from operator import is_, length_hint
 from typing import Any
 
-from trio_raft._state import paths
+from trio_raft._state import paths, zones
+from trio_raft._state.approximations import FOREIGN_ZONE, GENERIC_MODEL, MUTABLE_GLOBAL, Approximations, Loss
 from trio_raft._state.columns import uniform_columns, without_dicts
 from trio_raft._state.declared import FACTORY, Declared, Root
-from trio_raft._state.graph import BLOCK, CHUNK, HEADER, KIND, MORE, PLAIN, TYPES, Kind, new_packer
+from trio_raft._state.graph import BLOCK, CHUNK, HEADER, KIND, LONG_TEXT, MORE, PLAIN, TYPES, Kind, new_packer
 from trio_raft._state.layouts import Content, Layout
 from trio_raft._state.rebuilding import Rebuilding
-from trio_raft._values.classes import are_alike, type_of
-
-LONG_TEXT = 256
-"""A longer text is an object, so that it is stored once.  So are longer bytes."""
+from trio_raft._values.classes import are_alike, is_model, type_of
 
 STEP = 4000
 """Values between two pauses: a few milliseconds."""
@@ -35,7 +34,7 @@ LEAF_BYTES = 1 << 20
 Steps = Generator[None, None, list[bytes]]
 """A small state has only one."""
 
-_NO_TEXTS = PLAIN - {str, bytes}
+_TEXTS = {str, bytes}
 _COLLECTIONS = (list, tuple, set, frozenset, dict)
 
 
@@ -45,36 +44,41 @@ class _Unsaveable(Exception):
         self.reason = reason
 
 
-def write(declared: Declared, state: Mapping[str, object], *, with_types: bool = True) -> Steps:
+def write(
+    declared: Declared,
+    state: Mapping[str, object],
+    *,
+    with_types: bool = True,
+    is_third_format: bool = True,
+    approximations: Approximations | None = None,
+) -> Steps:
     """The pieces of a snapshot with these attributes.  Raises ValueError for a value that cannot be saved."""
-    rebuilding = Rebuilding(declared)
+    declared.constants.update()
+    rebuilding = Rebuilding(declared, declared.third_label_of if is_third_format else declared.label_of)
     root = _root_with(state)
-    pieces, incomplete = yield from _write_what_can_be(declared, rebuilding, root, with_types=with_types)
 
     def write_copy(attributes: dict[str, Any]) -> Steps:
-        return _Writer(declared, rebuilding, _root_with(attributes)).run(with_types=False)
+        copier = _Writer(declared, rebuilding, _root_with(attributes), is_third_format=is_third_format)
+        return copier.run(with_types=False)
 
-    if lost := (yield from rebuilding.trial(incomplete, write_copy)):
-        path = yield from paths.path_to(declared, root, lost.record, rebuilding.leaves_out)
-        path += yield from paths.path_to(declared, lost.record, lost.value, lambda _layout, _name, _value: False)
-        raise paths.unsaveable(declared, path, lost.value, "no constructor makes the same again")
-    rebuilding.remember()
-    return pieces
-
-
-def _write_what_can_be(
-    declared: Declared, rebuilding: Rebuilding, root: Root, *, with_types: bool
-) -> Generator[None, None, tuple[list[bytes], list[Any]]]:
-    """Also returns the records with an attribute that was left out."""
     while True:
-        writer = _Writer(declared, rebuilding, root)
+        writer = _Writer(declared, rebuilding, root, is_third_format=is_third_format)
         try:
-            return (yield from writer.run(with_types=with_types)), writer.incomplete
+            pieces = yield from writer.run(with_types=with_types)
+            break
         except _Unsaveable as found:
             value, reason = found.value, found.reason
         path = yield from paths.path_to(declared, root, value, rebuilding.leaves_out)
         if not rebuilding.learn_from(path):
             raise paths.unsaveable(declared, path, value, reason)
+    if lost := (yield from rebuilding.trial(writer.incomplete, write_copy)):
+        path = yield from paths.path_to(declared, root, lost.record, rebuilding.leaves_out)
+        path += yield from paths.path_to(declared, lost.record, lost.value, lambda _layout, _name, _value: False)
+        raise paths.unsaveable(declared, path, lost.value, "no constructor makes the same again")
+    rebuilding.remember()
+    if approximations is not None:
+        yield from approximations.note(declared, root, writer.approximate, rebuilding.leaves_out)
+    return pieces
 
 
 def _root_with(attributes: Mapping[str, object]) -> Root:
@@ -84,8 +88,12 @@ def _root_with(attributes: Mapping[str, object]) -> Root:
 
 
 class _Writer:
-    def __init__(self, declared: Declared, rebuilding: Rebuilding, root: Root) -> None:
+    def __init__(self, declared: Declared, rebuilding: Rebuilding, root: Root, *, is_third_format: bool) -> None:
         self._declared = declared
+        self._constants = declared.constants
+        self._is_third_format = is_third_format
+        self.approximate: dict[Loss, object] = {}
+        """The first value of each kind that does not come back exactly."""
         self._rebuilding = rebuilding
         self.incomplete: list[Any] = []
         """Records with an attribute that was left out."""
@@ -122,7 +130,20 @@ class _Writer:
         return self._pieces
 
     def _write_class(self, cls: type, numbers: list[int], objects: list[Any]) -> Generator[None, None, None]:
+        constants = self._constants
+        if cls in constants.classes and not constants.mutable.keys().isdisjoint(map(id, objects)):
+            self.approximate.setdefault(MUTABLE_GLOBAL, next(each for each in objects if id(each) in constants.mutable))
+        if not (self._is_third_format and cls in constants.classes and constants.are_among(objects)):
+            yield from self._write_objects(cls, numbers, objects, "")
+            return
+        for name, rows in _grouped(list(map(constants.name_of, objects))).items():
+            yield from self._write_objects(cls, [numbers[row] for row in rows], [objects[row] for row in rows], name)
+
+    def _write_objects(
+        self, cls: type, numbers: list[int], objects: list[Any], constant: str
+    ) -> Generator[None, None, None]:
         label, layout = self._classes.get(cls) or self._meet(cls, objects[0])
+        declared_names = (*layout.fields, *(layout.private_names if self._is_third_format else ()))
         size = CHUNK // (10 if self._rebuilding.concerns(layout) else 1 + len(layout.fields) // 8) or 1
         if layout.leaf is not None and issubclass(cls, str | bytes | bytearray):
             size = max(1, LEAF_BYTES // max(1, *map(len, objects)))
@@ -130,18 +151,22 @@ class _Writer:
             size = CHUNK // 4  # Some take ten microseconds.
         for start in range(0, len(objects), size):
             for names, rebuilt, rows, fields in self._by_attributes(layout, objects[start : start + size]):
-                kind = Kind(label, layout.form, names, tuple(layout.fields), rebuilt)
+                kind = Kind(label, layout.form, names, declared_names, rebuilt, constant)
                 some = [objects[start + row] for row in rows]
                 yield from self._write_block(kind, layout, [numbers[start + row] for row in rows], some, fields)
 
     def _meet(self, cls: type, example: object) -> tuple[str, Layout]:
         declared = self._declared
         layout = declared.layout_of(cls)
-        label = None if layout is None else declared.label_of(cls)
+        label = None if layout is None else declared.third_label_of(cls)
+        if label is not None and not self._is_third_format and declared.label_of(cls) is None:
+            raise _Unsaveable(example, "that needs trio_raft 0.8 on all members")
         if layout is None and callable(example):
             label, layout = FACTORY, declared.factories
         if label is None or layout is None:
             raise _Unsaveable(example, "" if layout is None else "its class is not declared")
+        if is_model(cls) and declared.class_of(label) not in (cls, None):
+            self.approximate.setdefault(GENERIC_MODEL, example)
         self._classes[cls] = label, layout
         return label, layout
 
@@ -180,7 +205,7 @@ class _Writer:
     ) -> Generator[None, None, None]:
         if kind not in self._kinds:
             self._kinds[kind] = len(self._kinds)
-            self._emit([KIND, *kind])
+            self._emit([KIND, *(kind if kind.constant else kind[:-1])])
         defaults = layout.defaults
         at_default = [
             name in defaults and _are_all(column, defaults[name])
@@ -206,6 +231,10 @@ class _Writer:
 
     def _plain_values(self, layout: Layout, objects: list[Any]) -> list[Any]:
         to_plain = layout.leaf.to_plain if layout.leaf else str
+        if layout.cls is zones.DATETIME and (foreign := zones.with_foreign_zones(objects)):
+            self.approximate.setdefault(FOREIGN_ZONE, foreign[0])
+            if self._is_third_format:
+                to_plain = partial(_in_standard_zone, to_plain)
         values: list[Any] = []
         for each in objects:
             try:
@@ -228,8 +257,9 @@ class _Writer:
         """It changes the list."""
         self._work += len(values)
         kinds = set(map(type, values))
-        if kinds <= _NO_TEXTS or (kinds <= PLAIN and max(map(length_hint, values)) <= LONG_TEXT):
-            return [values, b""]
+        marks = self._constants.marks(values, kinds) if self._is_third_format else []
+        if kinds <= PLAIN and not _has_long_texts(values, kinds):
+            return [values, b"", *marks]
         mask = bytearray(len(values))
         waiting = self._waiting
         numbers = self._numbers
@@ -243,7 +273,7 @@ class _Writer:
                     waiting.append(value)
                     count += 1
         self._count = count
-        return [values, mask]
+        return [values, mask, *marks]
 
     def _emit(self, frame: list[Any]) -> None:
         self._work += FRAME_STEPS
@@ -253,6 +283,14 @@ class _Writer:
         self._pieces.append(b"".join(self._frames))
         self._frames.clear()
         self._work = 0
+
+
+def _in_standard_zone(to_plain: Callable[[Any], Any], value: Any) -> Any:
+    return to_plain(zones.in_standard_zone(value))
+
+
+def _has_long_texts(values: list[Any], kinds: set[type]) -> bool:
+    return not kinds.isdisjoint(_TEXTS) and max(map(len if kinds <= _TEXTS else length_hint, values)) > LONG_TEXT
 
 
 def _popped(queue: deque[Any], most: int) -> list[Any]:

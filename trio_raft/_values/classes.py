@@ -92,6 +92,22 @@ def field_names(kind: Any) -> frozenset[str]:
     return frozenset(field.name for field in dataclasses.fields(kind))
 
 
+def is_frozen(kind: Any) -> bool:
+    """Is this an attrs class, a dataclass or a model that refuses assignments?"""
+    if is_model(kind):
+        return bool(kind.model_config.get("frozen"))
+    if attrs.has(kind):
+        return getattr(kind.__setattr__, "__name__", "") == "_frozen_setattrs"
+    return dataclasses.is_dataclass(kind) and cast("Any", kind).__dataclass_params__.frozen
+
+
+def has_validators(model: Any) -> bool:
+    """May the constructor of this pydantic model set more than it gets?"""
+    decorators = model.__pydantic_decorators__
+    has_hooks = model.__pydantic_post_init__ or model.__pydantic_custom_init__
+    return bool(has_hooks or decorators.model_validators or decorators.field_validators)
+
+
 def can_hold(kind: type, name: str) -> bool:
     """Has an instance room for an attribute of this name?"""
     return bool(kind.__dictoffset__) or name in slots_of(kind)

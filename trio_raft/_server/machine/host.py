@@ -306,6 +306,10 @@ class MachineHost:
         """Then: which one the last copy has found, without the program's data.  Empty if there was none."""
         return ""
 
+    def inexact_values(self) -> Sequence[tuple[str, str]]:
+        """Those of the last copy that a restore would change slightly: a text and a remedy for each kind."""
+        return ()
+
     def remedy_for_damage(self) -> str:
         """Empty unless a snapshot or a digest has found the machine's own storage damaged."""
         return ""

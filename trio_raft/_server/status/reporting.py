@@ -313,6 +313,8 @@ class Reporter:
         if self.server.versions.failed_at and (switch := self.server.versions.failed):
             yield Problem("migration_failed", ServerId(""), switch.text, switch.remedy, degrades=False)
         yield from self.server.host.hook_problems(self.server.node_id)
+        for text, remedy in self.server.host.inexact_values():
+            yield self._own("inexact_value", text, remedy, degrades=False)
         if failure := self.server.digests.failure:
             yield self._own(
                 "digest_failed",

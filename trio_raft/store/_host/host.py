@@ -1,7 +1,7 @@
 """The hosts of a store, without and with a machine of the program beside it (``_server/machine/host.py``)."""
 
 import math
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -199,6 +199,9 @@ class StoreWithOwnHost(StoreHost):
 
     def why_unsaveable(self) -> str:
         return self._own.why_unsaveable()
+
+    def inexact_values(self) -> Sequence[tuple[str, str]]:
+        return self._own.inexact_values()
 
     def guest_version(self) -> int:
         return self._with_own.guest_version

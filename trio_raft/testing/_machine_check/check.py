@@ -30,9 +30,10 @@ from typing import Any, TypeVar, overload
 from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._classes.machine import Replicated
+from trio_raft._classes.snapshots import to_the_end
 from trio_raft._errors import MethodFailed, Rejected, error_text
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.host import host_of
+from trio_raft._server.machine.host import MachineHost, host_of
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.equality import DEFINE_EQUALITY
@@ -150,6 +151,7 @@ def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_t
     report is printed to ``stderr``, and the wait goes on.
 
     For a ``Replicated``, the first command that leaves a value that cannot be saved is reported, with the value's path.
+    A value that a restore changes slightly, such as another library's time zone, is only logged.
 
     A warning names the first result or rejection that would not reach a session or a client unchanged.  Another
     names a write that a database's ``switch_version`` repeats for several versions.  A class gets one for each method
@@ -223,6 +225,10 @@ def _first_machine(replicas: Replicas) -> Replica:
     return one
 
 
+def _is_class(machine: object) -> bool:
+    return isinstance(machine, Replicated) and not isinstance(machine, ReplicatedSQLite)
+
+
 def _compare_runs(checks: "list[_Check]", stops: list[Stop]) -> None:
     """Appends what would stop a node, so the caller has that also if this raises Interrupted."""
     with replaced_clocks():
@@ -288,12 +294,13 @@ class _Check:
         self._empty = self.replicas.new().state()
         plain, other, restored = self.replicas.new(), self.replicas.new(clock=1, draws=1), self.replicas.new()
         used = self.replicas.new()
+        class_hosts = [host_of(each) for each in host_of(plain.machine).machines if _is_class(each)]
         results: list[tuple[int, ApplyOutcome]] = []
         restarts = Restarts(self.replicas) if self.replicas.have_files else None
         sees_state = restarts is None or self.replicas.equality.by_method
         for index, step in enumerate(self._steps, start=1):
             outcome = self._apply_first(index, step, plain)
-            self._check_saveable(index, plain)
+            self._check_saveable(index, plain, class_hosts)
             sees_state = sees_state or plain.state() != self._empty
             if step.data is not None:
                 self._check_travel(index, outcome)
@@ -354,15 +361,16 @@ class _Check:
         problem = f"it has this failure only before version {missing.version} ({missing.problem})"
         self.doubt = self.doubt or str(self._fail(index, problem, IF_ACCEPTED, advice))
 
-    def _check_saveable(self, index: int, replica: Replica) -> None:
+    def _check_saveable(self, index: int, replica: Replica, class_hosts: list[MachineHost]) -> None:
         """Before the comparisons, which such a value may disturb.  The snapshot of a class changes nothing."""
-        for machine in host_of(replica.machine).machines:
-            if isinstance(machine, Replicated) and not isinstance(machine, ReplicatedSQLite):
-                try:
-                    with replica.here.entered():
-                        machine.snapshot()
-                except ValueError as error:
-                    raise self._fail(index, "it leaves a value that no snapshot can hold", f"  {error}") from None
+        for host in class_hosts:
+            try:
+                with replica.here.entered():
+                    to_the_end(host.in_steps(host.machine.snapshot))
+            except ValueError as error:
+                raise self._fail(index, "it leaves a value that no snapshot can hold", f"  {error}") from None
+            if host.inexact_values():  # The host has logged that a restore gives another state.
+                self._has_snapshots = False
 
     def _check_expiries(self, replica: Replica, index: int) -> None:
         """Few things expire in the seconds that the commands take."""

@@ -1,0 +1,53 @@
+"""Values that a snapshot holds, but that come back as something slightly different.  The node says so, and goes on.
+
+House rule: a notice stops nothing, because the program may never meet the difference.
+"""
+
+import logging
+from collections.abc import Generator, Mapping
+from typing import NamedTuple
+
+from trio_raft._state import paths
+from trio_raft._state.declared import Declared
+
+
+class Loss(NamedTuple):
+    """What a restore does to one kind of value."""
+
+    text: str
+    remedy: str
+
+
+FOREIGN_ZONE = Loss(
+    "has a time zone of another library, which a restore replaces by a ZoneInfo or by a fixed offset",
+    "Use zoneinfo.ZoneInfo, and convert the stored values by a command. Until then, members may compute other times",
+)
+GENERIC_MODEL = Loss(
+    "is a generic model, which a restore gives its class without the type arguments",
+    "Name the class with its arguments in an annotation of an attribute",
+)
+MUTABLE_GLOBAL = Loss(
+    "is a global that can change, which a restore replaces by a copy",
+    "Store a copy of it; or make it and all its parts immutable, so that it comes back as itself",
+)
+
+
+class Approximations:
+    """Those in the state of one replica."""
+
+    def __init__(self) -> None:
+        self.current: list[Loss] = []
+        """Of the last copy.  Each text begins with a path, and has none of the program's data."""
+        self._known: dict[Loss, Loss] = {}
+        """With the path of the first example, because each search takes as long as a copy."""
+
+    def note(
+        self, declared: Declared, root: object, examples: Mapping[Loss, object], skips: paths.Skips
+    ) -> Generator[None, None, None]:
+        """Take what a copy has found, and log what is new."""
+        for loss, value in examples.items():
+            if loss not in self._known:
+                path = yield from paths.path_to(declared, root, value, skips)
+                self._known[loss] = Loss(f"{paths.log_text_of(declared, path)} {loss.text}", loss.remedy)
+                logging.getLogger("trio_raft").warning("%s. %s", *self._known[loss])
+        self.current = [self._known[loss] for loss in examples]

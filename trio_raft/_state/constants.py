@@ -1,0 +1,238 @@
+"""The constants of a program, which come back from a snapshot as themselves, so that ``is`` still finds them.
+
+A constant is a value that cannot change, in the namespace of a module or a class, or inside a value there.  A snapshot
+stores it by its value like any other, and marks it with its name.  A restore takes the constant of that name if it is
+exactly equal, or else the only one that is.  Otherwise the stored value stands.
+
+A *sentinel*, a bare ``object()``, has no value.  So it needs a name of its own, and must keep that.
+
+House rule: a constant replaces only its equal, so no global can change what a state is worth, or share what may change.
+"""
+
+import copy
+import threading
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from itertools import chain, islice, repeat
+from operator import length_hint
+from typing import Any
+
+from trio_raft._state.graph import LONG_TEXT, PLAIN, Graph
+from trio_raft._state.layouts import Layout
+from trio_raft._values import classes
+from trio_raft._values.classes import type_of
+
+MOST_PARTS = 1000
+"""Of one constant, and of those that are sought inside one global."""
+
+DEEPEST = 20
+"""Levels of one constant."""
+
+
+class _NoConstant(Exception):
+    """The value may change, or is too large."""
+
+
+class Constants:
+    """Those that one class can reach.  Any thread may use it.  It keeps each, so its id stays its own."""
+
+    def __init__(
+        self, namespaces: Callable[[], Iterable[Mapping[str, Any]]], layout_of: Callable[[type], Layout | None]
+    ) -> None:
+        self._namespaces = namespaces
+        self._layout_of = layout_of
+        self._lock = threading.Lock()
+        self._watched: list[Mapping[str, Any]] = []
+        self._sizes: list[int] | None = None
+        """Of those namespaces, at the last search."""
+        self._by_id: dict[int, Any] = {}
+        self._names: dict[int, str] = {}
+        """By id."""
+        self._by_value: dict[Hashable, dict[str, Any]] = {}
+        """By description, and then by each name."""
+        self._sentinels: dict[str, object] = {}
+        self._texts: dict[Any, Any] = {}
+        self._plain_values: set[Any] = set()
+        self._plain_types: set[type] = set()
+        self._codes: dict[int, int] = {}
+        """By id, for those that stand in place: the position of the name in ``_coded_names``."""
+        self._coded_names = [""]
+        self.mutable: dict[int, object] = {}
+        """By id, the globals that are named like constants, but may change."""
+        self.classes: set[type] = set()
+        """Of those, and of the constants that are objects."""
+
+    # ------------------------------------------------------------------------------------ finding them
+
+    def update(self) -> None:
+        """Search again if there are new names, because a module may use its class before its last line."""
+        with self._lock:
+            if self._sizes == list(map(len, self._watched)):
+                return
+            self._watched = list(self._namespaces())
+            self._sizes = list(map(len, self._watched))
+            found = [each for namespace in self._watched for each in list(namespace.items())]
+            named = [(name, value) for name, value in found if type_of(name) is str and not name.startswith("__")]
+            for name, value in named:
+                if type_of(value) is object:
+                    self._keep(self._sentinels, name, value)
+            for name, value in named:
+                if not self._add(name, value) and name.isupper() and self._may_be_saved(value):
+                    self.mutable[id(value)] = value
+                    self.classes.add(type_of(value))
+            for name, value in named:
+                with suppress(Exception):  # A global may be anything, and another thread may change it.
+                    self._add_parts(name, value)
+
+    def _may_be_saved(self, value: object) -> bool:
+        with suppress(Exception):
+            return self._layout_of(type_of(value)) is not None
+        return False
+
+    def _add(self, name: str, value: object) -> bool:
+        """Is it a constant?"""
+        description = self._description(value)
+        if description is not None and not _is_unique(value):
+            self._keep(self._by_value.setdefault(description, {}), name, value)
+        return description is not None
+
+    def _add_parts(self, name: str, whole: object) -> None:
+        values = [whole]
+        for position, value in enumerate(values):
+            layout = None if type_of(value) in PLAIN else self._layout_of(type_of(value))
+            if layout is not None:
+                columns = [column(value) for column in layout.content.columns] if layout.content else []
+                values += islice(chain(layout.attributes(value).values(), *columns), MOST_PARTS + 1 - len(values))
+            if id(value) not in self._names:
+                self._add(f"{name}, part {position}", value)
+
+    def _keep(self, namesakes: dict[str, Any], name: str, value: Any) -> None:
+        if namesakes.get(name, value) is not value:
+            if id(value) in self._names:
+                return
+            name = f"{name}#{len(namesakes) + 1}"
+        namesakes[name] = value
+        if id(value) in self._names:
+            return
+        kind = type_of(value)
+        self._by_id[id(value)] = value
+        self._names[id(value)] = name
+        if kind in (str, bytes):
+            self._texts.setdefault(value, value)
+        if kind not in PLAIN or length_hint(value) > LONG_TEXT:
+            self.classes.add(kind)
+            return
+        self._coded_names.append(name)
+        self._codes[id(value)] = len(self._coded_names) - 1
+        self._plain_values.add(value)
+        self._plain_types.add(kind)
+
+    def _description(self, value: object) -> Hashable | None:
+        """Equal only for values that nothing but ``is`` tells apart.  None unless it could be a constant."""
+        try:
+            return self._describe(value, iter(range(MOST_PARTS)), DEEPEST)
+        except Exception:  # Also from a field's descriptor, or a leaf that cannot be saved.
+            return None
+
+    def _describe(self, value: Any, budget: Iterator[int], levels: int) -> Hashable:
+        kind = type_of(value)
+        if next(budget, None) is None or not levels:
+            raise _NoConstant
+        if kind in PLAIN:
+            return kind, value.hex() if kind is float else value
+        layout = self._layout_of(kind)
+        if layout is None or not _is_frozen(layout, value):
+            raise _NoConstant
+
+        def describe(part: object) -> Hashable:
+            return self._describe(part, budget, levels - 1)
+
+        content: Hashable = None
+        if layout.leaf is not None:
+            content = describe(layout.leaf.to_plain(value)), id(value) if kind is object else None
+        elif layout.content is not None:
+            items = map(describe, layout.content.columns[0](value))
+            content = frozenset(items) if layout.content.hashes else tuple(items)
+        attributes = layout.attributes(value)
+        attributes.pop("__pydantic_fields_set__", None)
+        return kind, content, frozenset((name, describe(part)) for name, part in attributes.items())
+
+    # ------------------------------------------------------------------------------------ writing
+
+    def name_of(self, value: object) -> str:
+        """Empty unless it is a constant."""
+        return self._names.get(id(value), "")
+
+    def are_among(self, objects: list[Any]) -> bool:
+        return not self._names.keys().isdisjoint(map(id, objects))
+
+    def marks(self, values: list[Any], kinds: set[type]) -> list[Any]:
+        """What a column with these values has after its mask (``graph.py``).  ``kinds``: their types."""
+        if self._plain_types.isdisjoint(kinds) or (kinds <= PLAIN and self._plain_values.isdisjoint(values)):
+            return []
+        codes = list(map(self._codes.get, map(id, values), repeat(0)))
+        names = [[code, self._coded_names[code]] for code in sorted(set(codes)) if code]
+        return [codes, names] if names else []
+
+    def unshared(self, value: object) -> Any:
+        """A copy in which each place has an object of its own, unless that is a constant."""
+        return copy.deepcopy(value, _FixedMemo(self._by_id))
+
+    # ------------------------------------------------------------------------------------ reading
+
+    def sentinel(self, name: str) -> object | None:
+        return self._sentinels.get(name)
+
+    def original_of(self, name: str, stored: object) -> Any:
+        """The constant that a value with this mark stands for; or else that value."""
+        equals = dict(self._by_value.get(self._description(stored), {}))
+        if name in equals:
+            return equals[name]
+        others = {id(each): each for each in equals.values()}
+        return others.popitem()[1] if len(others) == 1 else stored
+
+    def put_texts_into(self, graph: Graph) -> None:
+        """For a format without marks.  A text that equals a constant most likely was that one."""
+        texts = self._texts
+        for block in graph.blocks if texts else ():
+            for column in *block.fields, *block.content:
+                if not texts.keys().isdisjoint(column.values):
+                    column.values = list(map(texts.get, column.values, column.values))
+
+
+def stored_constants(graph: Graph) -> Graph:
+    """The blocks from which the marked objects can be built.  Their numbers have gaps."""
+    blocks = [each for each in graph.blocks if each.kind.constant]
+    missing = {number for each in blocks for column in (*each.fields, *each.content) for number in column.numbers()}
+    missing.difference_update(*(each.numbers for each in blocks))
+    for block in graph.blocks if missing else ():
+        if block.kind.form.is_leaf and not block.fields and not missing.isdisjoint(block.numbers):
+            blocks.append(block)
+            missing.difference_update(block.numbers)
+    # The parts of a constant are constants, unless ``fitting.py`` has converted them.
+    return graph if missing else Graph(blocks, graph.count)
+
+
+class _FixedMemo(dict[int, Any]):
+    """With this, ``deepcopy`` does not remember what it has copied."""
+
+    def __setitem__(self, key: int, value: Any) -> None:
+        pass
+
+
+def _is_unique(value: Any) -> bool:
+    """Does Python have only one such value?  Then it needs no mark."""
+    kind = type_of(value)
+    if kind in (str, bytes):
+        return len(value) <= 1 and value.isascii()
+    return value is None or kind is bool or (kind is int and -5 <= value <= 256) or hasattr(kind, "__members__")
+
+
+def _is_frozen(layout: Layout, value: object) -> bool:
+    """Whatever its parts are."""
+    cls = layout.cls
+    if layout.content is not None and not layout.is_sealed:
+        return False
+    if layout.leaf is None and not layout.is_sealed:
+        return classes.is_frozen(cls)
+    return cls is not bytearray and layout.attributes(value).keys() <= layout.fields.keys()

@@ -1,0 +1,43 @@
+"""Time zones of other libraries.  A snapshot cannot name their classes, so it keeps the closest standard zone."""
+
+import datetime
+import zoneinfo
+from contextlib import suppress
+from operator import attrgetter
+from typing import Any
+
+DATETIME = datetime.datetime
+"""The real class, also while a test has replaced the clock."""
+
+_ZONE = attrgetter("tzinfo")
+_ALWAYS_EXACT = {type(None), datetime.timezone}
+
+
+def with_foreign_zones(values: list[Any]) -> list[Any]:
+    """Of these datetimes, one for each zone that a restore would replace by one with other rules or another class."""
+    if _ALWAYS_EXACT.issuperset(map(type, map(_ZONE, values))):
+        return []
+    by_zone = dict(zip(map(id, map(_ZONE, values)), values, strict=True))
+    return [each for each in by_zone.values() if not _is_kept(each)]
+
+
+def _is_kept(value: datetime.datetime) -> bool:
+    zone = value.tzinfo
+    if zone is None or (type(zone) is zoneinfo.ZoneInfo and zone.key):
+        return True
+    with suppress(Exception):  # A zone need not expect None.
+        seasons = {value.replace(month=month, day=1).utcoffset() for month in (1, 7)}
+        return seasons == {zone.utcoffset(None)}  # Only a fixed offset needs no date.
+    return False
+
+
+def in_standard_zone(value: datetime.datetime) -> datetime.datetime:
+    """With the ``ZoneInfo`` of the file that dateutil has read, if that gives the same offset.  Otherwise itself."""
+    zone: Any = value.tzinfo
+    if type(zone).__module__.startswith("dateutil."):
+        with suppress(AttributeError, ValueError, OSError, zoneinfo.ZoneInfoNotFoundError):
+            key = zone._filename.rpartition("zoneinfo/")[2]  # noqa: SLF001  # It has no public name.
+            standard = value.replace(tzinfo=zoneinfo.ZoneInfo(key))
+            if standard.utcoffset() == value.utcoffset():
+                return standard
+    return value
