@@ -218,9 +218,11 @@ def test_a_hung_switch_is_named_with_its_entry_but_cannot_be_rejected(config, ca
         state_version = 2
 
         def switch_version(self, entry):
-            hang()
+            if self is machine:  # Not in the leader's trial on a copy.
+                hang()
 
-    with sync.open_node(config, Migrating()) as node:
+    machine = Migrating()
+    with sync.open_node(config, machine) as node:
         [stall] = logged(caplog)
         assert (stall.call, stall.index, stall.reject_command) == ("switch_version", node.last_applied + 1, "")
         assert stall.method.endswith("Migrating.switch_version")
