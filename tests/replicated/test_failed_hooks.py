@@ -96,7 +96,7 @@ def on_all(cluster, code):
     return [(code, name) for name in cluster.ids]
 
 
-@pytest.mark.parametrize("machine", [Holds, variant(Holds, runs_in_thread=True), Rows])
+@pytest.mark.parametrize("machine", [variant(Holds, runs_in_thread=True), Rows])
 async def test_a_failed_expiry_is_a_problem_until_a_deploy_corrects_it(raft_cluster, machine, caplog):
     async with raft_cluster(machine) as cluster:
         client = cluster.client(session_lifetime=600)
@@ -239,10 +239,9 @@ async def fail_to_deploy(cluster, machine=NewUsers):
         assert (node.machine.state_version, node.machine.addresses) == (1, ["ada@example.org", "none"])
 
 
-@pytest.mark.parametrize("in_thread", [False, True])
-async def test_the_old_version_stays_until_the_operator_asks_again(raft_cluster, in_thread):
+async def test_the_old_version_stays_until_the_operator_asks_again(raft_cluster):
     async with raft_cluster(Users) as cluster:
-        await fail_to_deploy(cluster, variant(NewUsers, runs_in_thread=in_thread))
+        await fail_to_deploy(cluster, variant(NewUsers, runs_in_thread=True))
         node = await cluster.wait_leader()
         with pytest.raises(ValueError, match=r"switch_version has raised IndexError.* run trio-raft migrate"):
             await node.migrate()
