@@ -17,8 +17,9 @@ import pydantic
 import pytest
 
 import trio_raft
-from tests.replicated.graphs import restored
+from tests.replicated.graphs import digest, restored
 from trio_raft._server.machine.host import host_of
+from trio_raft._values.digest_parts import totals, unpacked
 from trio_raft.testing import check_machine
 
 T = TypeVar("T")
@@ -308,6 +309,21 @@ class Counting:
 def test_a_stored_record_gets_the_field_that_its_new_class_computes(record):
     [post] = deployed(holder(Post), [Post("Hello")], holder(record))
     assert (post.title, post.slug) == ("Hello", "hello")
+
+
+@pytest.mark.parametrize("record", [WithHook, WithAttrs, WithFactory, WithValidator, WithPrivate])
+def test_a_computed_field_makes_no_member_differ_during_a_deploy(record):
+    old, new = holder(Post)(), holder(record)()
+    old.value = [Post("Hello")]
+    new = restored(new, list(old.snapshot()))
+    assert len(set(totals({"old": unpacked(digest(old)), "new": unpacked(digest(new))}).values())) == 1
+
+
+def test_a_digest_ignores_whether_a_value_is_a_constant():
+    one, other = Shelf(), Shelf()
+    one.value = {NOBODY: SOUP, "inherit": INHERIT}
+    other.value = {NOBODY.encode().decode(): Meal("soup"), "inherit": INHERIT}
+    assert digest(one) == digest(other)
 
 
 def test_a_constructor_that_is_not_idempotent_computes_nothing():

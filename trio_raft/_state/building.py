@@ -44,7 +44,8 @@ def build(graph: Graph, declared: Declared) -> dict[str, Any]:
     builder = _Builder(graph, declared)
     try:
         builder.require_hashable_keys()
-        return vars(builder.run(_constants_in(graph, declared))[0])
+        root: object = builder.run(_constants_in(graph, declared))[0]
+        return vars(root)
     except (Unreadable, Damaged, MemoryError):
         raise
     except (Exception, Needed) as error:  # A hash may raise anything.

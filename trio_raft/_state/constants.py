@@ -73,20 +73,22 @@ class Constants:
             self._sizes = list(map(len, self._watched))
             found = [each for namespace in self._watched for each in list(namespace.items())]
             named = [(name, value) for name, value in found if type_of(name) is str and not name.startswith("__")]
+            kinds = PLAIN | set(filter(self._may_be_saved, {type_of(value) for _, value in named}))
+            named = [(name, value) for name, value in named if type_of(value) in kinds]
             for name, value in named:
                 if type_of(value) is object:
                     self._keep(self._sentinels, name, value)
             for name, value in named:
-                if not self._add(name, value) and name.isupper() and self._may_be_saved(value):
+                if not self._add(name, value) and name.isupper():
                     self.mutable[id(value)] = value
                     self.classes.add(type_of(value))
             for name, value in named:
                 with suppress(Exception):  # A global may be anything, and another thread may change it.
                     self._add_parts(name, value)
 
-    def _may_be_saved(self, value: object) -> bool:
+    def _may_be_saved(self, kind: type) -> bool:
         with suppress(Exception):
-            return self._layout_of(type_of(value)) is not None
+            return self._layout_of(kind) is not None
         return False
 
     def _add(self, name: str, value: object) -> bool:

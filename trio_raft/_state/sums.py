@@ -12,6 +12,7 @@ from typing import Any
 import attrs
 
 from trio_raft._state.declared import Declared
+from trio_raft._state.layouts import layout_of
 from trio_raft._values import classes
 from trio_raft._values.defaults import constant_defaults
 from trio_raft._values.digest import Hasher, record_parts
@@ -100,7 +101,8 @@ def _optional_fields(cls: Any) -> set[str]:
     if not classes.is_record(cls):
         return set()
     optional = {each.name for each in classes.declared_fields(cls) if each.default or not each.parameter}
-    return optional - constant_defaults(cls).keys()
+    layout = layout_of(cls)
+    return (optional - constant_defaults(cls).keys()).union(layout.computed_fields if layout else ())
 
 
 # ---------------------------------------------------------------------------------------------- from sums to parts

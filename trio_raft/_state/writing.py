@@ -61,16 +61,18 @@ def write(
         copier = _Writer(declared, rebuilding, _root_with(attributes), is_third_format=is_third_format)
         return copier.run(with_types=False)
 
-    while True:
-        writer = _Writer(declared, rebuilding, root, is_third_format=is_third_format)
-        try:
-            pieces = yield from writer.run(with_types=with_types)
-            break
-        except _Unsaveable as found:
-            value, reason = found.value, found.reason
-        path = yield from paths.path_to(declared, root, value, rebuilding.leaves_out)
-        if not rebuilding.learn_from(path):
-            raise paths.unsaveable(declared, path, value, reason)
+    def write_what_can_be() -> Generator[None, None, tuple[list[bytes], _Writer]]:
+        while True:
+            writer = _Writer(declared, rebuilding, root, is_third_format=is_third_format)
+            try:
+                return (yield from writer.run(with_types=with_types)), writer
+            except _Unsaveable as found:
+                value, reason = found.value, found.reason
+            path = yield from paths.path_to(declared, root, value, rebuilding.leaves_out)
+            if not rebuilding.learn_from(path):
+                raise paths.unsaveable(declared, path, value, reason)
+
+    pieces, writer = yield from write_what_can_be()
     if lost := (yield from rebuilding.trial(writer.incomplete, write_copy)):
         path = yield from paths.path_to(declared, root, lost.record, rebuilding.leaves_out)
         path += yield from paths.path_to(declared, lost.record, lost.value, lambda _layout, _name, _value: False)
