@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import attrs
 
-from trio_raft._calls.versions import FIRST_VERSION, LATEST_FORMAT, Code
+from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION, LATEST_FORMAT, THIRD_FORMAT, Code
 from trio_raft._classes import evolution, failed_switch
 from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.failures import is_of_this_host
@@ -29,7 +29,7 @@ from trio_raft._state.approximations import Approximations
 from trio_raft._state.hashing import parts_of
 from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
 from trio_raft._types.messages import Problem, ServerId
-from trio_raft._values.digest_parts import StateInParts
+from trio_raft._values.digest_parts import Rules, StateInParts
 from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
@@ -128,8 +128,10 @@ class ClassHost(MachineHost):
     def capture_for_digest(self) -> object:
         if not self.has_digest_of_all_versions:
             return self.machine.state_digest()
-        pieces = cast("Any", self.machine)._raft_copy().pieces  # noqa: SLF001
-        return StateInParts(partial(parts_of, pieces, self._declaration.state.declared))
+        machine = cast("Any", self.machine)
+        pieces = machine._raft_copy().pieces  # noqa: SLF001
+        rules = Rules.THIRD if (machine._raft_format or FIRST_FORMAT) >= THIRD_FORMAT else Rules.SECOND  # noqa: SLF001
+        return StateInParts(partial(parts_of, pieces, self._declaration.state.declared, rules), rules=rules)
 
     def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
         """The steps copy the state, and ``capture`` finds that copy."""

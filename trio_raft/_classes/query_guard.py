@@ -2,13 +2,15 @@
 
     the query                                        is noticed        and the state
     assigns an attribute, or calls a command         always, at once   stays as it was
-    reads a missing key of a defaultdict attribute   always            is put back, and the query has its answer
     changes anything in a small state                in checked calls  is put back
     changes the length of an attribute               always            stays changed
     makes another change                             by the digests    stays changed
 
+Reading a missing key of a ``defaultdict`` is no change.  An attribute loses that key again, so a command may count its
+keys.  A dict further inside loses it only in a checked call, but digests ignore it (``_state/factories.py``).
+
 A checked call copies the state, and compares it later.  Each call of a query earns credit for that, so the checks cost
-a few microseconds on average.  After the third and fourth case, the node refuses that query, so the harm does not grow.
+a few microseconds on average.  After the second and third case, the node refuses that query, so the harm does not grow.
 """
 
 import logging
@@ -62,6 +64,8 @@ class QueryGuard:
 
     def _check(self, title: str, state: dict[str, Any], lengths: dict[str, int], saved: ShallowCopy | None) -> None:
         _forget_missing_keys(state, lengths)
+        if saved is not None:
+            saved.forget_missing_keys()
         changed = _differing(lengths, self._lengths(state)) if saved is None else saved.changed_attribute()
         if changed:
             if saved is not None:
@@ -85,7 +89,7 @@ class QueryGuard:
     def _refuse(self, title: str, name: str, *, is_undone: bool) -> Rejected:
         problem = f"{title} is a query, but has changed {self._owner}.{name}"
         effect = "That was undone" if is_undone else "This replica now differs from the others (see the runbook)"
-        advice = "Make it a command. If it only reads a defaultdict, use get"
+        advice = "Make it a command"
         text = f"{problem}. {effect}, and this node refuses the query from now on. {advice}"
         self._refusals[title] = text
         logging.getLogger("trio_raft").error("%s", text)

@@ -27,6 +27,9 @@ classes exist, and what becomes of stored values when a type changes.
 * ``topology.py``: which parts count for it, and which objects lead to a cycle.
 * ``fingerprints.py``: the bytes that stand for a leaf or a key in it.
 * ``sums.py``: its sums, one for each attribute and field.
+* ``factories.py``: which entries of a ``defaultdict`` are blank, as if a query had only read their keys.
+* ``blanks.py``: hides those from the digest.
+* ``type_sorts.py``: the changes of a declared type across which digests are not compared.
 
 House rule: no function recurses along the data, and a loop over many objects of one class runs in C if it can.
 """

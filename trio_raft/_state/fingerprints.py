@@ -9,9 +9,10 @@ from collections.abc import Generator, Iterable, Iterator
 from hashlib import blake2s
 from typing import Any
 
-from trio_raft._state.graph import Block, Form, Number
+from trio_raft._state.graph import PLAIN, Block, Form, Number
 from trio_raft._state.layouts import Layout
 from trio_raft._state.topology import View
+from trio_raft._values.classes import type_of
 from trio_raft._values.digest import Hasher
 
 DEEPEST_KEY = 6
@@ -49,7 +50,7 @@ class Fingerprints:
                 layout = self._view.sort_of(block).layout
                 found = self.leaves[block] = []
                 for plain in block.content[0].values:
-                    data = self._of_leaf(layout, plain)
+                    data = self._of_stored(layout, plain)
                     found.append(data if len(data) <= LONGEST else b"#" + blake2s(data).digest())
                     if self._view.pace.is_due(8 + len(data) // 200):
                         yield
@@ -76,7 +77,14 @@ class Fingerprints:
             return [b"i%x;" % each for each in values]
         return list(map(self.of_plain, values))
 
-    def _of_leaf(self, layout: Layout, plain: Any) -> bytes:
+    def of_sample(self, value: Any) -> bytes:
+        """Of an object outside the graph.  Empty unless it is a leaf."""
+        if type_of(value) in PLAIN:
+            return self.of_plain(value)
+        layout = self._view.declared.layout_of(type_of(value))
+        return b"" if layout is None or layout.leaf is None else self._of_stored(layout, layout.leaf.to_plain(value))
+
+    def _of_stored(self, layout: Layout, plain: Any) -> bytes:
         """A member of an enum has that of what is stored, so it may be renamed."""
         if layout.leaf is None or layout.form is Form.NAME or issubclass(layout.cls, enum.Enum | str | int | float):
             return self.of_plain(plain)
@@ -89,10 +97,10 @@ class Fingerprints:
         block, row = self._view.graph.find(value)
         if self._view.sort_of(block).layout.cls is not tuple or block.lengths[row] > LONGEST_FLAT_KEY:
             return None
-        found = list(map(self._of_item, block.content[0].part(block.places(row))))
+        found = list(map(self.of_leaf, block.content[0].part(block.places(row))))
         return b"[%b]" % b"".join(found) if all(found) else None
 
-    def _of_item(self, value: Any) -> bytes:
+    def of_leaf(self, value: Any) -> bytes:
         """Empty unless it is a leaf."""
         if value.__class__ is not Number:
             return self.of_plain(value)
@@ -132,5 +140,5 @@ class Fingerprints:
             yield [block.kind.label]
             yield from ([each.name, each.values.at(0)] for each in self._view.attributes(block, [row]))
         if sort.layout.content is not None:
-            columns = [each.part(block.places(row)) for each in block.content]
+            columns = [each.part(self._view.places(block, row)) for each in block.content]
             yield from zip(*columns, strict=True) if sort.layout.content.hashes else enumerate(columns[0])

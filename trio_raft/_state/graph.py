@@ -113,7 +113,7 @@ class Column:
         """A plain value, or a ``Number``."""
         return Number(self.values[place]) if self.mask and self.mask[place] else self.values[place]
 
-    def part(self, places: range) -> Iterator[Any]:
+    def part(self, places: Sequence[int]) -> Iterator[Any]:
         return map(self.at if self.mask else self.values.__getitem__, places)
 
     def numbers(self) -> Iterator[int]:

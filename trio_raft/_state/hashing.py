@@ -11,7 +11,7 @@ commute, so the order of the edges counts.
 An object that leads to a cycle has endless paths.  Only its shortest ones make its weight.  Any other reference to it
 adds the product of the weights at both ends.
 
-House rule: members compare these hashes, so any change to them needs a new ``RULES`` (``_values/digest_parts.py``).
+House rule: members compare these hashes, so any change to them needs new ``Rules`` (``_values/digest_parts.py``).
 """
 
 import heapq
@@ -24,12 +24,14 @@ from itertools import repeat
 from operator import add, itemgetter, mul
 from typing import NamedTuple
 
+from trio_raft._state.blanks import Blanks
 from trio_raft._state.declared import Declared
 from trio_raft._state.fingerprints import Fingerprints, hash_of
 from trio_raft._state.graph import HEADER, Block, Column, Form, read_graph
 from trio_raft._state.sums import PRIME, Sum, Summary, Sums, TooManyPaths
 from trio_raft._state.topology import ENDLESS, View, heights_in
-from trio_raft._values.digest_parts import Part, Parts, short_hash
+from trio_raft._state.type_sorts import sort_parts
+from trio_raft._values.digest_parts import Part, Parts, Rules, packed, short_hash
 
 BATCH = 500
 """Items that are hashed together."""
@@ -45,7 +47,7 @@ _Level = defaultdict[tuple[Sum, Block], dict[int, _Weight]]
 """Objects whose weights are complete at the same time: by their sum and block, and then by row."""
 
 
-def parts_of(pieces: list[bytes], declared: Declared) -> Generator[None, None, tuple[Parts, str]]:
+def parts_of(pieces: list[bytes], declared: Declared, rules: Rules) -> Generator[None, None, tuple[Parts, str]]:
     """Of what ``write`` has returned.  Also returns a hash of the names that occur.  Yields now and then."""
     graph = yield from read_graph([pieces[0].removeprefix(HEADER), *pieces[1:]])
     yield from graph.index()
@@ -53,6 +55,11 @@ def parts_of(pieces: list[bytes], declared: Declared) -> Generator[None, None, t
     heights = yield from heights_in(view)
     prints = Fingerprints(view)
     yield from prints.prepare()
+    parts: dict[bytes, Part] = {}
+    if rules is Rules.THIRD:
+        yield from Blanks(view, heights, prints).hide()
+        parts.update(sort_parts(declared))
+    sorts = packed(parts)
     attributes: list[Sums] = []
     for name, _, value, is_default in view.attributes(graph.blocks[0], [0]):
         sums = Sums(name, is_default=is_default, has_paths=True)
@@ -63,7 +70,6 @@ def parts_of(pieces: list[bytes], declared: Declared) -> Generator[None, None, t
             yield from _Walk(view, heights, prints, sums).run(value)
         attributes.append(sums)
     summary = Summary(declared, attributes)
-    parts: dict[bytes, Part] = {}
     for key, part in summary.parts():
         parts[key] = part
         if view.pace.is_due(5):
@@ -71,7 +77,7 @@ def parts_of(pieces: list[bytes], declared: Declared) -> Generator[None, None, t
     names = " ".join(sorted(graph.blocks[0].kind.names))
     yield from prints.free()
     yield from graph.free()
-    return parts, short_hash(summary.names, names.encode())[:4].hex()
+    return parts, short_hash(summary.names, names.encode(), sorts)[:4].hex()
 
 
 class _Items(NamedTuple):
@@ -145,7 +151,7 @@ class _Walk:
         if block.lengths:
             has_keys = issubclass(sort.layout.cls, dict | set | frozenset)
             place.total += whole * hash_of(b"{" if block.kind.form is Form.PAIRS else b"<" if has_keys else b"[")
-            for items in _batches(block, weights):
+            for items in _batches(self._view, block, weights):
                 if has_keys:
                     yield from self._add_pairs(place, block, items)
                 else:
@@ -225,10 +231,10 @@ class _Walk:
         weights[row] = (earlier[0] + first) % PRIME, (earlier[1] + second) % PRIME
 
 
-def _batches(block: Block, weights: dict[int, _Weight]) -> Iterator[_Items]:
+def _batches(view: View, block: Block, weights: dict[int, _Weight]) -> Iterator[_Items]:
     items = _Items([], [], [])
     for row, weight in weights.items():
-        places = block.places(row)
+        places = view.places(block, row)
         for start in range(0, len(places), BATCH):
             positions = range(start, min(start + BATCH, len(places)))
             items.places.extend(places[start : start + BATCH])

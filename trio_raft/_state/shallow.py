@@ -3,12 +3,15 @@
 That is several times as quick as bytes, and so are the comparison and the way back.
 """
 
+from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import islice
 from operator import is_
 from typing import Any, NamedTuple
 
 from trio_raft._state.declared import Declared
+from trio_raft._state.factories import NO_SAMPLE, equals_sample, sample_of
 from trio_raft._state.graph import PLAIN
 from trio_raft._state.layouts import Layout
 from trio_raft._values.classes import are_alike, type_of
@@ -48,6 +51,16 @@ class ShallowCopy:
             for parts in found.attributes.values(), *found.content:
                 if not PLAIN.issuperset(map(type, parts)):
                     pending += [(attribute, each) for each in parts]
+
+    def forget_missing_keys(self) -> None:
+        """Remove the new last entries of each ``defaultdict``, unless one is known to be more than a read."""
+        for _, value, layout, _, content in self._objects:
+            if issubclass(layout.cls, defaultdict) and len(value) > len(content[0]) and value.default_factory:
+                added = list(islice(value.items(), len(content[0]), None))
+                sample = sample_of(value.default_factory)
+                if sample is NO_SAMPLE or all(equals_sample(item, sample) for _, item in added):
+                    for key, _ in added:
+                        del value[key]
 
     def changed_attribute(self) -> str:
         """One whose objects are not as they were; empty if there is none."""

@@ -1,7 +1,7 @@
 """A graph as its digest sees it: the parts that count, and how far they lead.
 
 What does not count for equality does not count here: a field with ``compare=False``, an attribute beside the fields of
-a record, a ``maxlen``, a factory.
+a record, a ``maxlen``, a factory.  Neither do the entries that ``blanks.py`` hides.
 """
 
 import enum
@@ -71,7 +71,9 @@ class View:
     def __init__(self, graph: Graph, declared: Declared) -> None:
         self.graph = graph
         self.pace = Pace()
-        self._declared = declared
+        self.declared = declared
+        self.shown: dict[int, list[int]] = {}
+        """The places of the entries that count, by the number of a dict that has others."""
         self._layout_named = cache(declared.layout_named)
         self._sorts: dict[Kind, Sort] = {}
         self._sort_of: dict[Block, Sort] = {}
@@ -85,7 +87,7 @@ class View:
     def _new_sort(self, kind: Kind) -> Sort:
         layout = self._layout_named(kind.label)
         if layout is None:
-            raise unknown_class(kind.label, self._declared)
+            raise unknown_class(kind.label, self.declared)
         is_member = issubclass(layout.cls, enum.Enum)
         is_record = kind.form is Form.RECORD
         names = set(kind.names if is_record else ())
@@ -95,6 +97,11 @@ class View:
         counted = {name: place for place, name in enumerate(kind.names) if name in names}
         sort = self._sorts[kind] = Sort(layout, is_record, is_member, counted)
         return sort
+
+    def places(self, block: Block, row: int) -> Sequence[int]:
+        """Of the items that count."""
+        shown = self.shown.get(block.numbers[row]) if self.shown else None
+        return block.places(row) if shown is None else shown
 
     def attributes(self, block: Block, rows: Sequence[int]) -> Iterator[Attribute]:
         """Those that count."""

@@ -8,10 +8,15 @@ Without them, it misses a default that has changed.  So each attribute and each 
     a field of a class in that          the same                           if all its values may be the default
     the name of such a class            the places of its instances        always, because it may be renamed
     the name of a member of an enum     its value                          always
+    a place in a declared type          the sorts of value that it has     always
 
 A field's key does not depend on the name of its class, but on the places of the instances.
+
+Where two declared types differ in a sort, such as dict and record, equal data has different hashes.  Such members are
+not compared with each other, and a replay is not compared in that attribute.
 """
 
+import enum
 import struct
 from collections.abc import Callable, Generator, Mapping
 from hashlib import blake2b
@@ -23,10 +28,18 @@ from trio_raft._values.digest import digest_of
 
 K = TypeVar("K")
 
-RULES = "p2"
-"""Unlike any ``StateOnDisk.rules``."""
+_PACKED = struct.Struct("6s6sB")
+_OPTIONAL, _OF_TYPE = 1, 2
+"""The bits of its last byte."""
 
-_PACKED = struct.Struct("6s6s?")
+
+class Rules(enum.Enum):
+    """The versions of these hashes.  Their values are unlike any ``StateOnDisk.rules``."""
+
+    SECOND = "p2"
+    """Before format 3, so that members of release 0.7.0 and their records stay comparable."""
+    THIRD = "p3"
+    """Blank entries of a ``defaultdict`` do not count, and declared types have parts."""
 
 
 class Part(NamedTuple):
@@ -35,6 +48,12 @@ class Part(NamedTuple):
     """May an equal state lack it?"""
     attribute: str = ""
     """To which it belongs.  Empty if there is none, or if that is not known."""
+    is_of_type: bool = False
+    """Is it about a declared type, and not about data?"""
+
+    @property
+    def flags(self) -> int:
+        return (_OPTIONAL if self.is_optional else 0) | (_OF_TYPE if self.is_of_type else 0)
 
 
 Parts = Mapping[bytes, Part]
@@ -48,6 +67,7 @@ class StateInParts:
     """Makes the parts of its attributes, and a hash of the names that occur (``_state/hashing.py``)."""
     beside: object = None
     """What else the machine has, for one plain hash."""
+    rules: Rules = Rules.SECOND
 
 
 def parts_of(state: StateInParts) -> Generator[None, None, tuple[Parts, str]]:
@@ -62,12 +82,25 @@ def parts_of(state: StateInParts) -> Generator[None, None, tuple[Parts, str]]:
 
 
 def packed(parts: Parts) -> bytes:
-    return b"".join(_PACKED.pack(key, part.hash, part.is_optional) for key, part in sorted(parts.items()))
+    return b"".join(_PACKED.pack(key, part.hash, part.flags) for key, part in sorted(parts.items()))
 
 
 def unpacked(data: bytes) -> Parts:
     whole = data[: len(data) - len(data) % _PACKED.size]
-    return {key: Part(value, is_optional) for key, value, is_optional in _PACKED.iter_unpack(whole)}
+    return {
+        key: Part(value, is_optional=bool(flags & _OPTIONAL), is_of_type=bool(flags & _OF_TYPE))
+        for key, value, flags in _PACKED.iter_unpack(whole)
+    }
+
+
+def comparable_groups(states: Mapping[K, Parts]) -> dict[str, dict[K, Parts]]:
+    """Those whose declared types agree, by a name.  It is empty if all do."""
+    disputed = sorted({key for one in states.values() for other in states.values() for key in _retyped(one, other)})
+    groups: dict[str, dict[K, Parts]] = {}
+    for owner, parts in states.items():
+        name = packed({key: parts[key] for key in disputed if key in parts})
+        groups.setdefault(f"/{short_hash(name)[:4].hex()}" if disputed else "", {})[owner] = parts
+    return groups
 
 
 def totals(states: Mapping[K, Parts]) -> dict[K, str]:
@@ -88,8 +121,18 @@ def totals(states: Mapping[K, Parts]) -> dict[K, str]:
 
 
 def changed_attributes(before: Parts, now: Parts) -> list[str]:
-    """By the parts that both have."""
-    return sorted({part.attribute for key, part in now.items() if key in before and before[key].hash != part.hash})
+    """By the parts that both have, and without ``retyped_attributes``."""
+    changed = {part.attribute for key, part in now.items() if key in before and before[key].hash != part.hash}
+    return sorted(changed - retyped_attributes(before, now))
+
+
+def retyped_attributes(before: Parts, now: Parts) -> set[str]:
+    """Those that cannot be compared."""
+    return {now[key].attribute for key in _retyped(before, now)}
+
+
+def _retyped(one: Parts, other: Parts) -> list[bytes]:
+    return [key for key, part in one.items() if part.is_of_type and other.get(key, part).hash != part.hash]
 
 
 def short_hash(*pieces: bytes) -> bytes:

@@ -4,7 +4,7 @@ The leader appends a *mark*: a no-op entry with the data ``MARK``.  Every server
 when it reaches that entry, so all look at the same state.  To earlier releases it is an ordinary no-op entry.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -25,7 +25,7 @@ FRESH_SECONDS = 60.0
 
 
 MOST_PARTS = 400
-"""Of one digest in a status report."""
+"""Of one digest in a status report.  It may have as many again for its declared types."""
 
 
 class Digest(NamedTuple):
@@ -39,12 +39,17 @@ class Digest(NamedTuple):
     @property
     def text(self) -> str:
         """For a report.  Without its parts, it can be compared only with those of the same names."""
-        names = f"/{self.names}" if len(self.parts) > MOST_PARTS else ""
+        names = f"/{self.names}" if self._is_large else ""
         return f"{self.scheme}{names}:{self.hash}"
 
     @property
     def reported_parts(self) -> bytes:
-        return packed(self.parts) if len(self.parts) <= MOST_PARTS else b""
+        return b"" if self._is_large else packed(self.parts)
+
+    @property
+    def _is_large(self) -> bool:
+        counts = Counter(part.is_of_type for part in self.parts.values())
+        return any(count > MOST_PARTS for count in counts.values())
 
 
 def report_key(index: int) -> str:

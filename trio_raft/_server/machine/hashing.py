@@ -70,7 +70,7 @@ def _steps(state: object, version: int) -> _Steps:
     """All releases compare only digests that have the same text before the colon."""
     if isinstance(state, digest_parts.StateInParts):
         parts, names = yield from digest_parts.parts_of(state)
-        return Digest(f"{version}/{digest_parts.RULES}", digest_parts.totals({"": parts})[""], parts, names)
+        return Digest(f"{version}/{state.rules.value}", digest_parts.totals({"": parts})[""], parts, names)
     scheme = f"{version}/{state.rules}" if isinstance(state, StateOnDisk) else str(version)
     return Digest(scheme, (yield from digest_of(state)).hex())
 

@@ -12,7 +12,7 @@ from trio_raft._server.status.gathering import Answers
 from trio_raft._server.trust.advice import tie_of, trust_of
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import Problem, ServerId
-from trio_raft._values.digest_parts import totals, unpacked
+from trio_raft._values.digest_parts import comparable_groups, totals, unpacked
 from trio_raft.events import KEEP_AND_REPLACE
 
 
@@ -31,7 +31,8 @@ def digests_at(answers: Answers, index: LogIndex) -> dict[ServerId, str]:
             for member, report in reports
             if key in report.digest_parts and scheme_of(found.get(member, "")) == scheme
         }
-        found |= {member: f"{scheme}:{total}" for member, total in totals(parts).items()}
+        for name, group in comparable_groups(parts).items():
+            found |= {member: f"{scheme}{name}:{total}" for member, total in totals(group).items()}
     return found
 
 

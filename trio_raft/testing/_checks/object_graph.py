@@ -6,13 +6,14 @@ House rule: a name or a text is the same in every process, whatever the order of
 import enum
 import math
 import sys
-from collections import OrderedDict, UserList, deque
+from collections import OrderedDict, UserList, defaultdict, deque
 from collections.abc import Hashable, Iterator, Mapping
 from functools import lru_cache
 from hashlib import blake2b
 from types import BuiltinFunctionType, FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
+from trio_raft._state.factories import equals_sample, sample_of
 from trio_raft._values.classes import cached_names, is_record, type_of
 from trio_raft._values.sql_rows import is_row_class
 
@@ -105,7 +106,7 @@ def explore(value: object, *, most_objects: int, with_caches: bool = False) -> O
 
     def fill(one: Object) -> Iterator[Object]:
         """Yields each new object inside, which must be complete before this goes on."""
-        one.summary, inner = look_into(one.value, with_caches=with_caches)
+        one.summary, inner = look_into(_without_blanks(one.value), with_caches=with_caches)
         size: float = 1
         for name, item in inner if len(objects) <= most_objects else ():
             found: list[Any] = []
@@ -132,6 +133,14 @@ def explore(value: object, *, most_objects: int, with_caches: bool = False) -> O
         else:
             unfinished.append(fill(new))
     return root
+
+
+def _without_blanks(value: Any) -> Any:
+    """A query may have read a missing key of a ``defaultdict``, on one member alone."""
+    if not issubclass(type_of(value), defaultdict):
+        return value
+    sample = sample_of(value.default_factory)
+    return {key: item for key, item in list(value.items()) if not equals_sample(item, sample)}
 
 
 def _content(one: Object) -> Hashable:

@@ -15,6 +15,7 @@ import attrs
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
 from trio_raft._calls.versions import FIRST_VERSION, switch_in
+from trio_raft._classes.machine import Replicated
 from trio_raft._errors import Rejected, error_text
 from trio_raft._guest import HasGuest
 from trio_raft._runtime.environment import unix_time
@@ -22,7 +23,9 @@ from trio_raft._runtime.stack import call_at_depth
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import migrate
+from trio_raft._state.type_sorts import sort_parts
 from trio_raft._types.entry import EntryKind, LogIndex, Term, command_in, is_in_session
+from trio_raft._values.digest_parts import retyped_attributes
 from trio_raft.abc import Committed, SavedState
 from trio_raft.testing._checks.equality import AnyMachine, Compared, Equality, defines_equality, find_equality, spare
 from trio_raft.testing._checks.ground_truth import CapturedState, Slot
@@ -92,7 +95,7 @@ def difference(
         pairs = [(first.machine, one), (second.machine, other)]
         if first.machine is second.machine or {type(first.machine), type(second.machine)} != {reader_of(one, other)}:
             return ""
-        if one.machine is not other.machine and not defines_switch(first.machine):
+        if one.machine is not other.machine and (not defines_switch(first.machine) or _is_retyped(one, other)):
             return ""
         for machine, captured in pairs:
             try:
@@ -104,6 +107,15 @@ def difference(
             return equality_of(make_machine, first).difference(first, second, names)
         except Exception as error:
             return f"states that could not be compared: {error_text(error)}"
+
+
+def _is_retyped(one: CapturedState, other: CapturedState) -> bool:
+    """Members do not compare such states either.  The conversion may add something, such as a field's default."""
+    machines: list[Any] = [one.machine, other.machine]
+    if not all(issubclass(each, Replicated) for each in machines):
+        return False
+    before, after = (sort_parts(each.__raft_declaration__.state.declared) for each in machines)
+    return bool(retyped_attributes(before, after))
 
 
 def reader_of(one: CapturedState, other: CapturedState) -> type[AnyMachine]:

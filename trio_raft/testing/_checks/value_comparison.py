@@ -5,7 +5,7 @@
 between two processes, and can show the parts that differ instead of two long texts.
 
 What a state machine may change without harm makes no difference here: the order of a set or a plain dict, a tuple in
-place of a list, another class of mapping, and the address of an object in memory.
+place of a list, another class of mapping, a blank entry of a ``defaultdict``, and the address of an object in memory.
 
 Time and space grow with the number of objects (``object_graph``).  A small object is described at each of its places.
 Any other is described at its *home*, the first of its nearest places, and the other places name that one.

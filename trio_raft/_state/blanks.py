@@ -1,0 +1,128 @@
+"""Finds the blank entries (``factories.py``) in a graph, so that its digest can leave them out."""
+
+from array import array
+from collections import defaultdict
+from collections.abc import Generator, Sequence
+from typing import Any
+
+from trio_raft._state.factories import NO_SAMPLE, sample_of
+from trio_raft._state.fingerprints import Fingerprints
+from trio_raft._state.graph import CHUNK, Block, Column, Form, Number
+from trio_raft._state.topology import ENDLESS, View
+from trio_raft._values.classes import type_of
+
+_Steps = Generator[None, None, None]
+
+_FACTORY = "default_factory"
+
+
+class Blanks:
+    """Of one graph."""
+
+    def __init__(self, view: View, heights: "array[int]", prints: Fingerprints) -> None:
+        self._view = view
+        self._heights = heights
+        self._prints = prints
+        self._samples: dict[int, Any] = {}
+        """By the number of their factory."""
+
+    def hide(self) -> _Steps:
+        """From the view.  Inner dicts come first, because one that has only blank entries may be blank itself."""
+        view = self._view
+        levels = defaultdict[int, defaultdict[Block, list[int]]](lambda: defaultdict(list))
+        for block in view.graph.blocks:
+            if _FACTORY in block.kind.names and issubclass(view.sort_of(block).layout.cls, defaultdict):
+                for row, number in enumerate(block.numbers):
+                    levels[self._heights[number]][block].append(row)
+            if view.pace.is_due(1 + len(block.numbers) // 10):
+                yield
+        for height in sorted(levels):
+            for block, rows in levels.pop(height).items():
+                yield from self._hide_in(block, rows)
+        if view.shown:
+            yield from self._note_defaults()
+
+    def _hide_in(self, block: Block, rows: list[int]) -> _Steps:
+        view = self._view
+        factories = block.fields[block.kind.names.index(_FACTORY)]
+        for row in rows:
+            sample = self._sample(factories.values[row]) if factories.mask and factories.mask[row] else NO_SAMPLE
+            places = block.places(row)
+            shown: list[int] = []
+            for start in range(0, len(places), CHUNK):
+                some = places[start : start + CHUNK]
+                shown += self._unlike(block.content[1], some, sample)
+                if view.pace.is_due(3 + len(some)):
+                    yield
+            if len(shown) < len(places):
+                view.shown[block.numbers[row]] = shown
+
+    def _sample(self, number: int) -> Any:
+        if number not in self._samples:
+            block, row = self._view.graph.find(number)
+            leaf = self._view.sort_of(block).layout.leaf
+            factory = None if leaf is None else leaf.from_plain(block.content[0].values[row])
+            self._samples[number] = sample_of(factory)
+        return self._samples[number]
+
+    def _note_defaults(self) -> _Steps:
+        """An attribute or a field whose default has gained only blank entries still has its default."""
+        for block in self._view.graph.blocks:
+            sort = self._view.sort_of(block)
+            for name, place in sort.counted.items():
+                column = block.fields[place]
+                if column.mask and name in sort.layout.defaults and not block.at_default[place]:
+                    default = sort.layout.defaults[name]
+                    values = column.part(range(len(block.numbers)))
+                    block.at_default[place] = all(self._is_like(each, default) for each in values)
+            if self._view.pace.is_due(5 + len(block.numbers)):
+                yield
+
+    # ------------------------------------------------------------------------------------ stored values and samples
+
+    def _unlike(self, column: Column, places: Sequence[int], sample: Any) -> Sequence[int]:
+        """The places of the values that differ from the sample."""
+        if sample is NO_SAMPLE:
+            return places
+        if not column.mask:
+            values = column.values
+            return [place for place in places if values[place] != sample]
+        return [place for place in places if not self._is_like(column.at(place), sample)]
+
+    def _is_like(self, value: Any, sample: Any) -> bool:
+        """It recurses along the sample.  As in the digest, the class of a collection does not count."""
+        if value.__class__ is not Number:
+            return bool(value == sample)
+        view = self._view
+        block, row = view.graph.find(value)
+        if block in self._prints.leaves:
+            return self._prints.leaves[block][row] == self._prints.of_sample(sample)
+        layout = view.declared.layout_of(type_of(sample))
+        if layout is None or layout.form is not block.kind.form or self._heights[value] == ENDLESS:
+            return False
+        if layout.content is not None and len(view.places(block, row)) != len(sample):
+            return False
+        sort = view.sort_of(block)
+        if sort.is_record:
+            if sort.layout.cls is not layout.cls:
+                return False
+            fields = layout.attributes(sample)
+            for name, place in sort.counted.items():
+                if not self._is_like(block.fields[place].at(row), fields.get(name, NO_SAMPLE)):
+                    return False
+        return layout.content is None or self._has_items_of(block, row, sample, has_keys=layout.content.hashes)
+
+    def _has_items_of(self, block: Block, row: int, sample: Any, *, has_keys: bool) -> bool:
+        """The sample has as many."""
+        places = self._view.places(block, row)
+        if not has_keys:
+            return all(map(self._is_like, block.content[0].part(places), sample))
+        prints = self._prints
+        keys = {prints.of_sample(key): key for key in sample}
+        for place in places:
+            key = keys.get(prints.of_leaf(block.content[0].at(place)), NO_SAMPLE)
+            if key is NO_SAMPLE or not self._is_like(block.content[0].at(place), key):
+                return False
+            if block.kind.form is Form.PAIRS and not self._is_like(block.content[1].at(place), sample[key]):
+                return False
+        return True

@@ -1,0 +1,70 @@
+"""What a digest must know of the declared types: the *sorts* of value that each place in an attribute may have.
+
+A deploy may turn a dict into a record, a sequence into a set, or a text into a ``Decimal`` (``fitting.py``).  The same
+data then has another hash.  So a digest states these sorts, and is compared only with digests that agree on them
+(``_values/digest_parts.py``).  A renamed class, a new field or a further record in a union keeps them.
+"""
+
+import enum
+from collections import defaultdict
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Any
+
+from trio_raft._state.declared import WHOLE, Declared, Places, Term
+from trio_raft._state.graph import ROOT, Form
+from trio_raft._values.digest_parts import Part, Parts, short_hash
+
+_SORTS: list[tuple[Any, str]] = [
+    (defaultdict, "defaultdict"),  # Its blank entries do not count.
+    (dict, "dict"),
+    (set | frozenset, "set"),
+    (str, "text"),
+]
+
+
+@lru_cache(64)
+def sort_parts(declared: Declared) -> Parts:
+    """One for each place."""
+    parts: dict[bytes, Part] = {}
+    for step, term in declared.terms[WHOLE][ROOT][1].items():
+        for path, sorts in _sorts_by_path(declared, step, term).items():
+            key = short_hash(b"sorts", path.encode(errors="replace"))[:6]
+            value = short_hash(" ".join(sorted(sorts)).encode())[:6]
+            parts[key] = Part(value, is_optional=True, attribute=step.removeprefix("."), is_of_type=True)
+    return parts
+
+
+def _sorts_by_path(declared: Declared, attribute: str, first: int) -> dict[str, set[str]]:
+    """Only the first path to a term goes on into its parts, so a recursive type ends."""
+    found = defaultdict[str, set[str]](set)
+    pending = [(attribute, first)]
+    seen: set[int] = set()
+    for path, position in pending:
+        term = declared.terms[position]
+        found[path] |= {_sort_of(declared.class_of(label), form) for label, (form, _) in term.items()} - {""}
+        if position not in seen:
+            seen.add(position)
+            for prefix, places in _alternatives(declared, term):
+                pending += [(f"{path}/{prefix}{step}", inner) for step, inner in sorted(places.items())]
+    return found
+
+
+def _alternatives(declared: Declared, term: Term) -> Iterator[tuple[str, Places]]:
+    """Also the subclasses of its records.  The name of a class counts only where another one may stand."""
+    records = [label for label, (form, _) in term.items() if form is Form.RECORD]
+    for label, (_, places) in sorted(term.items()):
+        yield label if label in records and len(records) > 1 else "", places
+    bases = tuple(map(declared.class_of, records))
+    for other in declared.terms[WHOLE + 1 :] if bases else ():
+        for label, (_, places) in other.items():
+            if label not in term and issubclass(declared.class_of(label), bases):
+                yield label, places
+
+
+def _sort_of(cls: Any, form: Form) -> str:
+    """Empty for None, numbers and other leaves."""
+    if issubclass(cls, enum.Enum):
+        return "text" if any(isinstance(each.value, str) for each in cls) else ""
+    by_form = {Form.RECORD: "record", Form.ITEMS: "sequence"}.get(form, "")
+    return next((sort for base, sort in _SORTS if issubclass(cls, base)), by_form)
