@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import attrs
 
-from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION, LATEST_FORMAT, THIRD_FORMAT, Code
+from trio_raft._calls.versions import FIRST_VERSION, LATEST_FORMAT, THIRD_FORMAT, Code
 from trio_raft._classes import evolution, failed_switch
 from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.failures import is_of_this_host
@@ -130,7 +130,7 @@ class ClassHost(MachineHost):
             return self.machine.state_digest()
         machine = cast("Any", self.machine)
         pieces = machine._raft_copy().pieces  # noqa: SLF001
-        rules = Rules.THIRD if (machine._raft_format or FIRST_FORMAT) >= THIRD_FORMAT else Rules.SECOND  # noqa: SLF001
+        rules = Rules.THIRD if (machine._raft_format or LATEST_FORMAT) >= THIRD_FORMAT else Rules.SECOND  # noqa: SLF001
         return StateInParts(partial(parts_of, pieces, self._declaration.state.declared, rules), rules=rules)
 
     def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:

@@ -25,6 +25,8 @@ class Blanks:
         self._prints = prints
         self._samples: dict[int, Any] = {}
         """By the number of their factory."""
+        self._candidates: dict[int, set[int]] = {}
+        """For each of those, the objects that may equal it."""
 
     def hide(self) -> _Steps:
         """From the view.  Inner dicts come first, because one that has only blank entries may be blank itself."""
@@ -46,24 +48,51 @@ class Blanks:
         view = self._view
         factories = block.fields[block.kind.names.index(_FACTORY)]
         for row in rows:
-            sample = self._sample(factories.values[row]) if factories.mask and factories.mask[row] else NO_SAMPLE
+            if not (factories.mask and factories.mask[row]):
+                continue
+            factory = factories.values[row]
+            if factory not in self._samples:
+                yield from self._take_sample(factory)
             places = block.places(row)
             shown: list[int] = []
             for start in range(0, len(places), CHUNK):
                 some = places[start : start + CHUNK]
-                shown += self._unlike(block.content[1], some, sample)
+                shown += self._unlike(block.content[1], some, factory)
                 if view.pace.is_due(3 + len(some)):
                     yield
             if len(shown) < len(places):
                 view.shown[block.numbers[row]] = shown
 
-    def _sample(self, number: int) -> Any:
-        if number not in self._samples:
-            block, row = self._view.graph.find(number)
-            leaf = self._view.sort_of(block).layout.leaf
-            factory = None if leaf is None else leaf.from_plain(block.content[0].values[row])
-            self._samples[number] = sample_of(factory)
-        return self._samples[number]
+    def _take_sample(self, factory: int) -> _Steps:
+        view = self._view
+        block, row = view.graph.find(factory)
+        leaf = view.sort_of(block).layout.leaf
+        sample = sample_of(None if leaf is None else leaf.from_plain(block.content[0].values[row]))
+        self._samples[factory] = sample
+        candidates = self._candidates[factory] = set[int]()
+        for block in view.graph.blocks:
+            candidates.update(map(block.numbers.__getitem__, self._likely_rows(block, sample)))
+            if view.pace.is_due(5 + len(block.numbers) // 10):
+                yield
+
+    def _likely_rows(self, block: Block, sample: Any) -> Sequence[int]:
+        """A quick look at lengths and plain fields, which spares most objects ``_is_like``."""
+        rows: Sequence[int] = range(len(block.numbers))
+        if block.kind.form.is_leaf:
+            return rows
+        layout = self._view.declared.layout_of(type_of(sample))
+        if layout is None or layout.form is not block.kind.form:
+            return ()
+        if block.lengths and _FACTORY not in block.kind.names:
+            length = len(sample)
+            rows = [row for row in rows if block.lengths[row] == length]
+        fields = layout.attributes(sample)
+        for name, place in self._view.sort_of(block).counted.items():
+            column = block.fields[place]
+            if not column.mask:
+                expected = fields.get(name, NO_SAMPLE)
+                rows = [row for row in rows if column.values[row] == expected]
+        return rows
 
     def _note_defaults(self) -> _Steps:
         """An attribute or a field whose default has gained only blank entries still has its default."""
@@ -80,14 +109,20 @@ class Blanks:
 
     # ------------------------------------------------------------------------------------ stored values and samples
 
-    def _unlike(self, column: Column, places: Sequence[int], sample: Any) -> Sequence[int]:
-        """The places of the values that differ from the sample."""
+    def _unlike(self, column: Column, places: Sequence[int], factory: int) -> Sequence[int]:
+        """The places of the values that differ from the factory's sample."""
+        sample = self._samples[factory]
+        values = column.values
         if sample is NO_SAMPLE:
             return places
         if not column.mask:
-            values = column.values
             return [place for place in places if values[place] != sample]
-        return [place for place in places if not self._is_like(column.at(place), sample)]
+        candidates = self._candidates[factory]
+        return [
+            place
+            for place in places
+            if (column.mask[place] and values[place] not in candidates) or not self._is_like(column.at(place), sample)
+        ]
 
     def _is_like(self, value: Any, sample: Any) -> bool:
         """It recurses along the sample.  As in the digest, the class of a collection does not count."""
