@@ -118,10 +118,10 @@ class _Writer:
             self._emit([TYPES, self._declared.terms])
         while self._waiting:
             batch = _popped(self._waiting, CHUNK)
-            first = len(self._written)
+            numbers = list(range(len(self._written), len(self._written) + len(batch)))
             self._written += batch
             for cls, rows in _grouped(list(map(type, batch))).items():
-                yield from self._write_class(cls, [first + row for row in rows], [batch[row] for row in rows])
+                yield from self._write_class(cls, _picked(numbers, rows), _picked(batch, rows))
         self._end_piece()
         while self._count > CHUNK and self._numbers:
             if len(self._numbers.popitem()[1]) > CHUNK or not len(self._numbers) % 16:
@@ -139,7 +139,7 @@ class _Writer:
             yield from self._write_objects(cls, numbers, objects, "")
             return
         for name, rows in _grouped(list(map(constants.name_of, objects))).items():
-            yield from self._write_objects(cls, [numbers[row] for row in rows], [objects[row] for row in rows], name)
+            yield from self._write_objects(cls, _picked(numbers, rows), _picked(objects, rows), name)
 
     def _write_objects(
         self, cls: type, numbers: list[int], objects: list[Any], constant: str
@@ -152,10 +152,11 @@ class _Writer:
         elif layout.leaf is not None:
             size = CHUNK // 4  # Some take ten microseconds.
         for start in range(0, len(objects), size):
-            for names, rebuilt, rows, fields in self._by_attributes(layout, objects[start : start + size]):
+            part = slice(start, start + size)
+            for names, rebuilt, rows, fields in self._by_attributes(layout, objects[part]):
                 kind = Kind(label, layout.form, names, declared_names, rebuilt, constant)
-                some = [objects[start + row] for row in rows]
-                yield from self._write_block(kind, layout, [numbers[start + row] for row in rows], some, fields)
+                some = _picked(objects[part], rows)
+                yield from self._write_block(kind, layout, _picked(numbers[part], rows), some, fields)
 
     def _meet(self, cls: type, example: object) -> tuple[str, Layout]:
         declared = self._declared
@@ -293,6 +294,11 @@ def _in_standard_zone(to_plain: Callable[[Any], Any], value: Any) -> Any:
 
 def _has_long_texts(values: list[Any], kinds: set[type]) -> bool:
     return not kinds.isdisjoint(_TEXTS) and max(map(len if kinds <= _TEXTS else length_hint, values)) > LONG_TEXT
+
+
+def _picked(values: list[Any], rows: "range | list[int]") -> list[Any]:
+    """The rows ascend, and mostly are all."""
+    return values if len(rows) == len(values) else [values[row] for row in rows]
 
 
 def _popped(queue: deque[Any], most: int) -> list[Any]:
