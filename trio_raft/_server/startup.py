@@ -28,6 +28,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import SnapshotIO
 from trio_raft._server.core.snapshot_state import ServerSnapshots
 from trio_raft._server.machine.history import MachineHistory
+from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import MachineInfo, ask_next_expiry
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.machine.stored_data import StoredData
@@ -80,9 +81,7 @@ async def recover(
     _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
     configurations = _configurations(stores, bootstrap, found.newest, recovered)
     _check_no_new_members(config, bootstrap, configurations[-1])
-    stored = _stored_data(config, stores, opened, machine, environment, codec)
-    await host.require_readable(stored)
-    await host.recall_failed_switch(stored)
+    await _show_to_host(host, _stored_data(config, stores, opened, machine, environment, codec))
     await run_blocking(Worker.SNAPSHOT, stores.snapshots.tidy)
     events = _new_event_hub(config, environment)
     _publish_findings(events, config, found, recovered, configurations[-1])
@@ -143,6 +142,12 @@ async def recover(
     await _recover_standing(server)
     environment.observe(server)
     return server
+
+
+async def _show_to_host(host: MachineHost, stored: StoredData) -> None:
+    """Raises ConfigurationError if the machine does not fit the data."""
+    await host.require_readable(stored)
+    await host.recall_failed_switch(stored)
 
 
 def _stored_data(

@@ -21,8 +21,6 @@ from functools import partial, wraps
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
-from trio_raft._errors import text_of
-
 if TYPE_CHECKING:
     from trio_raft._sqlite.database import Database
     from trio_raft._sqlite.write_connection import WriteConnection
@@ -73,7 +71,7 @@ def _next_expiry(db: "WriteConnection", call: "partial[Any]") -> Any:
     except Exception as error:
         from trio_raft._sqlite.refused_sql import NO_WRITES_IN_PROBES  # noqa: PLC0415  # It needs sqlite3.
 
-        if NO_WRITES_IN_PROBES not in text_of(error):
+        if error.args != (NO_WRITES_IN_PROBES,):
             raise
     if not database.has_warned_of_probe:
         database.has_warned_of_probe = True

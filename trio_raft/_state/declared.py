@@ -278,7 +278,7 @@ class Declared:
         imported = [modules.namespace_of(each) for module in own for each in modules.imported_whole(module)]
         return [
             *map(modules.namespace_of, own),
-            *(vars(each) for each in self._own_classes() if not issubclass(each, enum.Enum)),
+            *(vars(each) for each in self._own_classes() if enum.Enum not in each.__mro__),
             *(each for each in imported if modules.is_of_program(each.get("__name__"))),
         ]
 
@@ -290,8 +290,8 @@ class Declared:
 
 def _is_value_class(cls: Any) -> bool:
     """Is it an enum or a subclass of a built-in value, whose objects do nothing when they are dropped?"""
-    is_value = issubclass(cls, (enum.Enum, str, bytes, int, float, tuple, frozenset, list, set, dict))
-    return is_value and not hasattr(cls, "__del__")
+    values = enum.Enum, str, bytes, int, float, tuple, frozenset, list, set, dict
+    return not hasattr(cls, "__del__") and issubclass(cls, values)
 
 
 def _may_be_named(cls: Any) -> bool:

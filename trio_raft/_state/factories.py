@@ -102,9 +102,13 @@ def _reached_by(value: Any) -> Iterable[Any] | None:
         calls = [each for field in classes.declared_fields(value) for each in field.default_calls]
         return calls if _only_stores(value) else None
     if issubclass(cls, type) and issubclass(value, _COLLECTIONS):
-        members = [each for base in value.__mro__ if base not in _HARMLESS for each in vars(base).items()]
-        return [each for name, each in members if name in ("__new__", "__init__") or not name.startswith("__")]
+        return _members_of_collection(value)
     return None
+
+
+def _members_of_collection(cls: Any) -> list[Any]:
+    members = [each for base in cls.__mro__ if base not in _HARMLESS for each in vars(base).items()]
+    return [each for name, each in members if name in ("__new__", "__init__") or not name.startswith("__")]
 
 
 def _only_stores(cls: Any) -> bool:

@@ -4,7 +4,7 @@ That is several times as quick as bytes, and so are the comparison and the way b
 """
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from itertools import islice
 from operator import is_
@@ -56,7 +56,8 @@ class ShallowCopy:
         """Remove the new last entries of each ``defaultdict``, unless one is known to be more than a read."""
         for _, value, layout, _, content in self._objects:
             if issubclass(layout.cls, defaultdict) and len(value) > len(content[0]) and value.default_factory:
-                added = list(islice(value.items(), len(content[0]), None))
+                items: Iterable[tuple[Any, Any]] = value.items()
+                added = list(islice(items, len(content[0]), None))
                 sample = sample_of(value.default_factory)
                 if sample is NO_SAMPLE or all(equals_sample(item, sample) for _, item in added):
                     for key, _ in added:

@@ -18,7 +18,7 @@ from trio_raft._values.digest_parts import Part, Parts, short_hash
 _SORTS: list[tuple[Any, str]] = [
     (defaultdict, "defaultdict"),  # Its blank entries do not count.
     (dict, "dict"),
-    (set | frozenset, "set"),
+    ((set, frozenset), "set"),
     (str, "text"),
 ]
 
