@@ -140,8 +140,8 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         the format that all members read.  A new instance has version 1, and a switch may skip versions.
 
         Called between two commands, at the same entry on every node, and again whenever that entry is replayed.  The
-        rules for ``apply`` apply here, too, but every exception stops the node.  A machine with its own storage stores
-        ``entry.index`` in the same transaction.  The parameter must have this name.
+        rules for ``apply`` apply here, too, but every exception stops the node; ``Replicated`` has milder rules.  A
+        machine with its own storage stores ``entry.index`` in the same transaction.  The parameter must have this name.
         """
 
     def check(self, command: CommandT) -> None:

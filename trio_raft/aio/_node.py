@@ -202,7 +202,7 @@ class Node(Generic[MachineT_co]):
         await self._call(self._inner.unfence)
 
     async def migrate(self) -> int:
-        """Have the leader try a database's failed migrations again, and return the version that is then in force."""
+        """Have the leader try a failed migration again, and return the version that is then in force."""
         return await self._call(self._inner.migrate)
 
     def recent_events(self) -> list[tuple[float, Event]]:

@@ -132,7 +132,7 @@ class Node(Generic[MachineT_co]):
         self._caller.wait(timeout, self._inner.unfence)
 
     def migrate(self, *, timeout: Duration | None = None) -> int:
-        """Have the leader try a database's failed migrations again, and return the version that is then in force."""
+        """Have the leader try a failed migration again, and return the version that is then in force."""
         return self._caller.wait(timeout, self._inner.migrate)
 
     def recent_events(self) -> list[tuple[float, Event]]:
