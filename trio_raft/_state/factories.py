@@ -15,7 +15,7 @@ import fractions
 import functools
 import types
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple, get_origin
 
@@ -107,7 +107,8 @@ def _reached_by(value: Any) -> Iterable[Any] | None:
 
 
 def _members_of_collection(cls: Any) -> list[Any]:
-    members = [each for base in cls.__mro__ if base not in _HARMLESS for each in vars(base).items()]
+    namespaces: list[Mapping[str, Any]] = [base.__dict__ for base in cls.__mro__ if base not in _HARMLESS]
+    members = [each for namespace in namespaces for each in namespace.items()]
     return [each for name, each in members if name in ("__new__", "__init__") or not name.startswith("__")]
 
 

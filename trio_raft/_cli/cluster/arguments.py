@@ -44,7 +44,7 @@ def add_cluster_commands(verbs: Verbs) -> None:
     backup.add_argument("--force", action="store_true", help="replace FILE if it exists")
     _add(verbs, "verify", "compare the members' states")
     _add(verbs, "unfence", "say that this member's state is right: lift its fence, accept its replay, or decide a tie")
-    _add(verbs, "migrate", "try a database's failed migrations again, after you have corrected the cause")
+    _add(verbs, "migrate", "try a failed migration or switch_version again, after you have corrected the cause")
     _add_sql(verbs)
 
 
