@@ -117,7 +117,7 @@ def files_in(directory):
         (("limit: int = 10", "limit: int = 20"), "log", "the default of Shop.limit was 10"),
         (("limit: int = 10", "limit: int = 20"), "snapshot", "the default of Shop.limit was 10"),
         (("items: dict", "things: dict"), "snapshot", "data in the attribute 'items', which Shop lacks"),
-        (("dict[str, Item] = {}", "list[Item] = []"), "snapshot", "the stored Shop.items does not fit its type"),
+        (("dict[str, Item] = {}", "list[Item] = []"), "snapshot", "stored Shop.items does not fit its type.* a union"),
         (("    count: int\n", "    amount: int\n"), "snapshot", "the field 'count', which Item does not have"),
         (("    count: int\n", "    count: int\n    note: str\n"), "snapshot", "lacks the field 'note' of Item"),
     ],

@@ -228,10 +228,11 @@ class _Fitter:
         return self._numbers[key]
 
     def _misfit(self, label: str, place: _Place) -> Unreadable:
-        what = f"the stored {place.title}" if self._converts else "its default"
-        return Unreadable(
-            f"{what} does not fit its type: expected {' or '.join(self._new[place.new])}, got {label[:200]}"
-        )
+        problem = f"does not fit its type: expected {' or '.join(self._new[place.new])}, got {label[:200]}"
+        if not self._converts:
+            return Unreadable(f"its default {problem}")
+        remedy = "Declare a union of the old type and the new one, and convert the values in switch_version"
+        return Unreadable(f"the stored {place.title} {problem}. {remedy}")
 
     # ------------------------------------------------------------------------------------ one object
 
