@@ -331,3 +331,20 @@ def test_a_constructor_that_is_not_idempotent_computes_nothing():
         deployed(holder(Post), [Post("Hello!")], holder(Shouting))
     [post] = deployed(holder(Post), [Post("Hello!")], holder(Counting))
     assert (post.title, post.views) == ("Hello!", 0)
+
+
+def test_a_global_may_be_anything(monkeypatch):
+    class Unhashable(type):
+        __hash__ = None
+
+    class Proxy(metaclass=Unhashable):
+        def __getattribute__(self, name):
+            raise RuntimeError(name)
+
+    monkeypatch.setitem(globals(), "PROXY", Proxy())
+    monkeypatch.setitem(globals(), "PROXIES", (Proxy(),))
+
+    class Plain(trio_raft.Replicated):
+        names: list[str] = ["ada"]
+
+    assert b"ada" in b"".join(Plain().snapshot())

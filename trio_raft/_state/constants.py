@@ -73,8 +73,7 @@ class Constants:
             self._sizes = list(map(len, self._watched))
             found = [each for namespace in self._watched for each in list(namespace.items())]
             named = [(name, value) for name, value in found if type_of(name) is str and not name.startswith("__")]
-            kinds = PLAIN | set(filter(self._may_be_saved, {type_of(value) for _, value in named}))
-            named = [(name, value) for name, value in named if type_of(value) in kinds]
+            named = [(name, value) for name, value in named if self._may_be_saved(type_of(value))]
             for name, value in named:
                 if type_of(value) is object:
                     self._keep(self._sentinels, name, value)
@@ -87,8 +86,8 @@ class Constants:
                     self._add_parts(name, value)
 
     def _may_be_saved(self, kind: type) -> bool:
-        with suppress(Exception):
-            return self._layout_of(kind) is not None
+        with suppress(Exception):  # Not even every class has a hash.
+            return kind in PLAIN or self._layout_of(kind) is not None
         return False
 
     def _add(self, name: str, value: object) -> bool:
