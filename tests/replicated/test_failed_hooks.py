@@ -288,6 +288,24 @@ async def test_a_switch_that_fails_without_a_trial_keeps_its_changes_like_a_comm
         await cluster.kill("n1")
 
 
+@pytest.mark.parametrize("slots", [(), ("switches",)])
+async def test_a_class_that_holds_more_than_its_state_switches_once(raft_cluster, slots):
+    class Watched(Users):
+        __slots__ = slots
+        state_version = 2
+
+        def __init__(self):
+            object.__setattr__(self, "switches", [])
+
+        def switch_version(self, entry):
+            self.switches.append(entry.version)
+
+    async with raft_cluster(Watched, size=1) as cluster:
+        node = await cluster.wait_leader()
+        assert await node.propose(Watched.register([])) == 2
+        assert node.machine.switches == [2]
+
+
 def test_check_machine_reports_a_failed_expiry():
     with pytest.raises(AssertionError, match=r"(?s)expire\(\).*KeyError.*The cluster would go on"):
         check_machine(Holds, [Holds.hold("secret", 1)])

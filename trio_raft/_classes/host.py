@@ -29,6 +29,7 @@ from trio_raft._state.approximations import Approximations
 from trio_raft._state.hashing import parts_of
 from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
 from trio_raft._types.messages import Problem, ServerId
+from trio_raft._values import classes
 from trio_raft._values.digest_parts import Rules, StateInParts
 from trio_raft.abc import Committed, StateMachine
 
@@ -274,6 +275,8 @@ class ClassHost(MachineHost):
 
     def try_switch(self, entry: Committed[None]) -> Steps[bytes]:
         """On a copy, off the event loop.  A state that cannot be copied passes."""
+        if self._holds_more_than_state():
+            return b""
         copy = yield from self._copy()
         errors: list[Exception] = []
         if isinstance(copy, Copy):
@@ -282,6 +285,13 @@ class ClassHost(MachineHost):
             return b""
         problem = f"switch_version has raised {foreign_log_text(errors[0])}"
         return failed_switch.record_of_failure(self._migration_hash(entry.version), problem)
+
+    def _holds_more_than_state(self) -> bool:
+        """A copy would lack that, or share it with the machine."""
+        cls = type(self.machine)
+        names = {*vars(self.machine), *classes.slots_of(cls)} - {*self._declaration.state.attributes, "state_version"}
+        methods = {name for name in names if callable(getattr(cls, name, None))}  # A test may replace one.
+        return any(not name.startswith(("_raft_", "__")) for name in names - methods)
 
     def _switch_copy(self, copy: Copy, entry: Committed[None], report: Callable[[Exception], None]) -> None:
         self._build(copy)
