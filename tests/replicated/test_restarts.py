@@ -3,6 +3,7 @@
 import dataclasses
 import logging
 import threading
+import typing
 import uuid
 
 import attrs
@@ -201,6 +202,29 @@ async def test_a_new_name_hides_no_changed_past(config, one_node, change, findin
     assert "that is gone" in text
     assert await shown(config, old) == 10
     assert await shown(config, till(total="sum")) == 10
+
+
+async def test_a_retyped_attribute_hides_no_changed_past_of_another(config, one_node):
+    def noting(base, note):
+        class Till(base):
+            notes: list[note] = []
+
+            @trio_raft.command
+            def remark(self) -> None:
+                self.notes.append(note(text="paid"))
+
+        return Till
+
+    class AsDict(typing.TypedDict):
+        text: str
+
+    old = noting(till(), dataclasses.make_dataclass("Note", [("text", str)]))
+    async with one_node(old()) as node:
+        await node.propose(old.pay(10))
+        await node.propose(old.remark())
+    lose_closing_snapshot(config)
+    assert "Till.sum is not" in str(await refusal(config, noting(till(total="sum", fee=1), AsDict)))
+    assert await shown(config, noting(till(total="sum"), AsDict)) == 10
 
 
 @pytest.mark.parametrize("name", ["closing-1.notes", "replay.notes"])

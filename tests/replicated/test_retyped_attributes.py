@@ -101,3 +101,26 @@ async def test_a_rolling_deploy_fences_nobody_and_ends_in_a_comparison(raft_clus
         verification = await (await cluster.wait_leader()).verify()
         assert (verification.diverged, verification.missing) == ((), ())
         assert [await node.query(new.count()) for node in cluster.nodes.values()] == [3, 3, 3]
+
+
+@pytest.mark.slow
+async def test_a_deploy_that_changes_a_factory_fences_nobody(raft_cluster):
+    def quotas_of(default):
+        class Quotas(trio_raft.Replicated):
+            quotas: defaultdict[str, int] = defaultdict(lambda: default)
+
+            @trio_raft.command
+            def grant(self, user: str, quota: int) -> None:
+                self.quotas[user] = quota
+
+        return Quotas
+
+    old = quotas_of(100)
+    async with raft_cluster(old) as cluster:
+        await cluster.client().propose(old.grant("ada", 100))
+        for member in cluster.ids:
+            await trio.sleep(2)
+            await cluster.deploy(quotas_of(200), member, orderly=True)
+            verification = await (await cluster.wait_leader()).verify()
+            assert verification.diverged == ()
+        assert verification.missing == ()

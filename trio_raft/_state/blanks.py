@@ -5,11 +5,15 @@ from collections import defaultdict
 from collections.abc import Generator, Sequence
 from typing import Any
 
+from trio_raft._state.declared import FACTORY
 from trio_raft._state.factories import NO_SAMPLE, sample_of
 from trio_raft._state.fingerprints import Fingerprints
 from trio_raft._state.graph import CHUNK, Block, Column, Form, Number
+from trio_raft._state.modules import is_of_program
 from trio_raft._state.topology import ENDLESS, View
 from trio_raft._values.classes import type_of
+from trio_raft._values.digest import digest_of
+from trio_raft._values.digest_parts import Part, short_hash
 
 _Steps = Generator[None, None, None]
 
@@ -27,6 +31,8 @@ class Blanks:
         """By the number of their factory."""
         self._candidates: dict[int, set[int]] = {}
         """For each of those, the objects that may equal it."""
+        self.parts: dict[bytes, Part] = {}
+        """One for each factory of the program.  Members in which one differs hide other entries, so cannot compare."""
 
     def hide(self) -> _Steps:
         """From the view.  Inner dicts come first, because one that has only blank entries may be blank itself."""
@@ -67,8 +73,12 @@ class Blanks:
         view = self._view
         block, row = view.graph.find(factory)
         leaf = view.sort_of(block).layout.leaf
-        sample = sample_of(None if leaf is None else leaf.from_plain(block.content[0].values[row]))
-        self._samples[factory] = sample
+        name = block.content[0].values[row]
+        make = None if leaf is None else leaf.from_plain(name)
+        sample = self._samples[factory] = sample_of(make)
+        if not isinstance(make, type) or is_of_program(make.__module__):
+            key = short_hash(b"sample", repr(name).encode())[:6]
+            self.parts[key] = Part((yield from _hash_of(sample)), is_optional=True, attribute=FACTORY, is_of_type=True)
         candidates = self._candidates[factory] = set[int]()
         for block in view.graph.blocks:
             candidates.update(map(block.numbers.__getitem__, self._likely_rows(block, sample)))
@@ -161,3 +171,10 @@ class Blanks:
             if block.kind.form is Form.PAIRS and not self._is_like(block.content[1].at(place), sample[key]):
                 return False
         return True
+
+
+def _hash_of(sample: Any) -> Generator[None, None, bytes]:
+    try:
+        return (yield from digest_of(sample))[:6]
+    except (TypeError, ValueError):  # Also for ``NO_SAMPLE``.
+        return bytes(6)

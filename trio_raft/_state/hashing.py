@@ -31,7 +31,7 @@ from trio_raft._state.graph import HEADER, Block, Column, Form, read_graph
 from trio_raft._state.sums import PRIME, Sum, Summary, Sums, TooManyPaths
 from trio_raft._state.topology import ENDLESS, View, heights_in
 from trio_raft._state.type_sorts import sort_parts
-from trio_raft._values.digest_parts import Part, Parts, Rules, packed, short_hash
+from trio_raft._values.digest_parts import Part, Parts, Rules, key_in, packed, short_hash
 
 BATCH = 500
 """Items that are hashed together."""
@@ -57,8 +57,9 @@ def parts_of(pieces: list[bytes], declared: Declared, rules: Rules) -> Generator
     yield from prints.prepare()
     parts: dict[bytes, Part] = {}
     if rules is Rules.THIRD:
-        yield from Blanks(view, heights, prints).hide()
-        parts.update(sort_parts(declared))
+        blanks = Blanks(view, heights, prints)
+        yield from blanks.hide()
+        parts = {**sort_parts(declared), **blanks.parts}
     sorts = packed(parts)
     attributes: list[Sums] = []
     for name, _, value, is_default in view.attributes(graph.blocks[0], [0]):
@@ -71,7 +72,7 @@ def parts_of(pieces: list[bytes], declared: Declared, rules: Rules) -> Generator
         attributes.append(sums)
     summary = Summary(declared, attributes)
     for key, part in summary.parts():
-        parts[key] = part
+        parts[key if rules is Rules.SECOND else key_in(part.attribute, key)] = part
         if view.pace.is_due(5):
             yield
     names = " ".join(sorted(graph.blocks[0].kind.names))

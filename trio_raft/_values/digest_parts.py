@@ -9,6 +9,7 @@ Without them, it misses a default that has changed.  So each attribute and each 
     the name of such a class            the places of its instances        always, because it may be renamed
     the name of a member of an enum     its value                          always
     a place in a declared type          the sorts of value that it has     always
+    the factory of a defaultdict        what it makes                      always
 
 A field's key does not depend on the name of its class, but on the places of the instances.
 
@@ -129,6 +130,21 @@ def changed_attributes(before: Parts, now: Parts) -> list[str]:
 def retyped_attributes(before: Parts, now: Parts) -> set[str]:
     """Those that cannot be compared."""
     return {now[key].attribute for key in _retyped(before, now)}
+
+
+def key_in(attribute: str, key: bytes) -> bytes:
+    """From ``Rules.THIRD`` on, the key of data begins with a hash of its attribute, because no record has the name."""
+    return _prefix_of(attribute) + key[:4]
+
+
+def without_attributes(parts: Parts, attributes: set[str]) -> Parts:
+    """By ``key_in``."""
+    prefixes = tuple(map(_prefix_of, attributes))
+    return {key: part for key, part in parts.items() if not key.startswith(prefixes)}
+
+
+def _prefix_of(attribute: str) -> bytes:
+    return short_hash(attribute.encode(errors="replace"))[:2]
 
 
 def _retyped(one: Parts, other: Parts) -> list[bytes]:

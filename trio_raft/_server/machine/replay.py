@@ -20,7 +20,7 @@ from trio_raft._server.core.replay_record import RecordedState, ReplayRecord
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.hashing import capture_now, hash_state
 from trio_raft._types.entry import LogIndex, LogPosition
-from trio_raft._values.digest_parts import Parts, changed_attributes, retyped_attributes
+from trio_raft._values.digest_parts import Parts, changed_attributes, retyped_attributes, without_attributes
 
 
 class ReplayCheck:
@@ -102,9 +102,11 @@ class ReplayCheck:
             return None
         if digest.parts:
             names = changed_attributes(recorded.digest.parts, digest.parts)
-            if not names and retyped_attributes(recorded.digest.parts, digest.parts):
+            retyped = retyped_attributes(recorded.digest.parts, digest.parts)
+            before = without_attributes(recorded.digest.parts, retyped)
+            renamed = _changed_under_new_names(before, without_attributes(digest.parts, retyped))
+            if retyped and not names and not renamed:
                 return None
-            renamed = _changed_under_new_names(recorded.digest.parts, digest.parts)
             owner = server.versions.code.name
             what = ", ".join(f"{owner}.{name}" if name else "the state" for name in names or renamed)
             hint = "" if names else " under the name of an attribute or a field that is gone"
