@@ -5,6 +5,7 @@ import logging
 import threading
 import typing
 import uuid
+from collections import defaultdict
 
 import attrs
 import pytest
@@ -225,6 +226,30 @@ async def test_a_retyped_attribute_hides_no_changed_past_of_another(config, one_
     lose_closing_snapshot(config)
     assert "Till.sum is not" in str(await refusal(config, noting(till(total="sum", fee=1), AsDict)))
     assert await shown(config, noting(till(total="sum"), AsDict)) == 10
+
+
+async def test_the_record_of_a_defaultdict_may_gain_a_constructor(config, one_node):
+    def scores_with(**methods):
+        score = dataclasses.make_dataclass("Score", [("points", int, 0)], namespace={"__module__": __name__, **methods})
+
+        class Scores(trio_raft.Replicated):
+            scores: defaultdict[str, score] = defaultdict(score)
+
+            @trio_raft.command
+            def add(self, player: str, points: int) -> None:
+                self.scores[player].points += points
+
+            @trio_raft.query
+            def show(self) -> list[str]:
+                return list(self.scores)
+
+        return Scores
+
+    old = scores_with()
+    async with one_node(old()) as node:
+        await node.propose(old.add("ada", 0))
+    lose_closing_snapshot(config)
+    assert await shown(config, scores_with(__post_init__=lambda self: None)) == ["ada"]
 
 
 @pytest.mark.parametrize("name", ["closing-1.notes", "replay.notes"])

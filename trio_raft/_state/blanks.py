@@ -11,6 +11,7 @@ from trio_raft._state.fingerprints import Fingerprints
 from trio_raft._state.graph import CHUNK, Block, Column, Form, Number
 from trio_raft._state.modules import is_of_program
 from trio_raft._state.topology import ENDLESS, View
+from trio_raft._state.type_sorts import attributes_with_factories
 from trio_raft._values.classes import type_of
 from trio_raft._values.digest import digest_of
 from trio_raft._values.digest_parts import Part, short_hash
@@ -32,7 +33,7 @@ class Blanks:
         self._candidates: dict[int, set[int]] = {}
         """For each of those, the objects that may equal it."""
         self.parts: dict[bytes, Part] = {}
-        """One for each factory of the program.  Members in which one differs hide other entries, so cannot compare."""
+        """About the program's factories.  Members in which one differs hide other entries, so cannot compare."""
 
     def hide(self) -> _Steps:
         """From the view.  Inner dicts come first, because one that has only blank entries may be blank itself."""
@@ -77,13 +78,21 @@ class Blanks:
         make = None if leaf is None else leaf.from_plain(name)
         sample = self._samples[factory] = sample_of(make)
         if not isinstance(make, type) or is_of_program(make.__module__):
-            key = short_hash(b"sample", repr(name).encode())[:6]
-            self.parts[key] = Part((yield from _hash_of(sample)), is_optional=True, attribute=FACTORY, is_of_type=True)
+            yield from self._note_factory(name, sample)
         candidates = self._candidates[factory] = set[int]()
         for block in view.graph.blocks:
             candidates.update(map(block.numbers.__getitem__, self._likely_rows(block, sample)))
             if view.pace.is_due(5 + len(block.numbers) // 10):
                 yield
+
+    def _note_factory(self, name: str, sample: Any) -> _Steps:
+        """Another sample may change the past, so a replay still compares.  Not so if only one side has a sample."""
+        has_sample = bytes([sample is not NO_SAMPLE]) * 6
+        hashes = dict.fromkeys(attributes_with_factories(self._view.declared), has_sample)
+        hashes[FACTORY] = yield from _hash_of(sample)
+        for attribute, value in hashes.items():
+            key = short_hash(b"sample", repr((name, attribute)).encode())[:6]
+            self.parts[key] = Part(value, is_optional=True, attribute=attribute, is_of_type=True)
 
     def _likely_rows(self, block: Block, sample: Any) -> Sequence[int]:
         """A quick look at lengths and plain fields, which spares most objects ``_is_like``."""

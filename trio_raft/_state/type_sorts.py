@@ -35,6 +35,16 @@ def sort_parts(declared: Declared) -> Parts:
     return parts
 
 
+@lru_cache(64)
+def attributes_with_factories(declared: Declared) -> list[str]:
+    """Those whose types have a ``defaultdict``, at any depth."""
+    return [
+        step.removeprefix(".")
+        for step, term in declared.terms[WHOLE][ROOT][1].items()
+        if any("defaultdict" in sorts for sorts in _sorts_by_path(declared, step, term).values())
+    ]
+
+
 def _sorts_by_path(declared: Declared, attribute: str, first: int) -> dict[str, set[str]]:
     """Only the first path to a term goes on into its parts, so a recursive type ends."""
     found = defaultdict[str, set[str]](set)
