@@ -5,21 +5,21 @@ House rule: a report is small, takes a moment also while the disk hangs, and has
 
 import platform
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from itertools import accumulate
 
 import attrs
 
 from trio_raft import events
-from trio_raft._errors import NO_INCARNATION, is_about_descriptors, one_line, shown_id
+from trio_raft._errors import NO_INCARNATION, one_line, shown_id
 from trio_raft._rules.trust import Trust
-from trio_raft._runtime.environment import Worker, date_of, unix_time
+from trio_raft._runtime.environment import date_of, unix_time
 from trio_raft._server.core.digests import Digest, report_key
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.machine_calls import TRIAL
 from trio_raft._server.core.quick_writes import INLINE_WRITE
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import Statistics, take_statistics, why_no_leader
+from trio_raft._server.status import disks
 from trio_raft._server.status.figures import Figures
 from trio_raft._server.trust.advice import problems_of_trust
 from trio_raft._transport.chain import Validity
@@ -31,12 +31,6 @@ from trio_raft._types.entry import SLEW
 from trio_raft._types.figure import amount_text
 from trio_raft._types.messages import ClientsRequest, Problem, ServerId, StatusReply, StatusRequest
 from trio_raft._version import VERSION
-
-DISK_SECONDS = 0.2
-"""Then the report leaves out the disk."""
-
-LOW_DISK_SEGMENTS = 16
-"""With room for fewer log files, or for less than a copy of the data, the disk is nearly full."""
 
 MOST_PROBLEMS = 12
 LONGEST_TEXT = 500
@@ -108,16 +102,11 @@ class Reporter:
         clock = self.server.environment.clock
         trust = server.trust
         guards = server.host.guards_state
-        used = 0
-        free = None
-        if self.measure_disk is not None:
-            # In the worker whose delay does least harm, because a hung disk would keep it.
-            with clock.move_on_after(DISK_SECONDS), suppress(OSError, RuntimeError):  # No thread can start.
-                used, free = await server.environment.run_blocking(Worker.CERTIFICATES, self.measure_disk)
+        space = await disks.measure(server, self.measure_disk)
         figures = await self.figures.fresh() if self.figures and server.trust.may.serve else ()
         followers = self._followers()
         digests = self._digests()
-        found = [*problems_of_trust(server.node_id, trust), *self._disk(used, free), *self._membership()]
+        found = [*problems_of_trust(server.node_id, trust), *disks.problems(server, space), *self._membership()]
         found += [*self._certificate(), *self._leading()]
         found += [*self._machine(), *self._stalled_machine(), *self._slow_links(), *self._mismatches()]
         found = [*sorted(found, key=lambda each: not each.degrades), *self._joiners()]
@@ -129,8 +118,8 @@ class Reporter:
             version=VERSION,
             votes=server.standing.may_vote and server.journal.full is None and not self._is_stalled(),
             why_no_leader=_cut(why_no_leader(server)),
-            disk_used=used,
-            disk_free=-1 if free is None else free,
+            disk_used=space.used,
+            disk_free=-1 if space.free is None else space.free,
             certificate_expires=max(self.certificate_expires or 0.0, 0.0),
             match_indexes={each.id: each.progress.match_index for each in followers},
             contact_ages={each.id: max(clock.now() - each.progress.last_contact, 0.0) for each in followers},
@@ -196,30 +185,6 @@ class Reporter:
                 remedy = "Nothing, if a deploy has changed a result or SQL. Otherwise make the command deterministic"
             blamed = server.node_id if is_own_fault else member
             yield Problem("outcomes_differ", blamed, text, remedy, degrades=not mismatch.has_equal_state)
-
-    def _disk(self, used: int, free: int | None) -> Iterator[Problem]:
-        remedy = "Free space or enlarge the volume, without deleting files of the data directory"
-        full = self.server.journal.full
-        if full is not None and is_about_descriptors(full):
-            remedy = "Raise its limit of open files (ulimit -n), or find out what keeps so many open"
-            yield self._own("disk_full", "it has no free file descriptors, so it stores nothing new", remedy)
-        elif full is not None:
-            yield self._own("disk_full", "its disk is full, so it stores nothing new", remedy)
-        elif free is not None and free < max(used, LOW_DISK_SEGMENTS * self.server.config.limits.segment_bytes):
-            yield self._own("disk_low", f"its disk has only {free >> 20} MiB free", remedy, degrades=False)
-        # A write that waits for room is overdue too.
-        if self._is_stalled() and full is None:
-            yield self._own(
-                "disk_stalled",
-                "the disk of its log is stalled",
-                "Check the disk, or replace the member: trio-raft member replace",
-            )
-        elif (disk := self.server.journal.slow_disk).is_slow(self.server.environment.clock.now()):
-            yield self._own(
-                "disk_slow",
-                f"the disk of its log is slow: a write takes {disk.seconds:.2f} s",
-                "Check the disk, its I/O limits and what else uses it, or replace the member: trio-raft member replace",
-            )
 
     def _membership(self) -> Iterator[Problem]:
         server = self.server
@@ -304,12 +269,7 @@ class Reporter:
                 "trio-raft verify. Until then there are no new snapshots or backups, and the Raft log grows",
             )
         elif failed is not None and failed is not self.server.copies.reported:
-            yield self._own(
-                "snapshot_failed",
-                str(failed),
-                "Check the free space and the permissions of the data directory, and read the member's log. Until a "
-                "snapshot succeeds, the Raft log grows",
-            )
+            yield self._own("snapshot_failed", str(failed), disks.remedy_for_snapshot(self.server))
         if self.server.versions.failed_at and (switch := self.server.versions.failed):
             yield Problem("migration_failed", ServerId(""), switch.text, switch.remedy, degrades=False)
         yield from self.server.host.hook_problems(self.server.node_id)
