@@ -72,7 +72,7 @@ def _parse(parser: Parser, given: list[str]) -> argparse.Namespace:
         )
         message = f"an argument is the text of a key or certificate; {advice}"
         raise UsageError(message, command=parser.prog, usage=parser.format_usage())
-    return parser.parse_args(given, argparse.Namespace(words=words))
+    return parser.parse_args(given, argparse.Namespace(words=words, pipes_backup=False))
 
 
 def _parser() -> Parser:

@@ -19,6 +19,7 @@ import trio
 
 import trio_raft
 from tests.support.ports import held_ports
+from tests.tools.test_pipes import replacing
 from trio_raft import __main__ as command_line
 from trio_raft.__main__ import main
 from trio_raft._cli.cluster import backup
@@ -319,20 +320,33 @@ async def test_backup_has_the_writes_that_snapshot_save_lacks(bench):
         assert await node.read(lambda machine: machine.value) == 10
 
 
+async def test_backup_to_standard_output(bench):
+    async with bench.node() as node:
+        with replacing(1, os.open("saved", os.O_CREAT | os.O_WRONLY)):
+            status, out, errors = await bench.call("backup", "-", "--json")
+        assert (status, out) == (0, "")
+        assert json.loads(errors[errors.index("{") :])["backup"]["index"] == node.commit_index
+        reading, writing = os.pipe()
+        os.close(reading)
+        with replacing(1, writing):
+            assert "broke off" in await bench.error(141, "backup", "-")
+    await bench.output("snapshot", "verify", "saved")
+    assert bench.names() == ["n1", "saved"]
+
+
 async def test_backup_refuses_bad_targets(bench):
     Path("saved").write_text("precious")
-    os.mkfifo("pipe")
+    Path("folder").mkdir()
     async with bench.node():
         assert "exists already" in await bench.error(1, "backup", "saved")
         assert Path("saved").read_text() == "precious"
-        assert "not a regular file" in await bench.error(2, "backup", "pipe", "--force")
+        assert "not a regular file" in await bench.error(2, "backup", "folder", "--force")
         assert "create it first" in await bench.error(2, "backup", "nowhere/saved")
         assert "in the data directory" in await bench.error(2, "backup", "n1/lock", "--force")
         Path("other").mkdir()
         Path("other", "trio-raft.control").touch()
         assert "in the data directory" in await bench.error(2, "backup", "other/saved")
-        for name in ("-", "new/"):
-            assert "not the name of a file" in await bench.error(2, "backup", name)
+        assert "not the name of a file" in await bench.error(2, "backup", "new/")
         assert "too long" in await bench.error(1, "backup", "x" * 300)
         await bench.output("backup", "saved", "--force")
     await bench.output("snapshot", "verify", "saved")

@@ -30,6 +30,7 @@ from trio_raft._errors import (
     StorageFull,
 )
 from trio_raft._recovery.snapshot_copies import copy_snapshot, rewrite_snapshot
+from trio_raft._recovery.snapshot_reader import read_snapshot
 from trio_raft._storage import snapshot_files, snapshot_format
 from trio_raft._storage.files import Files, OsFiles
 from trio_raft._storage.snapshot_files import snapshot_path, verify_snapshot
@@ -572,7 +573,8 @@ def test_copy(tmp_path: Path) -> None:
 
 
 def rewrite(source: Path, target: Path, *, files: Files) -> StoredSnapshot:
-    return rewrite_snapshot(source, target, cluster_id="new", configuration=CONFIGURATION, files=files)
+    with read_snapshot(files, source) as reader:
+        return rewrite_snapshot(reader, target, cluster_id="new", configuration=CONFIGURATION, files=files)
 
 
 def test_rewrite(tmp_path: Path) -> None:
@@ -581,7 +583,8 @@ def test_rewrite(tmp_path: Path) -> None:
     state = bytes(range(256)) * 10_000
     source.write_bytes(encoded(meta(5), [state]))
     alone = Configuration(CONFIGURATION.voters[:1], (), CONFIGURATION.index, {})
-    written = rewrite_snapshot(source, target, cluster_id="new", configuration=alone, files=OsFiles())
+    with read_snapshot(OsFiles(), source) as reader:
+        written = rewrite_snapshot(reader, target, cluster_id="new", configuration=alone, files=OsFiles())
     assert written.meta == attrs.evolve(meta(5), cluster_id="new", configuration=alone)
     assert target.read_bytes() == encoded(written.meta, [state])
     assert written == verify_snapshot(target, cluster_id="new")

@@ -57,7 +57,7 @@ def test_every_example_is_valid():
     parser = _parser()
     for examples in EXAMPLES.values():
         for example in examples:
-            words = re.search(r"trio-raft (.*?)( [&<#].*| -- .*|\)\")?$", example.replace("\\\n", ""))[1]
+            words = re.search(r"trio-raft (.*?)( [&<#|].*| -- .*|\)\")?$", example.replace("\\\n", ""))[1]
             assert parser.parse_args(shlex.split(words)).group
 
 

@@ -9,6 +9,7 @@ import importlib
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Protocol
 
 from trio_raft._errors import ConfigurationError
@@ -17,6 +18,13 @@ from trio_raft._settings.names import check_namespace
 from trio_raft._settings.units import ABOUT_M, as_seconds, as_seconds_leniently, is_ambiguous
 
 Command = Callable[[argparse.Namespace], int]
+
+STANDARD_INPUT = Path("/dev/stdin")
+STANDARD_OUTPUT = Path("/dev/stdout")
+
+INPUT_NAMES = ("-", "/dev/stdin", "/dev/fd/0", "/proc/self/fd/0")
+OUTPUT_NAMES = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
+"""What a user may write for them in place of a backup's file.  ``./-`` is a file."""
 
 
 class Verbs(Protocol):

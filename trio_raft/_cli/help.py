@@ -83,7 +83,7 @@ EXAMPLES = {
     "member remove": ("trio-raft member remove n3",),
     "member replace": ("trio-raft member replace n3 n4 10.0.0.4:7101",),
     "transfer": ("trio-raft transfer", "trio-raft transfer n2 -d data/n1"),
-    "backup": ("trio-raft backup store.backup -d data/n1",),
+    "backup": ("trio-raft backup store.backup -d data/n1", "trio-raft backup - -d data/n1 | gzip > store.backup.gz"),
     "verify": ("trio-raft verify -d data/n1",),
     "migrate": ("trio-raft migrate -d data/n1",),
     "sql": (
@@ -98,7 +98,10 @@ EXAMPLES = {
     "snapshot inspect": ("trio-raft snapshot inspect data/n1",),
     "snapshot verify": ("trio-raft snapshot verify store.backup",),
     "snapshot save": ("trio-raft snapshot save data/n1 n1.snapshot",),
-    "snapshot restore": ("trio-raft snapshot restore store.backup --to new --node-id n1 \\\n    --cluster-id shop-2",),
+    "snapshot restore": (
+        "trio-raft snapshot restore store.backup --to new --node-id n1 \\\n    --cluster-id shop-2",
+        "gzip -dc store.backup.gz | trio-raft snapshot restore - --to new \\\n    --node-id n1 --cluster-id shop-2",
+    ),
     "reject": ("trio-raft reject data/n1 --index 42 --term 3",),
     "recover": (
         "trio-raft recover old/n1 old/n2  # only compares",

@@ -10,7 +10,7 @@ import io
 import os
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import redirect_stdout, suppress
 
 from trio_raft._cli.console import CLOSED_PIPE, INTERRUPTED, escape_as_json, say_error
 from trio_raft._errors import LogCorrupt, RaftError, SnapshotCorrupt
@@ -38,6 +38,7 @@ EXIT_STATUSES: Mapping[str, Mapping[int, Sequence[str]]] = {
         NO_ANSWER: ["OutcomeUnknown", "NodeStopped", "NodeHangs", "Timeout"],
         7: ["NotPermitted"],
         INTERRUPTED: ["Interrupted"],
+        CLOSED_PIPE: ["ClosedPipe"],
     },
     # High numbers, as in timeout(1), because lock passes on the exit status of its command.
     "lock": {
@@ -65,6 +66,13 @@ class Failure(RaftError):
 
 def run(options: argparse.Namespace) -> int:
     """Run the command that the parser has chosen, and return its exit status."""
+    if not options.pipes_backup:
+        return _run(options)
+    with redirect_stdout(sys.stderr):  # The backup goes to the descriptor, and nothing else may.
+        return _run(options)
+
+
+def _run(options: argparse.Namespace) -> int:
     if options.json or options.group not in ("offline", "cluster"):  # The store's values are JSON in any case.
         escape_as_json(sys.stdout)
     elif isinstance(sys.stdout, io.TextIOWrapper):

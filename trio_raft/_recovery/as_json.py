@@ -11,6 +11,7 @@ from typing import Any, cast
 import attrs
 
 from trio_raft._errors import DirectoryMismatch, LogCorrupt, RaftError, SnapshotCorrupt, StorageError, StorageFull
+from trio_raft._storage.packed_files import NotASnapshot
 
 
 def plain(value: object) -> Any:
@@ -42,7 +43,7 @@ def error_line(error: RaftError) -> str:
         case LogCorrupt():
             where = f"{error.path} is damaged at byte {error.offset}, near log index {error.index}"
             return f"{where}: {error.problem}. A crash cannot cause this damage"
-        case SnapshotCorrupt():
+        case SnapshotCorrupt() if not isinstance(error, NotASnapshot):
             return f"snapshot {error.path} is damaged at byte {error.offset}: {error.problem}"
         case DirectoryMismatch():
             others = f"other files in its directory have {error.expected!r}"

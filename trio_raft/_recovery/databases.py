@@ -1,13 +1,13 @@
 """A new cluster of one node from an SQLite file, and an SQLite file from a snapshot.
 
-The new directory has an empty log, after a snapshot at the first index.  So a member that joins is sent that snapshot.
+The new directory has an empty log, after a snapshot.  So a member that joins is sent that snapshot.  It is at the first
+index, unless the file is a member's: its rows may hold indexes and terms, so both go on as after a restore.
 
 House rule: the source is never changed.  The result gets its name when it is complete and durable.
 """
 
 import contextlib
-from collections.abc import Generator, Iterable
-from itertools import chain
+from collections.abc import Iterator
 from pathlib import Path
 
 import attrs
@@ -17,28 +17,39 @@ from trio_raft._calls.versions import FIRST_VERSION, LATEST_FORMAT
 from trio_raft._errors import RecoveryRefused
 from trio_raft._recovery.atomic import new_directory, partial_path, refuse_if_there
 from trio_raft._recovery.audit import write_audit
-from trio_raft._recovery.rebuild import NewCluster, Target, begin_log_after, check_target
-from trio_raft._recovery.snapshots import SnapshotReport, inspect_snapshot, report_of
-from trio_raft._runtime.environment import random_id, seeded_by_the_system
+from trio_raft._recovery.rebuild import NewCluster, Target, begin_log_after, check_target, new_term
+from trio_raft._recovery.snapshot_copies import write_snapshot
+from trio_raft._recovery.snapshot_reader import CheckingReader, read_backup
+from trio_raft._recovery.snapshots import SnapshotReport, report_of
+from trio_raft._runtime.environment import random_id, seeded_by_the_system, unix_time
 from trio_raft._sqlite import snapshots
 from trio_raft._sqlite.exporting import write_plain_file
-from trio_raft._sqlite.importing import state_of
+from trio_raft._sqlite.importing import Origin, prepared
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft._sqlite.offline import refusing
 from trio_raft._storage.files import Files, OfflineFiles, ReportProgress, no_progress
-from trio_raft._storage.snapshot_files import PARTIAL, GrowingFile, SnapshotFile, snapshot_errors, snapshot_path
-from trio_raft._storage.snapshot_format import SnapshotEncoder, SnapshotParser
+from trio_raft._storage.snapshot_files import SnapshotFile, snapshot_path
 from trio_raft._types.entry import LogIndex, Term
+from trio_raft._types.lost_indexes import restored_index
 from trio_raft._types.messages import Incarnation, ServerId
-from trio_raft.abc import (
-    Configuration,
-    LogPosition,
-    SnapshotMeta,
-    StoredSnapshot,
-    StoreIdentity,
-)
+from trio_raft.abc import Configuration, LogPosition, SnapshotMeta, StoreIdentity
 
-_IMPORTED = LogPosition(LogIndex(1), Term(1))
+NOT_IN_FILE = (
+    "a member's file may lack the last acknowledged writes, above all without its -wal, and has no client sessions, so "
+    "a retried command may run twice; all members of the old cluster must stay down permanently"
+)
+"""What an operator accepts by importing the database of a member."""
+
+
+@attrs.frozen(kw_only=True)
+class Import:
+    """The result of an import."""
+
+    created: NewCluster
+    migrations: int
+    """How many the file has."""
+    origin: Origin | None
+    """None unless the file is a member's."""
 
 
 @attrs.frozen(kw_only=True)
@@ -56,78 +67,73 @@ def import_to(
     target: Target,
     *,
     kind: type[ReplicatedSQLite],
-    migrations: int,
+    migrations: int | None,
     files: OfflineFiles,
     progress: ReportProgress = no_progress,
-) -> NewCluster:
-    """``migrations``: how many of the class's the source has.
+) -> Import:
+    """``migrations``: how many of the class's the source has.  A member's file knows that itself.
 
-    Raises RecoveryRefused, DirectoryInUse, StorageFull, StorageError, ConfigurationError.  After an error nothing is
-    left behind.
+    Raises RecoveryRefused, DirectoryInUse, IncompatibleVersion, StorageFull, StorageError, ConfigurationError.  After
+    an error nothing is left behind.
     """
     check_target(target, files, [])
-    node_id = ServerId(target.node_id)
     incarnation = Incarnation(random_id(seeded_by_the_system()))
-    members = {node_id: incarnation}
-    meta = SnapshotMeta(
-        cluster_id=target.cluster_id,
-        position=_IMPORTED,
-        configuration=Configuration((node_id,), (), LogIndex(0), members),
+    identity = StoreIdentity(target.cluster_id, ServerId(target.node_id), incarnation)
+    with new_directory(files, target.directory) as directory:
+        with prepared(source, kind, migrations, target.cluster_id, directory, progress) as database:
+            position = _position_after(database.origin)
+            path = snapshot_path(directory, position)
+            snapshot = write_snapshot(files, path, _meta_of(identity, position, database.migrations), database.state)
+        begin_log_after(files, directory, identity, position)
+        created = NewCluster(
+            directory=target.directory,
+            cluster_id=target.cluster_id,
+            node_id=identity.node_id,
+            incarnation=incarnation,
+            address=target.address,
+            term=position.term,
+            last=position,
+            snapshot=attrs.evolve(report_of(snapshot), path=target.directory / path.name),
+        )
+        facts = {"source": source, "migrations": database.migrations, "origin": database.origin, "created": created}
+        write_audit(files, directory, "import", facts)
+    return Import(created=created, migrations=database.migrations, origin=database.origin)
+
+
+def _position_after(origin: Origin | None) -> LogPosition:
+    if origin is None:
+        return LogPosition(LogIndex(1), Term(1))
+    return LogPosition(restored_index(origin.index, unix_time()), new_term(Term(0)))
+
+
+def _meta_of(identity: StoreIdentity, position: LogPosition, migrations: int) -> SnapshotMeta:
+    members = {identity.node_id: identity.new_incarnation}
+    return SnapshotMeta(
+        cluster_id=identity.cluster_id,
+        position=position,
+        configuration=Configuration((identity.node_id,), (), LogIndex(0), members),
         state_version=FIRST_VERSION + migrations,
         version_in_force=FIRST_VERSION + migrations,
         upgraded=True,
         has_second_format=True,
         machine_format=LATEST_FORMAT,
     )
-    with new_directory(files, target.directory) as directory:
-        path = snapshot_path(directory, _IMPORTED)
-        with contextlib.closing(state_of(source, kind, migrations, directory, progress)) as state:
-            snapshot = _write_snapshot(files, path, meta, state)
-        begin_log_after(files, directory, StoreIdentity(target.cluster_id, node_id, incarnation), _IMPORTED)
-        created = NewCluster(
-            directory=target.directory,
-            cluster_id=target.cluster_id,
-            node_id=node_id,
-            incarnation=incarnation,
-            address=target.address,
-            term=_IMPORTED.term,
-            last=_IMPORTED,
-            snapshot=attrs.evolve(report_of(snapshot), path=target.directory / path.name),
-        )
-        write_audit(files, directory, "import", {"source": source, "migrations": migrations, "created": created})
-    return created
-
-
-def _write_snapshot(files: Files, path: Path, meta: SnapshotMeta, state: Iterable[bytes]) -> StoredSnapshot:
-    encoder = SnapshotEncoder(meta)
-    writing = GrowingFile(files, path.with_name(path.name + PARTIAL))
-    try:
-        writing.put(encoder.header())
-        for chunk in state:
-            for piece in encoder.add(chunk):
-                writing.put(piece)
-        for block in encoder.end():
-            writing.put(block)
-        writing.publish(path)
-    finally:
-        writing.discard()
-    return StoredSnapshot(meta, encoder.size, encoder.digest, str(path))
 
 
 def export_to(backup: Path, to: Path, *, files: Files, progress: ReportProgress = no_progress) -> Export:
-    """Raises RecoveryRefused, SnapshotCorrupt, IncompatibleVersion, StorageError, ConfigurationError.
+    """``backup`` may be a stream.
 
-    After an error nothing is left behind.
+    Raises RecoveryRefused, SnapshotCorrupt, IncompatibleVersion, StorageError, ConfigurationError.  After an error
+    nothing is left behind.
     """
-    report = inspect_snapshot(backup, files=files)
     # SQLite would apply the log or the journal of an earlier file to the new one.
     for suffix in ("", "-wal", "-journal"):
         refuse_if_there(files, to.with_name(to.name + suffix))
     partial = partial_path(to)
     try:
-        with refusing(f"export to {to}"), contextlib.closing(_state_in(files, backup, progress)) as state:
+        with refusing(f"export to {to}"), read_backup(files, backup) as reader:
             try:
-                contents = snapshots.contents_of(state)
+                contents = snapshots.contents_of(_machine_state(reader, progress))
             except ValueError:
                 problem = f"{backup} is no backup of a ReplicatedSQLite, or a later version has written it"
                 raise RecoveryRefused(problem) from None
@@ -137,22 +143,15 @@ def export_to(backup: Path, to: Path, *, files: Files, progress: ReportProgress 
         with contextlib.suppress(OSError):
             files.remove(partial)
         raise
-    return Export(path=to, migrations=len(contents.migrations), snapshot=report)
+    return Export(path=to, migrations=len(contents.migrations), snapshot=report_of(reader.whole()))
 
 
-def _state_in(files: Files, path: Path, progress: ReportProgress) -> Generator[bytes, None, None]:
-    """The machine's part.  It ends only once the whole file is checked."""
-    parser = SnapshotParser(keep_state=True)
-    with SnapshotFile(files, path) as file, snapshot_errors(path):
-        total = file.size()
-        pieces = (piece for block in file.blocks() for piece in parser.feed(block))
-        first = next(pieces, b"")
-        state = chain([first], pieces)
-        has_sessions = parser.meta is not None and parser.meta.has_sessions
-        for piece in take_sessions(state)[1] if has_sessions else state:
-            yield piece
-            progress("reading the backup", parser.size, total)
-        parser.check_end()
+def _machine_state(reader: CheckingReader, progress: ReportProgress) -> Iterator[bytes]:
+    """Raises ValueError, too."""
+    state = reader.state("reading the backup", progress)
+    if reader.meta.has_sessions:
+        _, state = take_sessions(state)
+    return state
 
 
 def _publish(files: Files, partial: Path, to: Path) -> None:

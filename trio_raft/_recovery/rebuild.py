@@ -29,7 +29,9 @@ from trio_raft._recovery.loss import LATER_ENTRIES, LOSS
 from trio_raft._recovery.rewind import KeptHistory, RewoundLog, check_point
 from trio_raft._recovery.salvage import IntactPart
 from trio_raft._recovery.snapshot_copies import rewrite_snapshot
+from trio_raft._recovery.snapshot_reader import CheckingReader, read_backup, read_snapshot
 from trio_raft._recovery.snapshots import SnapshotReport, lineage_in, report_of, whole_snapshot
+from trio_raft._recovery.streams import is_stream
 from trio_raft._recovery.survey import (
     OpenSurvivor,
     Survey,
@@ -59,7 +61,6 @@ from trio_raft.abc import (
     SaveSnapshot,
     SaveVote,
     SnapshotMeta,
-    StoredSnapshot,
     StoreIdentity,
 )
 
@@ -159,14 +160,16 @@ def recover_to(
         reached = [each.highest_index for each in survey.survivors]
         if rewound:
             reached += [each.last.index for each in survey.survivors]
-        with new_directory(files, target.directory) as directory:
+        snapshot = rewound.snapshot if rewound else chosen.snapshot
+        reading = read_snapshot(files, Path(snapshot.name)) if snapshot else contextlib.nullcontext()
+        with reading as reader, new_directory(files, target.directory) as directory:
             created = _write(
                 files,
                 directory,
                 target,
                 term=term,
                 lineage=parent.child(chosen.survivor.cluster_id, term),
-                snapshot=rewound.snapshot if rewound else chosen.snapshot,
+                snapshot=reader,
                 log=rewound or chosen.log or chosen.intact,
                 highest_lost=max(reached),
                 survivor=chosen.survivor,
@@ -183,23 +186,27 @@ def recover_to(
 def restore_to(
     file: Path, target: Target, *, files: OfflineFiles, progress: ReportProgress = no_progress
 ) -> Restoration:
-    """Make a new cluster of one node from the file of a snapshot.
+    """Make a new cluster of one node from the file of a snapshot, or from a stream.
 
     Raises RecoveryRefused, SnapshotCorrupt, IncompatibleVersion, StorageFull, StorageError, ConfigurationError.  After
     an error nothing is left behind.
     """
     check_target(target, files, [])
-    snapshot = whole_snapshot(file, files=files, progress=progress)
-    _check_cluster_id(target, frozenset({snapshot.meta.cluster_id}))
-    with new_directory(files, target.directory) as directory:
-        term = new_term(snapshot.position.term)
-        lineage = _lineage_in(snapshot.meta).child(snapshot.meta.cluster_id, term)
-        created = _write(
-            files, directory, target, term=term, lineage=lineage, snapshot=snapshot, log=None, progress=progress
-        )
-        facts = {"snapshot": report_of(snapshot), "created": created, "accepted": NOT_IN_SNAPSHOT}
-        write_audit(files, directory, "restore", facts)
-    return Restoration(snapshot=report_of(snapshot), created=created)
+    if not is_stream(file):  # Its damage is found before anything is written.
+        whole_snapshot(file, files=files, progress=progress)
+    with read_backup(files, file) as reader:
+        meta = reader.meta
+        _check_cluster_id(target, frozenset({meta.cluster_id}))
+        with new_directory(files, target.directory) as directory:
+            term = new_term(meta.position.term)
+            lineage = _lineage_in(meta).child(meta.cluster_id, term)
+            created = _write(
+                files, directory, target, term=term, lineage=lineage, snapshot=reader, log=None, progress=progress
+            )
+            snapshot = report_of(reader.whole())
+            facts = {"snapshot": snapshot, "created": created, "accepted": NOT_IN_SNAPSHOT}
+            write_audit(files, directory, "restore", facts)
+    return Restoration(snapshot=snapshot, created=created)
 
 
 def begin_cluster(directory: Path, *, node_id: str, cluster_id: str, files: OfflineFiles) -> NewCluster:
@@ -299,7 +306,7 @@ def _write(
     *,
     term: Term,
     lineage: Lineage,
-    snapshot: StoredSnapshot | None,
+    snapshot: CheckingReader | None,
     log: _Log | None,
     highest_lost: int = 0,
     survivor: Survivor | None = None,
@@ -309,7 +316,7 @@ def _write(
     node_id = ServerId(target.node_id)
     incarnation = lineage.founder_incarnation(random_id(seeded_by_the_system()))
     members = {node_id: incarnation}
-    end = last = snapshot.position if snapshot else LOG_START
+    end = last = snapshot.meta.position if snapshot else LOG_START
     store = FileLogStore(directory, segment_bytes=_segment_bytes(log), files=files)
     with contextlib.closing(store):
         store.open(StoreIdentity(target.cluster_id, node_id, incarnation), memory_bytes=0)
@@ -319,7 +326,7 @@ def _write(
             if not log:
                 end = LogPosition(restored_index(last.index, unix_time()), last.term)
             rewrite_snapshot(
-                Path(snapshot.name),
+                snapshot,
                 snapshot_path(directory, end),
                 position=end,
                 cluster_id=target.cluster_id,

@@ -1,28 +1,23 @@
 """Copy a snapshot: unchanged, or with a new header for another cluster.
 
-Both check the source from beginning to end while they copy.  The copy becomes visible complete and durable, or not at
+The source is checked from beginning to end while it is copied.  A file becomes visible complete and durable, or not at
 all (S7).  A copy in a data directory must have the name that ``snapshot_path`` gives.
 
 House rule: the source is never changed, and no existing file is replaced.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import attrs
 
 from trio_raft._errors import StorageError
+from trio_raft._recovery import streams
+from trio_raft._recovery.snapshot_reader import CheckingReader, read_snapshot
 from trio_raft._storage.files import Files, ReportProgress, no_progress
-from trio_raft._storage.snapshot_files import (
-    PARTIAL,
-    GrowingFile,
-    SnapshotFile,
-    is_gone,
-    snapshot_errors,
-    stored_snapshot,
-)
-from trio_raft._storage.snapshot_format import SnapshotEncoder, SnapshotParser
-from trio_raft.abc import Configuration, LogPosition, StoredSnapshot
+from trio_raft._storage.snapshot_files import PARTIAL, GrowingFile, SnapshotFile, is_gone
+from trio_raft._storage.snapshot_format import SnapshotEncoder
+from trio_raft.abc import Configuration, LogPosition, SnapshotMeta, StoredSnapshot
 
 COPYING = "copying the snapshot"
 
@@ -34,23 +29,26 @@ def copy_snapshot(
 
     Raises SnapshotCorrupt, IncompatibleVersion, StorageFull, and StorageError, also if ``target`` exists.
     """
-    _require_new(files, target)
-    parser = SnapshotParser()
-    with SnapshotFile(files, source) as reading:
-        writing = GrowingFile(files, _partial(target))
-        try:
-            for block, _ in _parsed_blocks(reading, parser, progress):
-                writing.put(block)
-            with snapshot_errors(source):
-                copied = stored_snapshot(parser, target)
-            writing.publish(target)
-        finally:
-            writing.discard()
-    return copied
+    with read_snapshot(files, source) as reader:
+        _write_file(files, target, reader.blocks(COPYING, progress))
+        return attrs.evolve(reader.whole(), name=str(target))
+
+
+def send_snapshot(
+    source: Path, target: Path, descriptor: int, *, files: Files, progress: ReportProgress = no_progress
+) -> StoredSnapshot:
+    """Copy the file unchanged to a stream that ``streams.writing`` has opened.
+
+    Raises SnapshotCorrupt, IncompatibleVersion and StorageError.  A copy that broke off lacks its end, so all readers
+    refuse it.
+    """
+    with read_snapshot(files, source) as reader:
+        streams.write_all(descriptor, target, reader.blocks(COPYING, progress))
+        return attrs.evolve(reader.whole(), name=str(target))
 
 
 def rewrite_snapshot(
-    source: Path,
+    source: CheckingReader,
     target: Path,
     *,
     cluster_id: str,
@@ -61,54 +59,36 @@ def rewrite_snapshot(
 ) -> StoredSnapshot:
     """Copy the state with a header for another cluster and configuration.  The state version stays the same.
 
-    Raises SnapshotCorrupt, IncompatibleVersion, StorageFull, and StorageError, also if ``target`` exists.
+    Raises SnapshotCorrupt, StorageFull, and StorageError, also if ``target`` exists.
     """
+    position = position or source.meta.position
+    meta = attrs.evolve(source.meta, cluster_id=cluster_id, configuration=configuration, position=position, lineage="")
+    return write_snapshot(files, target, meta, source.state(COPYING, progress))
+
+
+def write_snapshot(files: Files, target: Path, meta: SnapshotMeta, state: Iterable[bytes]) -> StoredSnapshot:
+    """Raises what ``state`` raises, StorageFull, and StorageError, also if ``target`` exists."""
+    encoder = SnapshotEncoder(meta)
+    _write_file(files, target, _encoded(encoder, state))
+    return StoredSnapshot(meta, encoder.size, encoder.digest, str(target))
+
+
+def _encoded(encoder: SnapshotEncoder, state: Iterable[bytes]) -> Iterator[bytes | bytearray]:
+    yield encoder.header()
+    for part in state:
+        yield from encoder.add(part)
+    yield from encoder.end()
+
+
+def _write_file(files: Files, target: Path, blocks: Iterable[bytes | bytearray]) -> None:
     _require_new(files, target)
-    parser = SnapshotParser(keep_state=True)
-    encoder: SnapshotEncoder | None = None
-    with SnapshotFile(files, source) as reading:
-        writing = GrowingFile(files, _partial(target))
-        try:
-            for _, states in _parsed_blocks(reading, parser, progress):
-                if encoder is None and parser.meta:
-                    meta = attrs.evolve(parser.meta, cluster_id=cluster_id, configuration=configuration, lineage="")
-                    encoder = SnapshotEncoder(attrs.evolve(meta, position=position or meta.position))
-                    writing.put(encoder.header())
-                for state in states:
-                    _put_state(writing, encoder, state)
-            with snapshot_errors(source):
-                parser.check_end()
-            if encoder is None:
-                raise AssertionError("a complete snapshot has a header")
-            for block in encoder.end():
-                writing.put(block)
-            writing.publish(target)
-        finally:
-            writing.discard()
-    return StoredSnapshot(encoder.meta, encoder.size, encoder.digest, str(target))
-
-
-def _put_state(writing: GrowingFile, encoder: SnapshotEncoder | None, state: bytes) -> None:
-    if encoder is None:
-        raise AssertionError("the header of a snapshot comes before its state")
-    for block in encoder.add(state):
-        writing.put(block)
-
-
-def _parsed_blocks(
-    reading: SnapshotFile, parser: SnapshotParser, progress: ReportProgress
-) -> Iterator[tuple[bytes, list[bytes]]]:
-    """Each block of the file, after the parser has checked it, and the chunks of state that it completes."""
-    total = reading.size()
-    for block in reading.blocks():
-        with snapshot_errors(reading.path):
-            states = parser.feed(block)
-        yield block, states
-        progress(COPYING, parser.size, total)
-
-
-def _partial(target: Path) -> Path:
-    return target.with_name(target.name + PARTIAL)
+    writing = GrowingFile(files, target.with_name(target.name + PARTIAL))
+    try:
+        for block in blocks:
+            writing.put(block)
+        writing.publish(target)
+    finally:
+        writing.discard()
 
 
 def _require_new(files: Files, target: Path) -> None:

@@ -7,7 +7,7 @@ House rule: only ``save_newest`` writes, and only the file that it was given.
 """
 
 import contextlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 import attrs
@@ -20,23 +20,22 @@ from trio_raft._errors import (
     SnapshotCorrupt,
     StorageError,
 )
+from trio_raft._recovery import streams
 from trio_raft._recovery.as_json import error_line
 from trio_raft._recovery.atomic import refuse_if_there
 from trio_raft._recovery.directories import is_in_use, names_of_node
 from trio_raft._recovery.guarded import is_fenced
-from trio_raft._recovery.snapshot_copies import copy_snapshot
+from trio_raft._recovery.snapshot_copies import copy_snapshot, send_snapshot
+from trio_raft._recovery.snapshot_reader import CheckingReader, read_backup
 from trio_raft._storage.files import Files, OfflineFiles, ReportProgress, no_progress, storage_errors
 from trio_raft._storage.snapshot_files import (
-    SnapshotFile,
     is_gone,
     is_partial,
     newest_first,
     require_position,
-    snapshot_errors,
     snapshot_path,
     verify_snapshot,
 )
-from trio_raft._storage.snapshot_format import HEADER, SnapshotParser
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.lineage import Lineage
 from trio_raft._types.messages import Incarnation, ServerId
@@ -97,15 +96,18 @@ class SavedSnapshot:
 def inspect_snapshot(
     path: Path, *, verify: bool = False, files: Files, progress: ReportProgress = no_progress
 ) -> SnapshotReport:
-    """Read the header of a snapshot, or with ``verify`` the whole file.
+    """Read the header of a snapshot, or with ``verify`` the whole file.  A stream is always read to its end.
 
     Raises SnapshotCorrupt, IncompatibleVersion, StorageError; ConfigurationError if the file does not exist.
     """
-    if verify:
-        return report_of(whole_snapshot(path, files=files, progress=progress))
-    with _missing_file(path), SnapshotFile(files, path) as file:
-        meta, size = _read_header(file), file.size()
-    return report_of(StoredSnapshot(meta, size, "", str(path)))
+    with read_backup(files, path) as reader:
+        return _inspect(reader, verify=verify, progress=progress)
+
+
+def _inspect(reader: CheckingReader, *, verify: bool, progress: ReportProgress) -> SnapshotReport:
+    if verify or reader.size is None:
+        return report_of(reader.verify(progress))
+    return report_of(StoredSnapshot(reader.meta, reader.size, "", str(reader.path)))
 
 
 def whole_snapshot(path: Path, *, files: Files, progress: ReportProgress = no_progress) -> StoredSnapshot:
@@ -113,8 +115,8 @@ def whole_snapshot(path: Path, *, files: Files, progress: ReportProgress = no_pr
 
     Raises SnapshotCorrupt, IncompatibleVersion, StorageError; ConfigurationError if the file does not exist.
     """
-    with _missing_file(path):
-        return verify_snapshot(path, progress=progress, files=files)
+    with read_backup(files, path, may_be_stream=False) as reader:
+        return reader.verify(progress)
 
 
 def inspect_snapshots(
@@ -131,7 +133,8 @@ def inspect_snapshots(
     for position in newest_first(names):
         path = snapshot_path(directory, position)
         try:
-            report = inspect_snapshot(path, verify=verify, files=files, progress=progress)
+            with read_backup(files, path, may_be_stream=False) as reader:
+                report = _inspect(reader, verify=verify, progress=progress)
             require_position(path, LogPosition(report.index, report.term), position)
             reports.append(report)
         except (SnapshotCorrupt, IncompatibleVersion) as error:
@@ -216,53 +219,25 @@ def lineage_in(meta: SnapshotMeta) -> Lineage | None:
     return Lineage.parse(meta.lineage)
 
 
-def _read_header(file: SnapshotFile) -> SnapshotMeta:
-    parser = SnapshotParser()
-    with snapshot_errors(file.path):
-        fields = file.read(size=HEADER.size, offset=0)
-        parser.feed(fields)
-        if len(fields) == HEADER.size:
-            _, _, length, _ = HEADER.unpack(fields)
-            parser.feed(file.read(size=length, offset=HEADER.size))
-        if parser.meta is None:
-            parser.check_end()
-            raise AssertionError(f"{file.path} ends without a header")
-    return parser.meta
-
-
-@contextlib.contextmanager
-def _missing_file(path: Path) -> Iterator[None]:
-    try:
-        yield
-    except StorageError as error:
-        if is_gone(error):
-            raise ConfigurationError("", f"{path} does not exist") from error
-        raise
-
-
 # ------------------------------------------------------------------------------------ saving
 
 
 def save_newest(
     directory: Path, to: Path, *, replace: bool = False, files: Files, progress: ReportProgress = no_progress
 ) -> SavedSnapshot:
-    """Copy the newest undamaged snapshot of a data directory.  A node may have the directory open.
+    """Copy the newest undamaged snapshot of a data directory to a file or a stream.  A node may have it open.
 
     The copy is checked, and gets its name when it is durable.  Raises RecoveryRefused (there is no undamaged snapshot,
     the member is fenced, or ``to`` exists and may not be replaced), StorageFull, StorageError; ConfigurationError if
     the directory does not exist or is not a node's.  After an error nothing is left behind, and ``to`` is unchanged.
     """
+    if streams.is_stream(to):
+        with streams.writing(to) as descriptor:
+            source, damaged = _newest_to_save(files, directory, progress)
+            copy = send_snapshot(source, to, descriptor, files=files, progress=progress)
+        return SavedSnapshot(saved=report_of(copy), source=source, damaged=damaged)
     refuse_if_there(files, to, replace=replace)
-    if is_fenced(files, directory):
-        advice = "Use another member. If this one is right, run trio-raft unfence on it first"
-        raise RecoveryRefused(f"the member in {directory} is fenced, because its state differs. {advice}")
-    newest, damaged = newest_whole(files, directory, progress=progress)
-    if newest is None:
-        found = (
-            "no undamaged snapshot" if damaged else "no snapshot yet; trio-raft backup makes a running node take one"
-        )
-        raise RecoveryRefused("; ".join([f"{directory} has {found}", *map(error_line, damaged)]))
-    source = Path(newest.name)
+    source, damaged = _newest_to_save(files, directory, progress)
     # Copying never replaces a file, renaming does: so the copy gets another name first.
     copied = to.with_name(f"{to.name}.new")
     refuse_if_there(files, copied)
@@ -276,3 +251,17 @@ def save_newest(
             files.remove(copied)
         raise
     return SavedSnapshot(saved=attrs.evolve(report_of(copy), path=to), source=source, damaged=damaged)
+
+
+def _newest_to_save(files: Files, directory: Path, progress: ReportProgress) -> tuple[Path, tuple[RaftError, ...]]:
+    """Its file, and the problems of the newer ones."""
+    if is_fenced(files, directory):
+        advice = "Use another member. If this one is right, run trio-raft unfence on it first"
+        raise RecoveryRefused(f"the member in {directory} is fenced, because its state differs. {advice}")
+    newest, damaged = newest_whole(files, directory, progress=progress)
+    if newest is None:
+        found = (
+            "no undamaged snapshot" if damaged else "no snapshot yet; trio-raft backup makes a running node take one"
+        )
+        raise RecoveryRefused("; ".join([f"{directory} has {found}", *map(error_line, damaged)]))
+    return Path(newest.name), damaged

@@ -1,17 +1,21 @@
-"""Makes the state of a snapshot from the SQLite file of another program.
+"""Makes the state of a snapshot from an SQLite file: that of another program, or of a member without its directory.
 
-The file is copied as bytes, with its write-ahead log or its journal.  The copy is checked, and gets our tables from a
-*model*: an empty database in memory, in which the class has run the migrations that the file is said to have.
+The file is copied as bytes, with its write-ahead log or its journal, and the copy is checked.  A member's file keeps
+our tables, which say what has run.  Any other gets them from a *model*: an empty database in memory, in which the class
+has run the migrations that the file is said to have.
 
 House rule: SQLite never opens the source.  Even a read-only connection may leave a ``-shm`` beside it.
 """
 
 import shutil
 import sqlite3
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
+
+import attrs
 
 from trio_raft._calls.versions import FIRST_VERSION, LATEST_FORMAT
 from trio_raft._errors import ConfigurationError, RecoveryRefused, error_text
@@ -21,10 +25,12 @@ from trio_raft._sqlite.database import IN_MEMORY
 from trio_raft._sqlite.host import DatabaseHost
 from trio_raft._sqlite.integrity import passes
 from trio_raft._sqlite.machine import ReplicatedSQLite
-from trio_raft._sqlite.own_tables import PAGE_BYTES
+from trio_raft._sqlite.own_tables import NO_NODE, PAGE_BYTES, STORE_LABEL, Label, read_label
 from trio_raft._sqlite.refused_sql import OWN_PREFIX
 from trio_raft._sqlite.schema import schema_rows, stored_columns
 from trio_raft._storage.files import ReportProgress
+from trio_raft._storage.packed_files import LONGEST_BEGINNING, packing_of
+from trio_raft._storage.snapshot_format import HEADER_MAGIC
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Committed
 
@@ -32,6 +38,25 @@ _MAGIC = b"SQLite format 3\0"
 _COMPANIONS = ("-wal", "-journal")
 
 _STOP_IT = "Stop it, because the cluster would lack its later writes. For a trial, import a copy from vacuum into"
+
+
+@attrs.frozen(kw_only=True)
+class Origin:
+    """The member that has written a file."""
+
+    cluster_id: str
+    node_id: str
+    index: LogIndex
+    """Of the last entry that the file has."""
+
+
+class Prepared(NamedTuple):
+    """A database that is fit for a new cluster."""
+
+    migrations: int
+    """How many it has."""
+    origin: Origin | None
+    state: Iterator[bytes]
 
 
 class _OwnTable(NamedTuple):
@@ -47,14 +72,19 @@ class _Model(NamedTuple):
     """See ``_parts_of``."""
 
 
-def state_of(
-    source: Path, kind: type[ReplicatedSQLite], done: int, scratch: Path, progress: ReportProgress
-) -> Generator[bytes, None, None]:
-    """``done``: how many migrations the source has.  ``scratch``: a directory for temporary files.
+@contextmanager
+def prepared(
+    source: Path,
+    kind: type[ReplicatedSQLite],
+    done: int | None,
+    cluster_id: str,
+    scratch: Path,
+    progress: ReportProgress,
+) -> Iterator[Prepared]:
+    """``done``: how many migrations the source is said to have.  ``scratch``: a directory for temporary files.
 
-    Raises RecoveryRefused and ConfigurationError.
+    Raises RecoveryRefused, IncompatibleVersion and ConfigurationError.
     """
-    model = _model_of(kind, done)
     with (
         offline.refusing(f"import {source}"),
         snapshots.temporary(scratch / "import", "copy") as copy,
@@ -65,26 +95,55 @@ def state_of(
         with _reporting_damage(source), offline.connected(copy, machine.connection_opened) as db:
             db.run("pragma synchronous = off")
             db.run("pragma journal_mode = off")
-            _require_importable(db, source)
-            _require_parts(db, source, model)
-            progress("checking the database", 0, 1)
-            _require_intact(db, source)
-            _add_tables(db, model)
+            _require_utf8(db, source)
+            label = _label_in(db, source)
+            if label is None:
+                _adopt_plain_file(db, source, _model_of(kind, done), progress)
+            else:
+                _require_other_cluster(label, source, cluster_id)
+                _adopt_own_file(db, source, machine, done, progress)
+            scripts = migrations.scripts_in(db)
             is_compacted = _compact_if_due(db, compacted, progress)
         if is_compacted:
             compacted.replace(copy)
-        if machine.state_version > FIRST_VERSION + done:
+        if len(machine.migrations) > len(scripts):
             progress("trying the later migrations", 0, 1)
-            _try_later_migrations(machine, source)
-        yield snapshots.first_line(LATEST_FORMAT, model.scripts)
+            _try_later_migrations(machine, source, is_count_known=label is not None)
         with copy.open("rb") as file:
-            yield from _chunks_of(file, copy, "writing the snapshot", progress)
+            chunks = _chunks_of(file, copy, "writing the snapshot", progress)
+            state = chain([snapshots.first_line(LATEST_FORMAT, scripts)], chunks)
+            yield Prepared(len(scripts), _origin_in(label), state)
+
+
+def _adopt_plain_file(db: Connection, source: Path, model: _Model, progress: ReportProgress) -> None:
+    _require_parts(db, source, model)
+    _require_intact(db, source, progress)
+    _add_tables(db, model)
+
+
+def _adopt_own_file(
+    db: Connection, source: Path, machine: ReplicatedSQLite, done: int | None, progress: ReportProgress
+) -> None:
+    """No model says which tables it must have, because commands may have changed them."""
+    scripts = migrations.scripts_in(db)
+    if done not in (None, len(scripts)):
+        problem = f"{source} has recorded its migrations, and has {len(scripts)} of them, not {done}"
+        raise RecoveryRefused(f"{problem}. Leave out --migrations")
+    try:
+        migrations.require_unedited(type(machine).__name__, machine.migrations, scripts)
+    except ValueError as error:
+        raise RecoveryRefused(f"{source} does not fit the class: {error}") from None
+    _require_intact(db, source, progress)
+    db.run(STORE_LABEL, Label(LATEST_FORMAT, 0, None, None, None, None))
 
 
 # ------------------------------------------------------------------------------------ the class
 
 
-def _model_of(kind: type[ReplicatedSQLite], done: int) -> _Model:
+def _model_of(kind: type[ReplicatedSQLite], done: int | None) -> _Model:
+    if done is None:
+        problem = "the file has no record of its migrations, as a member's has"
+        raise ConfigurationError("", f"{problem}. Pass --migrations, with the number of those that it already has")
     machine = offline.instance_of(kind, IN_MEMORY)
     if done > len(machine.migrations):
         raise ConfigurationError("migrations", f"{kind.__name__} has only {len(machine.migrations)}, not {done}")
@@ -102,7 +161,7 @@ def _model_of(kind: type[ReplicatedSQLite], done: int) -> _Model:
         raise ConfigurationError("machine", f"{problem}. Its first migration must create the schema") from error
 
 
-def _try_later_migrations(machine: ReplicatedSQLite, source: Path) -> None:
+def _try_later_migrations(machine: ReplicatedSQLite, source: Path, *, is_count_known: bool) -> None:
     """The new cluster runs them at once, and has no earlier class that could go on."""
     try:
         with _hosted(machine) as host:
@@ -110,6 +169,8 @@ def _try_later_migrations(machine: ReplicatedSQLite, source: Path) -> None:
     except Exception as error:
         offline.raise_if_interrupted(error)
         advice = "If the file has that migration already, raise --migrations. Otherwise correct it, or the data"
+        if is_count_known:
+            advice = "Correct it, or import with the class that the member has run"
         raise RecoveryRefused(f"in a trial on a copy of {source}, {_text_of(error)}. {advice}") from error
 
 
@@ -135,9 +196,7 @@ def _text_of(error: Exception) -> str:
 
 def _copy_source(source: Path, copy: Path, progress: ReportProgress) -> None:
     with offline.locked(source, _STOP_IT) as file:
-        if file.read(len(_MAGIC)) != _MAGIC:
-            advice = "If it is a dump, first load it into a new file with the sqlite3 shell"
-            raise RecoveryRefused(f"{source} is no SQLite database, or is empty or encrypted. {advice}")
+        _require_database(file.read(LONGEST_BEGINNING), source)
         file.seek(0)
         before = _stamps_of(source)
         _require_room(copy, sum(size for size, _ in before.values()))
@@ -149,6 +208,17 @@ def _copy_source(source: Path, copy: Path, progress: ReportProgress) -> None:
                     _copy_file(opened, companion, Path(f"{copy}{suffix}"), progress)
         if _stamps_of(source) != before:  # A shared lock does not keep a writer out of the write-ahead log.
             raise RecoveryRefused(f"{source} is in use: another process has written to it. {_STOP_IT}")
+
+
+def _require_database(beginning: bytes, source: Path) -> None:
+    if beginning.startswith(_MAGIC):
+        return
+    if beginning.startswith(HEADER_MAGIC):
+        raise RecoveryRefused(f"{source} is a backup, and no SQLite database. Use trio-raft snapshot restore")
+    if packing := packing_of(beginning):
+        raise RecoveryRefused(f"{source} is {packing.description}. Unpack it first, with {packing.unpack}")
+    advice = "If it is a dump, first load it into a new file with the sqlite3 shell"
+    raise RecoveryRefused(f"{source} is no SQLite database, or is empty or encrypted. {advice}")
 
 
 def _stamps_of(source: Path) -> dict[str, tuple[int, int]]:
@@ -181,12 +251,33 @@ def _chunks_of(file: BinaryIO, path: Path, what: str, progress: ReportProgress) 
 # ------------------------------------------------------------------------------------ the copy
 
 
-def _require_importable(db: Connection, source: Path) -> None:
-    if db.run("select 1 from sqlite_master where name like ? escape '!'", [OWN_PREFIX.replace("_", "!_") + "%"]):
-        raise RecoveryRefused(
-            f"{source} is already replicated: it has tables whose names begin with {OWN_PREFIX}. Take a backup of its "
-            f"cluster with trio-raft backup, and restore or export that"
-        )
+def _label_in(db: Connection, source: Path) -> Label | None:
+    """None for the file of another program."""
+    own = {each.name for each in schema_rows(db) if each.name.lower().startswith(OWN_PREFIX)}
+    if not own:
+        return None
+    if not own >= {"_trio_raft", "_trio_raft_migrations"}:
+        problem = f"{source} is not the whole database of a member, but has {min(own)}"
+        raise RecoveryRefused(f"{problem}. In a copy, rename or drop all whose names begin with {OWN_PREFIX}")
+    try:
+        return read_label(db)
+    except ValueError:
+        raise _damaged(source, "the table _trio_raft does not have exactly one row") from None
+
+
+def _origin_in(label: Label | None) -> Origin | None:
+    if label is None or label.owner is None or label.owner == NO_NODE:
+        return None
+    return Origin(cluster_id=label.owner.cluster_id, node_id=label.owner.node_id, index=LogIndex(label.applied))
+
+
+def _require_other_cluster(label: Label, source: Path, cluster_id: str) -> None:
+    if label.cluster_id == cluster_id:
+        problem = f"{source} is from the cluster {cluster_id!r}, whose members would connect to the new node"
+        raise RecoveryRefused(f"{problem}. Choose another --cluster-id")
+
+
+def _require_utf8(db: Connection, source: Path) -> None:
     [(encoding,)] = db.run("pragma encoding")
     if encoding != "UTF-8":
         raise RecoveryRefused(
@@ -214,8 +305,9 @@ def _parts_of(db: Connection) -> Iterator[str]:
                 yield from (f"the column {each.lower()} of {name}" for each in stored_columns(db, item.name))
 
 
-def _require_intact(db: Connection, source: Path) -> None:
+def _require_intact(db: Connection, source: Path, progress: ReportProgress) -> None:
     """Not only ``quick_check``: an index that differs from its table would stop all members at one command."""
+    progress("checking the database", 0, 1)
     [(size,)] = db.run("select page_count * page_size from pragma_page_count, pragma_page_size")
     if db.path.stat().st_size < size:
         raise _damaged(source, "its end is missing")

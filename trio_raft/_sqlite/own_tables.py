@@ -130,10 +130,15 @@ def require_owner(db: Connection, label: Label, owner: Owner) -> None:
         problem = "belongs to another data directory of this name, which was emptied or replaced"
     else:
         return
-    raise ConfigurationError("", f"{db.path} {problem}. It was left as it is. {_USE_ANOTHER}")
+    raise ConfigurationError("", f"{db.path} {problem}. It was left as it is. {_USE_ANOTHER}. {_OR_IMPORT}")
 
 
 _USE_ANOTHER = (
     "Pass another path, or move the file away together with its -wal and -shm: the node builds a new database from "
     "what the cluster has"
+)
+
+_OR_IMPORT = (
+    "If only this file still has the data, as when a lone node has lost its data directory, first make a new cluster "
+    "from it with trio-raft import (docs/moving-data.md)"
 )

@@ -6,6 +6,7 @@ Reading order for the log: ``log_format`` (the bytes), ``log_store`` (the store)
 operations of a disk).
 
 Reading order for snapshots: ``snapshot_format`` (the bytes), ``snapshot_store``, ``snapshot_files``.
+``packed_files`` recognises a compressed one.
 
 ``note_files`` keeps notes beside the log.  ``memory`` has both stores in memory, for tests.  ``stall_note`` names a
 hung call of the state machine for the operator.

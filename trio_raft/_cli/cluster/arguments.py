@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable
 from os.path import isdir
 
-from trio_raft._cli.arguments import Verbs, add_location, duration, lazily, lenient_duration
+from trio_raft._cli.arguments import OUTPUT_NAMES, Verbs, add_location, duration, lazily, lenient_duration
 from trio_raft._cli.serve.arguments import DEFAULTS
 from trio_raft._errors import ConfigurationError
 from trio_raft._settings.names import check_address, check_id
@@ -39,13 +39,23 @@ def add_cluster_commands(verbs: Verbs) -> None:
     )
     events = _add(verbs, "events", "print the node's recent events, and then each new one", timeout=False)
     events.add_argument("--no-follow", action="store_true", help="exit after printing the recent events")
-    backup = _add(verbs, "backup", "write a file with every write acknowledged so far, for snapshot restore")
-    backup.add_argument("file", metavar="FILE", help="the backup file to create")
-    backup.add_argument("--force", action="store_true", help="replace FILE if it exists")
+    _add_backup(verbs)
     _add(verbs, "verify", "compare the members' states")
     _add(verbs, "unfence", "say that this member's state is right: lift its fence, accept its replay, or decide a tie")
     _add(verbs, "migrate", "try a failed migration or switch_version again, after you have corrected the cause")
     _add_sql(verbs)
+
+
+def _add_backup(verbs: Verbs) -> None:
+    more = "With -, messages and --json go to standard error. --timeout covers the snapshot, and not the copy."
+    backup = _add(verbs, "backup", "write a file with every write acknowledged so far, for snapshot restore", more=more)
+    backup.set_defaults(check=_check_backup)
+    backup.add_argument("file", metavar="FILE", help="the backup file to create, or - for standard output")
+    backup.add_argument("--force", action="store_true", help="replace FILE if it exists")
+
+
+def _check_backup(options: argparse.Namespace) -> None:
+    options.pipes_backup = options.file in OUTPUT_NAMES
 
 
 def _add_sql(verbs: Verbs) -> None:

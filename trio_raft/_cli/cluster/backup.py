@@ -1,4 +1,6 @@
-"""The file of ``trio-raft backup``: a checked copy of the snapshot that the node has just taken.
+"""What ``trio-raft backup`` writes: a checked copy of the snapshot that the node has just taken.
+
+The command reads the snapshot's file itself.  So a slow target does not hold the node up, and a stream needs no room.
 
 House rule: the file gets its name when it is complete, synced and read back.  After an error or Ctrl-C nothing is
 left.  The temporary name is new each time, so what a killed command has left does not stop the next backup.
@@ -7,7 +9,9 @@ left.  The temporary name is new each time, so what a killed command has left do
 import os
 import secrets
 import stat
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -16,7 +20,7 @@ from trio_raft._cli.runner import Failure
 from trio_raft._control.address import SECRET_NAME
 from trio_raft._errors import ConfigurationError, StorageError, StorageFull
 from trio_raft._recovery.directories import names_in
-from trio_raft._recovery.snapshot_copies import copy_snapshot
+from trio_raft._recovery.snapshot_copies import copy_snapshot, send_snapshot
 from trio_raft._recovery.snapshots import SnapshotReport, report_of
 from trio_raft._storage.files import ExportFiles, ReportProgress, storage_errors
 from trio_raft._storage.snapshot_files import PARTIAL, is_gone, newest_first, snapshot_path, verify_snapshot
@@ -50,7 +54,8 @@ def write_backup(directory: Path, index: int, file: Path, *, replace: bool, prog
     """Copy a snapshot that covers ``index``.  Raises Failure, SnapshotCorrupt, IncompatibleVersion and StorageError."""
     temporary = file.with_name(f".trio-raft-backup-{secrets.token_hex(8)}")
     try:
-        copied = _copy_newest(directory, index, temporary, progress)
+        copy = partial(copy_snapshot, target=temporary, files=FILES, progress=progress)
+        copied = _copy_newest(directory, index, copy)
         if verify_snapshot(temporary, progress=progress).digest != copied.digest:
             raise StorageError(file, "checking", "it differs from what was written")
         with storage_errors(file, "creating", needed=0):
@@ -66,14 +71,29 @@ def write_backup(directory: Path, index: int, file: Path, *, replace: bool, prog
     return attrs.evolve(report_of(copied), path=file)
 
 
-def _copy_newest(directory: Path, index: int, target: Path, progress: ReportProgress) -> StoredSnapshot:
+def send_backup(
+    directory: Path, index: int, stream: Path, descriptor: int, *, progress: ReportProgress
+) -> SnapshotReport:
+    """As ``write_backup``, to a stream that is open."""
+    send = partial(send_snapshot, target=stream, descriptor=descriptor, files=FILES, progress=progress)
+    try:
+        return report_of(_copy_newest(directory, index, send))
+    except StorageError as error:
+        if error.path != stream:
+            raise
+        kind = "ClosedPipe" if isinstance(error.__cause__, BrokenPipeError) else "StorageError"
+        problem = f"the backup broke off, because {stream} cannot be written: {error.problem}"
+        raise Failure(kind, f"{problem}. Discard what was written") from None
+
+
+def _copy_newest(directory: Path, index: int, copy: Callable[[Path], StoredSnapshot]) -> StoredSnapshot:
     for _ in range(ATTEMPTS):
         # A later snapshot has all that an earlier one has.
         for position in newest_first(names_in(FILES, directory))[:1]:
             source = snapshot_path(directory, position)
             try:
                 if position.index >= index:
-                    return copy_snapshot(source, target, files=FILES, progress=progress)
+                    return copy(source)
             except StorageError as error:
                 if not (is_gone(error) and error.path == source):
                     raise

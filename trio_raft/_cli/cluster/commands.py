@@ -7,13 +7,15 @@ import sys
 import time
 from collections.abc import Callable, Iterable
 
-from trio_raft._cli.cluster.backup import check_target, write_backup
+from trio_raft._cli.arguments import STANDARD_OUTPUT
+from trio_raft._cli.cluster.backup import check_target, send_backup, write_backup
 from trio_raft._cli.cluster.connection import SILENCE, Plain, Stopped, ask
 from trio_raft._cli.cluster.output import event_line, member_lines, status_lines, verification_lines
 from trio_raft._cli.console import INTERRUPTED, Bar, ignore_sigpipe, say, say_json, write_json
 from trio_raft._cli.location import data_directory
 from trio_raft._cli.runner import NO_ANSWER, Failure, exit_status
 from trio_raft._errors import ConfigurationError
+from trio_raft._recovery import streams
 from trio_raft._recovery.directories import absolute
 from trio_raft._types.figure import size_text
 
@@ -111,18 +113,28 @@ def _events(options: argparse.Namespace) -> int:
 
 
 def _backup(options: argparse.Namespace) -> int:
-    if options.file == "-" or options.file.endswith("/"):
+    if options.file.endswith("/"):
         raise ConfigurationError("", f"{options.file} is not the name of a file; name a new file")
-    directory, file, progress = data_directory(options), absolute(options.file), _Progress()
-    check_target(file, directory, replace=options.force)
-    index = _ask(options, "snapshot", {}, limit=options.timeout)["index"]
-    try:
-        saved = write_backup(directory, index, file, replace=options.force, progress=progress.count)
-    finally:
-        progress.bar.clear()
+    directory = data_directory(options)
+    file = STANDARD_OUTPUT if options.pipes_backup else absolute(options.file)
+    progress = _Progress()
+    with progress.bar:
+        if streams.is_stream(file):
+            with streams.writing(file) as descriptor:
+                saved = send_backup(directory, _take_snapshot(options), file, descriptor, progress=progress.count)
+        else:
+            check_target(file, directory, replace=options.force)
+            index = _take_snapshot(options)
+            saved = write_backup(directory, index, file, replace=options.force, progress=progress.count)
     text = f"{file}: a verified backup of cluster {saved.cluster_id} up to log index {saved.index}"
     _show(options, {"backup": saved}, [f"{text}, {size_text(saved.size)}."])
     return 0
+
+
+def _take_snapshot(options: argparse.Namespace) -> int:
+    """Returns its index."""
+    index: int = _ask(options, "snapshot", {}, limit=options.timeout)["index"]
+    return index
 
 
 def _verify(options: argparse.Namespace) -> int:

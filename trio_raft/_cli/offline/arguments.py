@@ -3,10 +3,21 @@
 import argparse
 import ipaddress
 import os
+from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
 
-from trio_raft._cli.arguments import Verbs, add_location, keep_cluster_id_abbreviation, lazily, namespace_name
+from trio_raft._cli.arguments import (
+    INPUT_NAMES,
+    OUTPUT_NAMES,
+    STANDARD_INPUT,
+    STANDARD_OUTPUT,
+    Verbs,
+    add_location,
+    keep_cluster_id_abbreviation,
+    lazily,
+    namespace_name,
+)
 from trio_raft._errors import ConfigurationError
 from trio_raft._recovery.loss import LOSS
 from trio_raft._settings.mistakes import shown
@@ -143,7 +154,8 @@ def _add_snapshot(groups: Verbs) -> None:
         )
         parser.set_defaults(command=lazily("offline.commands", "snapshot"), verify=verify)
         parser.set_defaults(check=_check_directory)
-        _add_directory(parser, "a data directory, or the file of a snapshot", metavar="DIR_OR_FILE")
+        places = "a data directory, the file of a snapshot, or - for standard input"
+        _add_directory(parser, places, metavar="DIR_OR_FILE", convert=_source)
     save = _add(
         verbs,
         "save",
@@ -153,8 +165,9 @@ def _add_snapshot(groups: Verbs) -> None:
     )
     save.set_defaults(command=lazily("offline.commands", "snapshot_save"))
     save.set_defaults(check=_check_save)
-    _add_directory(save, "a data directory")
-    save.add_argument("file", type=_path, metavar="FILE", help="the file to create").required = False
+    _add_directory(save, "a data directory", convert=_destination)  # It may turn out to be FILE.
+    text = "the file to create, or - for standard output"
+    save.add_argument("file", type=_destination, metavar="FILE", help=text).required = False
     save.add_argument("--force", action="store_true", help="replace FILE if it exists")
     restore = _add(
         verbs,
@@ -164,7 +177,7 @@ def _add_snapshot(groups: Verbs) -> None:
         "all members of the old cluster must stay down permanently.",
     )
     restore.set_defaults(command=lazily("offline.commands", "snapshot_restore"))
-    restore.add_argument("file", type=_path, metavar="FILE", help="the file of the snapshot")
+    restore.add_argument("file", type=_source, metavar="FILE", help="the file of the snapshot, or - for standard input")
     _add_target(restore, required=True)
 
 
@@ -219,14 +232,17 @@ def _add_import(groups: Verbs) -> None:
         groups,
         "import",
         "Make a new cluster of one node from an SQLite file.",
-        "FILE is never changed, and is refused while it is in use. The node builds its own database at its first "
-        "start, and members that join get a snapshot. See docs/moving-data.md.",
+        "FILE is the database of another program, or of a member whose data directory is lost. It is never changed, "
+        "and is refused while it is in use. The node builds its own database at its first start, and members that join "
+        "get a snapshot. See docs/moving-data.md.",
     )
     parser.set_defaults(command=lazily("offline.databases", "import_file"))
     parser.add_argument("file", type=_path, metavar="FILE", help="the existing database")
     _add_machine(parser)
-    text = "how many of the class's migrations FILE already has; the cluster runs the others"
-    parser.add_argument("--migrations", type=_count, required=True, metavar="N", help=text)
+    text = (
+        "how many of the class's migrations FILE has; the cluster runs the others. Required unless FILE is a member's"
+    )
+    parser.add_argument("--migrations", type=_count, metavar="N", help=text)
     parser.add_argument("--to", type=_path, required=True, metavar="NEWDIR", help="a new or empty data directory")
     parser.add_argument("--node-id", required=True, metavar="ID", help="id of the new node")
     parser.add_argument("--cluster-id", required=True, metavar="ID", help="id of the new cluster")
@@ -242,8 +258,15 @@ def _add_export(groups: Verbs) -> None:
         "FILE lacks the tables of trio_raft, and appears only when it is complete. See docs/moving-data.md.",
     )
     parser.set_defaults(command=lazily("offline.databases", "export_backup"))
-    parser.add_argument("backup", type=_path, metavar="BACKUP", help="the file of a backup or a snapshot")
-    parser.add_argument("file", type=_path, metavar="FILE", help="the database to create")
+    parser.set_defaults(check=_check_export)
+    text = "the file of a backup or a snapshot, or - for standard input"
+    parser.add_argument("backup", type=_source, metavar="BACKUP", help=text)
+    parser.add_argument("file", type=_destination, metavar="FILE", help="the database to create")
+
+
+def _check_export(options: argparse.Namespace) -> None:
+    if options.file == STANDARD_OUTPUT:
+        raise argparse.ArgumentTypeError("SQLite cannot write a database to standard output; name a new file")
 
 
 def _add_vacuum(groups: Verbs) -> None:
@@ -284,10 +307,15 @@ def _add_machine(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_directory(
-    parser: argparse.ArgumentParser, text: str, *, metavar: str = "DIR", config: str = "the data directory"
+    parser: argparse.ArgumentParser,
+    text: str,
+    *,
+    metavar: str = "DIR",
+    config: str = "the data directory",
+    convert: Callable[[str], Path] | None = None,
 ) -> None:
     # With nargs="?", argparse would refuse an option between two paths.
-    parser.add_argument("directory", type=_path, metavar=f"[{metavar}]", help=text).required = False
+    parser.add_argument("directory", type=convert or _path, metavar=f"[{metavar}]", help=text).required = False
     add_location(parser, f"instead of {metavar}", config=config)
 
 
@@ -312,6 +340,7 @@ def _check_save(options: argparse.Namespace) -> None:
         options.directory, options.file = None, options.directory
     if options.file is None:
         raise argparse.ArgumentTypeError("the following arguments are required: FILE")
+    options.pipes_backup = options.file == STANDARD_OUTPUT
     _check_directory(options)
 
 
@@ -326,6 +355,14 @@ def _path(text: str) -> Path:
         return Path(os.path.abspath(as_path("path", text)))
     except ConfigurationError as error:
         raise argparse.ArgumentTypeError(error.problem) from None
+
+
+def _source(text: str) -> Path:
+    return STANDARD_INPUT if text in INPUT_NAMES else _path(text)
+
+
+def _destination(text: str) -> Path:
+    return STANDARD_OUTPUT if text in OUTPUT_NAMES else _path(text)
 
 
 def _member(text: str) -> tuple[str, str]:

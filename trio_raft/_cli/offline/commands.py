@@ -29,6 +29,7 @@ from trio_raft._recovery.rebuild import NOT_IN_SNAPSHOT, Target, begin_cluster, 
 from trio_raft._recovery.rejecting import set_mark
 from trio_raft._recovery.rewind import EntryRange, KeptHistory, check_point, date_of, reach_text
 from trio_raft._recovery.snapshots import inspect_snapshot, inspect_snapshots, save_newest
+from trio_raft._recovery.streams import is_stream
 from trio_raft._recovery.survey import OpenSurvivor, Survey, majority_of, opened_all, propose, salvage_text
 from trio_raft._settings.names import canonical_address
 from trio_raft._storage.files import ExportFiles, OsFiles
@@ -132,7 +133,7 @@ def _entry_plain(entry: Entry) -> dict[str, object]:
 def snapshot(options: argparse.Namespace) -> int:
     """``snapshot inspect`` and ``snapshot verify``, of a directory or of one file."""
     path = options.directory or data_directory(options)
-    if is_directory(FILES, path):
+    if not is_stream(path) and is_directory(FILES, path):
         with Bar() as bar:
             report = inspect_snapshots(path, verify=options.verify, files=FILES, progress=bar)
         if options.json:

@@ -7,7 +7,7 @@ from trio_raft._cli.machine_option import load_machine_class
 from trio_raft._cli.offline.commands import FILES
 from trio_raft._cli.offline.output import settings_lines
 from trio_raft._errors import ConfigurationError
-from trio_raft._recovery.databases import export_to, import_to
+from trio_raft._recovery.databases import NOT_IN_FILE, export_to, import_to
 from trio_raft._recovery.rebuild import Target
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft._sqlite.vacuuming import vacuum
@@ -21,13 +21,20 @@ def import_file(options: argparse.Namespace) -> int:
         directory=options.to, node_id=options.node_id, cluster_id=options.cluster_id, address=options.address
     )
     with Bar() as bar:
-        created = import_to(options.file, target, kind=kind, migrations=options.migrations, files=FILES, progress=bar)
+        result = import_to(options.file, target, kind=kind, migrations=options.migrations, files=FILES, progress=bar)
+    created = result.created
+    origin = result.origin
     if options.json:
-        say_json({"ok": True, "created": created})
+        of_member = {"origin": origin, "accepted": NOT_IN_FILE} if origin else {}
+        say_json({"ok": True, "created": created, "migrations": result.migrations, **of_member})
         return 0
     say(f"imported {options.file} into {created.directory}: {created.node_id} in the new cluster {created.cluster_id}")
+    if origin:
+        say(f"It is the database of {origin.node_id} in the cluster {origin.cluster_id}, up to entry {origin.index}.")
+        say(f"You have accepted: {NOT_IN_FILE}.")
     say(*settings_lines(created))
     say(f"The node builds its database at its first start, in a new file. Do not give it {options.file.name}.")
+    say("To keep that path, first move the file away, together with its -wal and -shm.")
     say(f"Start the others with empty directories and the setting join, then run {program()} member add.")
     return 0
 

@@ -1,0 +1,43 @@
+"""Backups are often compressed or archived.  The tools unpack none, but say how, so that nobody suspects damage."""
+
+from pathlib import Path
+from typing import NamedTuple
+
+from trio_raft._errors import RaftError, SnapshotCorrupt
+
+LONGEST_BEGINNING = 512
+"""Bytes that tell all packings apart."""
+
+
+class Packing(NamedTuple):
+    offset: int
+    magic: bytes
+    description: str
+    unpack: str
+    """The command that writes the contents of a file to standard output."""
+
+
+_PACKINGS = (
+    Packing(257, b"ustar", "a tar archive", "tar -xOf"),  # First, because it begins with any file name.
+    Packing(0, b"\x1f\x8b", "compressed with gzip", "gzip -dc"),
+    Packing(0, b"\x28\xb5\x2f\xfd", "compressed with zstd", "zstd -dc"),
+    Packing(0, b"\xfd7zXZ\0", "compressed with xz", "xz -dc"),
+    Packing(0, b"BZh", "compressed with bzip2", "bzip2 -dc"),
+    Packing(0, b"\x04\x22\x4d\x18", "compressed with lz4", "lz4 -dc"),
+    Packing(0, b"PK\x03\x04", "a zip archive", "unzip -p"),
+)
+
+
+class NotASnapshot(SnapshotCorrupt):
+    """The file is something else, and may well be intact.  ``problem`` says what it is, and what to do."""
+
+    def __init__(self, path: Path, *, problem: str) -> None:
+        RaftError.__init__(self, f"{path} {problem}")
+        self.path = path
+        self.offset = 0
+        self.problem = problem
+
+
+def packing_of(beginning: bytes) -> Packing | None:
+    """Of a file that begins with these bytes."""
+    return next((each for each in _PACKINGS if beginning.startswith(each.magic, each.offset)), None)
