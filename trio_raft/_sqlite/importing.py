@@ -18,7 +18,7 @@ from typing import Any, BinaryIO, NamedTuple
 import attrs
 
 from trio_raft._calls.versions import FIRST_VERSION, LATEST_FORMAT
-from trio_raft._errors import ConfigurationError, RecoveryRefused, error_text
+from trio_raft._errors import ConfigurationError, RecoveryRefused, StorageError, error_text
 from trio_raft._sqlite import compaction, migrations, offline, snapshots
 from trio_raft._sqlite.connection import Connection, code_of, is_callers_mistake
 from trio_raft._sqlite.database import IN_MEMORY
@@ -166,6 +166,10 @@ def _try_later_migrations(machine: ReplicatedSQLite, source: Path, *, is_count_k
     try:
         with _hosted(machine) as host:
             host.rehearse(_switch_to(type(machine).state_version))
+    except StorageError as error:  # Its own advice is for a node.
+        offline.raise_if_interrupted(error)
+        problem = f"the later migrations cannot be tried on a copy of {source}: {error.problem}"
+        raise RecoveryRefused(f"{problem}. Check the disk of the new directory, and its free space") from error
     except Exception as error:
         offline.raise_if_interrupted(error)
         advice = "If the file has that migration already, raise --migrations. Otherwise correct it, or the data"
