@@ -284,6 +284,28 @@ async def test_queries_are_bounded(kind, config, words, gate):
         assert {1} == {await each.receive() for each in further}
 
 
+@pytest.mark.slow
+async def test_status_names_slow_reads_while_they_have_every_place(kind, config, words, gate, monkeypatch):
+    async def stalls():
+        return [each.text for each in (await node.status()).problems if each.code == "machine_stalled"]
+
+    async with opened(kind, config, words) as (node, caller, nursery):
+        now = 0.0
+        monkeypatch.setattr(node._server.host._reads.running, "_stopwatch", lambda: now)
+        answers = [start(nursery, caller, Words.count_slowly("secret")) for _ in range(QUERIES_AT_ONCE)]
+        await wait_for(gate.arrived, QUERIES_AT_ONCE)
+        assert await stalls() == []
+        now += config.timeouts.replication_stall_timeout
+        [text] = await stalls()
+        assert text.endswith(f"s: Words.count_slowly ({QUERIES_AT_ONCE})")
+        answers.append(start(nursery, caller, Words.count_slowly("secret")))
+        gate.permits.release()
+        await wait_for(gate.arrived)
+        assert await stalls() == []
+        gate.permits.release(QUERIES_AT_ONCE)
+        assert {await each.receive() for each in answers} == {0}
+
+
 async def test_cancelled_query_keeps_its_place_until_it_returns(config, words, gate):
     async with opened("node", config, words) as (node, _, nursery):
         async with trio.open_nursery() as cancelled:

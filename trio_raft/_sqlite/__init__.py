@@ -21,6 +21,7 @@
 * ``probes.py``: ``next_expiry`` and ``status_figures``.
 * ``readers.py``: the connections of queries, beside the commands.
 * ``reads.py`` and ``client_queries.py``: the threads and tasks that use them.
+* ``running_reads.py``: names those that keep all others waiting.
 * ``quick.py`` and ``loop_reads.py``: queries that are declared quick, on the event loop.
 * ``caller_reads.py`` and ``kept_pin.py``: reads that a plain thread of the program makes itself.
 * ``snapshots.py`` and ``digest.py``: a pinned state as bytes, and as a hash.

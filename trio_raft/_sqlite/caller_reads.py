@@ -10,6 +10,7 @@ callbacks, so Ctrl-C would get lost there, and the handler of that signal belong
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar, cast
 
 import trio
@@ -23,6 +24,7 @@ from trio_raft._server.reads.in_caller import CallerReads, UsualWay, release_if_
 from trio_raft._sqlite.kept_pin import KeptPin
 from trio_raft._sqlite.readers import Pin, QueryRun, Readers
 from trio_raft._sqlite.reads import CLOSED, may_precede_first_switch
+from trio_raft._sqlite.running_reads import RunningReads
 
 T = TypeVar("T")
 
@@ -34,12 +36,15 @@ TURN_SECONDS = 0.01
 
 
 class DatabaseCallerReads(CallerReads):
-    def __init__(self, server: Server, pulse: Pulse, readers: Readers, view: Callable[[Pin], object]) -> None:
+    def __init__(
+        self, server: Server, pulse: Pulse, readers: Readers, view: Callable[[Pin], object], running: RunningReads
+    ) -> None:
         """``view`` makes the read-only machine."""
         super().__init__(server)
         self._places = cast("WorkerThreads", server.environment.run_blocking).query_places
         self._readers = readers
         self._view = view
+        self._running = running
         self.kept = KeptPin(server, pulse, readers.for_plain_threads(), view)
         self._runs: dict[int, QueryRun] = {}
         """Of the threads without the turn."""
@@ -57,10 +62,12 @@ class DatabaseCallerReads(CallerReads):
         has_turn = self.kept.turn.acquire(blocking=False) or self._wait_for_turn()
         if not self._places.take(thread) or may_precede_first_switch(self._server):
             raise UsualWay
-        call = self.kept.call if has_turn else self._begin_beside(thread).run
+        call: Callable[[Callable[[Any], T]], T] = self.kept.call if has_turn else self._begin_beside(thread).run
         self._require_readable(consistency)
         try:
-            return call(function) if len(self.threads) == 1 else self._call_timed(call, function)
+            if len(self.threads) > 1:
+                call = partial(self._call_timed, call)
+            return self._running.call(function, call, function)
         except Exception as error:
             if self._server.closed:
                 raise trio.ClosedResourceError(CLOSED) from None

@@ -126,7 +126,13 @@ class DatabaseQueries(Queries):
 
     def _ask_database(self, query: ClientQuery, decode: Callable[[bytes], Any], machine: Any) -> Outcome:
         """Runs where the query does.  Raises NotYet, which ``DatabaseReads.call`` must see."""
-        [outcome] = self._ask_machine([query], decode, machine)
+
+        def decode_and_note(data: bytes) -> Any:
+            question = decode(data)
+            self._reads.running.note_query(question)
+            return question
+
+        [outcome] = self._ask_machine([query], decode_and_note, machine)
         if isinstance(outcome, NotYet):
             raise outcome
         return outcome

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from trio_raft._server.machine.stored_data import Claim, StoredData
     from trio_raft._sqlite.caller_reads import DatabaseCallerReads
     from trio_raft._sqlite.machine import ReplicatedSQLite
+    from trio_raft._types.messages import Problem, ServerId
 
 T = TypeVar("T")
 
@@ -237,8 +238,13 @@ class DatabaseHost(ClassHost):
         machine = self._machine
         database = machine._raft_database
         if database is not None:  # The node may have failed already.
-            self._caller_reads = DatabaseCallerReads(server, pulse, database.readers, machine._raft_view)
+            running = self._reads.running
+            self._caller_reads = DatabaseCallerReads(server, pulse, database.readers, machine._raft_view, running)
         return self._caller_reads
+
+    def hook_problems(self, member: "ServerId") -> "Iterable[Problem]":
+        """Also reads that keep all others waiting."""
+        return [*super().hook_problems(member), *self._reads.running.problems()]
 
     # ------------------------------------------------------------------------------------ the operator's SQL
 

@@ -21,6 +21,7 @@ from trio_raft._server.core.waiters import Waiter
 from trio_raft._sqlite.loop_reads import LoopReads
 from trio_raft._sqlite.quick import NeedsThread
 from trio_raft._sqlite.readers import QueryRun
+from trio_raft._sqlite.running_reads import RunningReads
 
 T = TypeVar("T")
 
@@ -41,6 +42,7 @@ class DatabaseReads:
         self._begin = begin
         self._on_loop = on_loop
         self.has_quick_methods = bool(on_loop.methods)
+        self.running = RunningReads(server)
         self._state = server.state
         self._waiters = server.waiters
         self._log_clock = server.log_clock
@@ -59,6 +61,7 @@ class DatabaseReads:
 
         Cancelled: the function is interrupted, but may still run.
         """
+        subject = function if question is None else question
         if may_precede_first_switch(self._server):
             await _wait_for_first_switch(self._server)
             if may_precede_first_switch(self._server):
@@ -72,9 +75,9 @@ class DatabaseReads:
                 return on_loop.call(method, function)
             except NeedsThread:
                 function = partial(on_loop.call_in_thread, function)
-        return await self._call_in_thread(function)
+        return await self._call_in_thread(function, subject)
 
-    async def _call_in_thread(self, function: Callable[[Any], T]) -> T:
+    async def _call_in_thread(self, function: Callable[[Any], T], subject: object) -> T:
         state = self._state
         waiters = self._waiters
         listener = _NOT_LISTENING
@@ -82,7 +85,7 @@ class DatabaseReads:
             while True:
                 applied = state.last_applied
                 try:
-                    return await self._call_patiently(function)
+                    return await self._call_patiently(function, subject)
                 except NotYet as wait:
                     if state.last_applied == applied or waiters.is_quiet(listener, wait.topics):
                         raise
@@ -92,25 +95,27 @@ class DatabaseReads:
         finally:
             waiters.remove(listener)
 
-    async def _call_patiently(self, function: Callable[[Any], T]) -> T:
+    async def _call_patiently(self, function: Callable[[Any], T], subject: object) -> T:
         """A new connection and a large sort need file descriptors."""
         for pause in DESCRIPTOR_PAUSES:
             try:
-                return await self._call_once(function)
+                return await self._call_once(function, subject)
             except OSError as error:
                 if error.errno not in DESCRIPTOR_ADVICE:
                     raise
             await self._environment.clock.sleep(pause)
-        return await self._call_once(function)
+        return await self._call_once(function, subject)
 
-    async def _call_once(self, function: Callable[[Any], T]) -> T:
+    async def _call_once(self, function: Callable[[Any], T], subject: object) -> T:
         self._require_readable()
         read = self._begin(self._log_clock.estimate())
         scope = trio.CancelScope()
         self._callers[scope] = None
         with scope:
             try:
-                return await self._environment.run_blocking(Worker.QUERY, read.run, function)
+                return await self._environment.run_blocking(
+                    Worker.QUERY, self.running.call, subject, read.run, function
+                )
             except (trio.Cancelled, KeyboardInterrupt):
                 read.interrupt()
                 raise
