@@ -143,7 +143,11 @@ def test_member_has_tls_and_monitoring_and_answers_sql(site, monkeypatch):
         for wrong, text in [("insert into posts (title) values (1)", "quer"), ("select * from pots", "no such table")]:
             with pytest.raises(trio_raft.MethodFailed, match=text):
                 select(wrong)
-        assert select("select * from posts") == []
+        assert select("select * from posts where ?", False) == []
+        endless = "with recursive numbers(n) as (select 1 union all select n from numbers) select {} from numbers"
+        for column in ("n", "zeroblob(1000000)"):
+            with pytest.raises(trio_raft.MethodFailed, match="add a limit"):
+                select(endless.format(column))
     shell = site.terminals.start("trio-raft get a --cluster-id blog --tls tls/client --timeout 60")
     assert (shell.end(), "needs a store" in shell.output) == (2, True)
     [url] = until(lambda: re.findall(r"the status page is at (\S+)", member.output))
