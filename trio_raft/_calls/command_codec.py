@@ -114,6 +114,7 @@ class CommandCodec(Generic[T]):
     def encode_within(self, value: T, budget: Budget | None = None) -> bytes:
         """``encode``, unless ``is_identity``.  Raises Exhausted as soon as the budget is used up."""
         budget = budget or Budget(UNLIMITED, UNLIMITED, self._is_lenient)
+        steps = budget.steps
         try:
             plain = self._encode(value, budget)
             if self.is_recursive:
@@ -122,7 +123,7 @@ class CommandCodec(Generic[T]):
                 pack = self._packers.pop()
             except IndexError:
                 pack = msgpack.Packer().pack
-            is_large = self._in_steps and UNLIMITED - budget.steps > stepwise.ITEMS_AT_ONCE
+            is_large = self._in_steps and steps - budget.steps > stepwise.ITEMS_AT_ONCE
             data = stepwise.packed(plain) if is_large else pack(plain)
         except Misfit as misfit:
             raise misfit.error(str(misfit)) from None
@@ -143,6 +144,11 @@ class CommandCodec(Generic[T]):
             f"{budget.needs_constructor}, and the constructor does not make the same value again. Remove it, or send "
             f"its data in a field"
         )
+
+    def measure(self, value: T, budget: Budget) -> None:
+        """Only spend the budget, which ``only_measures``.  Raises Exhausted."""
+        with suppress(TypeError, ValueError, Misfit, RecursionError):  # ``encode_within`` says why.
+            self._encode(value, budget)
 
     def weigh(self, data: bytes, steps: int, most_keys: int = UNLIMITED) -> None:
         """Raise Exhausted if the value of these bytes has more steps, without decoding it.  Not if ``is_identity``.

@@ -6,12 +6,14 @@ from typing import Any, ForwardRef, Protocol, TypeVar, cast
 
 import attrs
 
+from trio_raft._calls.answer_limit import longest_answer
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import ConfigurationError
 from trio_raft._values.annotations import hints_of
 from trio_raft._values.hints import Hint
+from trio_raft._values.plain import UNLIMITED
 from trio_raft.abc import StateMachine
 
 Machine = StateMachine[Any, Any] | type[StateMachine[Any, Any]]
@@ -36,7 +38,11 @@ class Asking:
     question: Any
 
     def __call__(self, machine: Any) -> Any:
-        return machine.query(self.question)
+        token = longest_answer.set(UNLIMITED)  # A client's query may be the caller.
+        try:
+            return machine.query(self.question)
+        finally:
+            longest_answer.reset(token)
 
 
 def result_type(machine: Machine) -> Any:

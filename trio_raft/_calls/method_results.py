@@ -15,13 +15,14 @@ from typing import Any, ClassVar, TypeVar, cast
 
 import attrs
 
+from trio_raft._calls.answer_limit import AnswerTooLarge, encode_limited
 from trio_raft._calls.command_codec import PLAIN, PREFIXES, CommandCodec
 from trio_raft._calls.outcome_codec import OTHER_VERSION
 from trio_raft._errors import text_of
 from trio_raft._runtime.environment import RunBlocking, Worker
 from trio_raft._values.classes import field_names, is_record, type_of
 from trio_raft._values.hints import Hint, Resolver
-from trio_raft._values.plain import PRIMITIVES, Budget, Exhausted
+from trio_raft._values.plain import PRIMITIVES, UNLIMITED, Budget, Exhausted
 from trio_raft._values.shapes import Shapes
 
 T = TypeVar("T")
@@ -32,6 +33,9 @@ QUICK_RESULT_BYTES = 64 << 10
 FREE_STEPS = 1_000_000
 STEPS_PER_PART = 100
 """What the result of a recursive type may take, as ``Budget`` counts it."""
+
+_BYTES_PER_OBJECT = 64
+"""With more objects than the limit has room for at this size, an answer runs out of bytes before steps."""
 
 
 class ResultCodec:
@@ -46,14 +50,21 @@ class ResultCodec:
         self.plain_results: frozenset[type] = frozenset(each.kind for each in members if each.origin in PRIMITIVES)
         """The results of these types need no ``prepare``."""
 
-    def prepare(self, result: object) -> bytes | str | None:
-        """The encoded result; None if it needs no encoding.  A text says why it cannot be encoded."""
-        return self._encode(self._codec, result)
+    def prepare(self, result: object, longest: int = UNLIMITED) -> bytes | str | None:
+        """The encoded result; None if it needs no encoding.  A text says why it cannot be encoded.
+
+        Only with ``longest``, raises AnswerTooLarge.
+        """
+        return self._encode(self._codec, result, longest)
 
     @staticmethod
-    def _encode(codec: CommandCodec[Any], result: object) -> bytes | str:
+    def _encode(codec: CommandCodec[Any], result: object, longest: int = UNLIMITED) -> bytes | str:
         try:
-            return _encode_graph(codec, result) if codec.is_recursive else codec.encode(result)
+            if codec.is_recursive:
+                return _encode_graph(codec, result, longest)
+            return encode_result(codec, result, longest)
+        except AnswerTooLarge:
+            raise
         except Exception as error:  # A result may have any code of the program in it.
             return text_of(error).encode(errors="replace").decode()
 
@@ -67,21 +78,39 @@ class ResultCodec:
             raise TypeError(f"{self._subject} cannot be read here: {error}. {OTHER_VERSION}") from error
 
 
-def _encode_graph(codec: CommandCodec[Any], result: object) -> bytes:
+def encode_result(codec: CommandCodec[Any], result: object, longest: int, *, is_trial: bool = False) -> bytes:
+    """``codec.encode``.  Raises AnswerTooLarge."""
+    if longest == UNLIMITED or codec.is_identity:
+        return codec.encode(result)
+    data, _ = encode_limited(codec, result, longest, is_trial=is_trial)
+    return data
+
+
+def _encode_graph(codec: CommandCodec[Any], result: object, longest: int) -> bytes:
     """A result is encoded as a tree, so a few dozen objects that share their parts could take for ever."""
     with suppress(Exhausted):
-        return codec.encode_within(result, Budget(steps=FREE_STEPS, is_lenient=True))
+        return _encode_in_steps(codec, result, longest, steps=FREE_STEPS)
+    parts = _parts(result, most_objects=longest // _BYTES_PER_OBJECT)
     try:
-        return codec.encode_within(result, Budget(steps=FREE_STEPS + STEPS_PER_PART * _parts(result), is_lenient=True))
+        return _encode_in_steps(codec, result, longest, steps=FREE_STEPS + STEPS_PER_PART * parts)
     except Exhausted:
         raise ValueError("too many paths lead to its shared objects. Return their keys instead") from None
 
 
-def _parts(result: object) -> int:
-    """Of all its objects.  A shared object counts once."""
+def _encode_in_steps(codec: CommandCodec[Any], result: object, longest: int, *, steps: int) -> bytes:
+    if longest == UNLIMITED:
+        return codec.encode_within(result, Budget(steps=steps, is_lenient=True))
+    data, _ = encode_limited(codec, result, longest, steps=steps)
+    return data
+
+
+def _parts(result: object, *, most_objects: int) -> int:
+    """Of its objects, up to so many.  A shared object counts once."""
     values: list[Any] = [result]
     seen: set[int] = set()
     for value in values:
+        if len(seen) > most_objects:
+            break
         kind = type_of(value)
         if kind not in PRIMITIVES and id(value) not in seen:
             seen.add(id(value))

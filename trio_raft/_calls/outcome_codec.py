@@ -16,17 +16,19 @@ import math
 import types
 from collections.abc import Callable
 from contextlib import suppress
+from operator import length_hint
 from typing import Any, Generic, TypeVar, cast
 
 import msgpack
 
+from trio_raft._calls.answer_limit import AnswerTooLarge, encode_limited, longest_answer, require_room
 from trio_raft._calls.command_codec import EXACT, CommandCodec, basic_form
 from trio_raft._calls.rejection_codec import decode_rejection, encode_rejection
 from trio_raft._errors import Rejected
 from trio_raft._values.annotations import annotations_of
 from trio_raft._values.classes import is_typed_dict
 from trio_raft._values.hints import Hint, Resolver, name_of
-from trio_raft._values.plain import Budget
+from trio_raft._values.plain import UNLIMITED, Budget
 
 ResultT = TypeVar("ResultT")
 
@@ -34,6 +36,9 @@ _RESULT, _REJECTED, _NOT_ENCODED = b"\0", b"\1", b"\2"
 """The first byte of an outcome."""
 
 _EXACT_TWICE = 2 * EXACT
+
+_LONGEST_NUMBER = 9
+"""Bytes of msgpack."""
 
 OTHER_VERSION = (
     "Another version of the state machine's types wrote it: upgrade this program, or else the servers if they are older"
@@ -93,34 +98,56 @@ class OutcomeCodec(Generic[ResultT]):
             logging.getLogger("trio_raft").warning("%s", self._warning)
             self._warning = ""
 
-    def encode(self, result: ResultT) -> bytes:
-        """The outcome of a command that was applied with this result."""
+    def encode_answer(self, answer: ResultT) -> bytes:
+        """The outcome of a query.  Raises AnswerTooLarge if a client has asked it."""
+        return self.encode(answer, longest_answer.get())
+
+    def encode(self, result: ResultT, longest: int = UNLIMITED) -> bytes:
+        """The outcome of a command that was applied with this result.  Only with ``longest``, raises AnswerTooLarge."""
         value: Any = result
         kind: Any = type(result)
         # Short paths for an int, None, and a list of primitives, because this runs for each command.
         try:
             if kind is self._usual:
                 return _RESULT + self._pack(value)
-            if kind is list and self._before_list and self._codec.listed.issuperset(map(type, value)):
+            is_listed = kind is list and self._before_list and self._codec.listed.issuperset(map(type, value))
+            if is_listed and (longest == UNLIMITED or _is_short(value, longest)):
                 return self._before_list + msgpack.packb(value)  # ``_pack`` would keep its largest buffer.
         except (OverflowError, ValueError):
             pass  # The codec says why.
         try:
             if self._codec.is_extended:
-                return _RESULT + self._encode_extended(result)
-            data = self._codec.encode(result)
+                return _RESULT + self._encode_extended(result, longest)
+            data = self._codec.encode(result) if longest == UNLIMITED else self._encode_limited(result, longest)
             if data[:4] == EXACT and self._has_old_readers():
                 data = self._codec.downgrade(data) or data
             return _RESULT + data
+        except AnswerTooLarge:
+            raise
         except Exception as error:
             # Usually a TypeError or ValueError, but a result may have any code of the program in it.
             problem = f"{self.subject} does not have the declared type: {error}"
             return _NOT_ENCODED + problem.encode(errors="replace")
 
-    def _encode_extended(self, result: ResultT) -> bytes:
-        with suppress(TypeError, ValueError):
-            return _JSON.encode(result)
-        data = self._codec.encode_within(result, budget := Budget(is_lenient=True))
+    def _encode_limited(self, result: ResultT, longest: int) -> bytes:
+        if self._codec.is_identity:
+            data = self._codec.encode(result)
+            require_room(len(data), longest)
+        else:
+            data, _ = encode_limited(self._codec, result, longest)
+        return data
+
+    def _encode_extended(self, result: ResultT, longest: int) -> bytes:
+        if longest == UNLIMITED:
+            with suppress(TypeError, ValueError):
+                return _JSON.encode(result)
+            budget = Budget(is_lenient=True)
+            data = self._codec.encode_within(result, budget)
+        else:
+            with suppress(TypeError, ValueError):
+                data, _ = encode_limited(_JSON, result, longest, is_trial=True)
+                return data
+            data, budget = encode_limited(self._codec, result, longest)
         data = data if budget.is_exact else EXACT + data
         return EXACT + data if self._codec.is_loose else data
 
@@ -169,6 +196,11 @@ class OutcomeCodec(Generic[ResultT]):
 def is_result(outcome: bytes) -> bool:
     """Does this outcome return a result, not raise an error?"""
     return outcome[0] == 0
+
+
+def _is_short(primitives: list[Any], longest: int) -> bool:
+    """Do they fit, if their texts are ASCII?"""
+    return _LONGEST_NUMBER * len(primitives) + sum(map(length_hint, primitives)) <= longest
 
 
 def _may_be_json(hint: Hint) -> bool:

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
+from trio_raft._calls.answer_limit import AnswerTooLarge, longest_answer
 from trio_raft._calls.method_results import ResultCodec
 from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT
 from trio_raft._classes.class_body import ClassBody, read_class
@@ -248,9 +249,10 @@ _set_guard = vars(Replicated)["_raft_guard"].__set__
 def _answer(machine: Replicated, declaration: Declaration, typed: TypedMethod, question: Query[Any]) -> Any:
     try:
         result = typed.method.run(machine, question)
-        data = None if result.__class__ in typed.results.plain_results else typed.results.prepare(result)
+        results = typed.results
+        data = None if result.__class__ in results.plain_results else results.prepare(result, longest_answer.get())
     except Exception as error:
-        if isinstance(error, NotYet) or is_of_this_host(error, has_second_format=False):
+        if isinstance(error, NotYet | AnswerTooLarge) or is_of_this_host(error, has_second_format=False):
             raise
         raise rejection_for(error, typed.method, declaration.logged_failures)  # noqa: B904  # It has its cause.
     return result if data is None else declaration.result_class(typed.method.name, data)

@@ -30,6 +30,9 @@ LONGEST_VALUE = 64 << 20
 FALLBACK_STEPS = 350_000_000
 """The budget of a write if the class has none."""
 
+_MEASURED_AT_ONCE = 64 << 10
+"""Characters of a long text."""
+
 _FIRST_WORD = re.compile(r"[\s;\ufeff]*([a-zA-Z]*)")
 _WRITTEN_TABLE = re.compile(
     r"""\b(?:into|update(?:\s+or\s+\w+)?|delete\s+from)\b\s*(?:["'`[]?main["'`\]]?\s*\.\s*)?"""
@@ -153,7 +156,7 @@ class _Answer:
         columns = [name for name, *_ in cursor.description]
         self._add(f'{{"columns":{_encode(columns)},"rows":[')
         for row in cursor:
-            self._require_room(sum(len(value) for value in row if isinstance(value, str | bytes)))
+            self._require_room(sum(map(_least_json, row)))
             self._add(f"{_encode([_plain(value) for value in row])},")
         self._end_list()
         self._add("},")
@@ -185,6 +188,18 @@ def _text_of(data: bytes) -> str | _InvalidText:
         return data.decode()
     except UnicodeDecodeError:
         return _InvalidText(data)
+
+
+def _least_json(value: object) -> int:
+    """The bytes that it takes at least, without making them: the escapes of a text may be twelve times as long."""
+    if isinstance(value, bytes):
+        return 2 * len(value)
+    if not isinstance(value, str):
+        return 0
+    if len(value) <= _MEASURED_AT_ONCE:
+        return len(value)
+    starts = range(0, len(value), _MEASURED_AT_ONCE)
+    return sum(len(_encode(value[start : start + _MEASURED_AT_ONCE])) - len('""') for start in starts)
 
 
 def _plain(value: object) -> object:

@@ -6,8 +6,10 @@ House rule: a result that release 0.6.0 can encode has the bytes that it has the
 from contextlib import suppress
 from typing import Any
 
+from trio_raft._calls.answer_limit import require_room
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._calls.method_results import ResultCodec
+from trio_raft._calls.method_results import ResultCodec, encode_result
+from trio_raft._values.plain import UNLIMITED
 from trio_raft._values.sql_shapes import SqlShapes
 
 LONG_INTEGER = b"\xc1int"
@@ -30,23 +32,25 @@ class DatabaseResultCodec(ResultCodec):
         self._primitives = self.plain_results
         self.plain_results = self._primitives - {int, str}  # Some of these have no msgpack.
 
-    def prepare(self, result: object) -> bytes | str | None:
+    def prepare(self, result: object, longest: int = UNLIMITED) -> bytes | str | None:
         """For a query."""
         try:
-            return self.prepare_or_raise(result)
+            return self.prepare_or_raise(result, longest)
         except TypeError as error:
             return str(error)
 
-    def prepare_or_raise(self, result: Any) -> bytes | None:
+    def prepare_or_raise(self, result: Any, longest: int = UNLIMITED) -> bytes | None:
         """The encoded result; None if it needs no encoding.  Raises TypeError, with the same text on all members."""
         if result.__class__ in self._primitives:
+            if result.__class__ is str:
+                require_room(len(result), longest)
             return _beyond_msgpack(result)
         try:
-            return self._first_format.encode(result)
+            return encode_result(self._first_format, result, longest, is_trial=True)
         except (TypeError, ValueError):
             pass  # Not ``suppress``, because this runs for each command.
         try:
-            return self._codec.encode(result)
+            return encode_result(self._codec, result, longest)
         except ValueError as error:
             raise TypeError(str(error)) from None
 

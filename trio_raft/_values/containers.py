@@ -3,6 +3,7 @@
 from contextlib import suppress
 from functools import partial
 from itertools import chain
+from operator import length_hint
 from typing import Any, NamedTuple
 
 import msgpack
@@ -10,6 +11,7 @@ import msgpack
 from trio_raft._values.library import STORED_AS
 from trio_raft._values.plain import (
     BULK,
+    LIST_HEADER,
     OTHER_PROGRAM,
     PRIMITIVES,
     UPGRADE,
@@ -34,9 +36,8 @@ def sequence_shape(kind: Any, item: Shape) -> Shape:
 
     def encode(value: Any, budget: Budget) -> Any:
         require(value, kind)
-        if kind is list and budget.is_lenient and len(value) > BULK and _is_own_plain_data(value, item):
-            budget.steps -= sum(map(len, value))
-            return value
+        if budget.is_lenient and len(value) > BULK and (rows := _long_result(value, item, budget)) is not None:
+            return rows
         if is_set:
             budget.spend(0, 2 * len(value))
         plain = value if budget.spend_on(value, primitives) else [encode_item(each, budget) for each in value]
@@ -67,19 +68,45 @@ def _in_order(items: Any, budget: Budget) -> list[Any]:
     return sorted_by_bytes(items) if budget.is_lenient else sorted(items, key=msgpack.Packer().pack)
 
 
-def _is_own_plain_data(rows: list[Any], row: Shape) -> bool:
-    """A result may have a million rows.  Checking them by columns is several times as fast as encoding each."""
+def _long_result(items: Any, item: Shape, budget: Budget) -> Any:
+    """The plain data of a long sequence, if that needs no copy of its items; otherwise None."""
+    if items.__class__ is list and _is_own_plain_data(items, item, budget):
+        budget.steps -= sum(map(len, items))
+        return items
+    if budget.only_measures:
+        budget.measure(items, item.encode)
+        return list[Any]()
+    return None
+
+
+def _is_own_plain_data(rows: list[Any], row: Shape, budget: Budget) -> bool:
+    """A result may have a million rows.  Checking them by columns is several times as fast as encoding each.
+
+    If they are, their bytes are paid for.  Raises Exhausted.
+    """
     if row.are_flat is None:
         return False
+    size = 0
     for start in range(0, len(rows), _ROWS_AT_ONCE):
         some = rows[start : start + _ROWS_AT_ONCE]
         if not row.are_flat(some):
             return False
+        if budget.is_answer and size + _length_of_texts(some) > budget.size:
+            return False  # The usual way stops at the limit, without a copy of a huge value.
         try:
-            msgpack.packb(some)
+            size += len(msgpack.packb(some)) - LIST_HEADER
         except (OverflowError, ValueError):
             return False  # The usual way says why.
+        if size > budget.size:
+            budget.spend(size, 0)
+    budget.size -= size
     return True
+
+
+def _length_of_texts(rows: list[Any]) -> int:
+    """Of all str and bytes in flat rows of one class."""
+    values = chain(rows, map(dict[Any, Any].values, rows)) if rows[0].__class__ is dict else rows
+    return sum(map(length_hint, chain.from_iterable(values)))
 
 
 def _iterate_over(kind: type, primitives: frozenset[type], rows: list[Any]) -> bool:
@@ -128,6 +155,10 @@ def mapping_shape(keys: Shape, items: Shape) -> Shape:
 
     def encode(value: Any, budget: Budget) -> Any:
         require(value, dict)
+        if budget.only_measures and len(value) > BULK:
+            budget.measure(value.keys(), keys.encode)
+            budget.measure(value.values(), items.encode)
+            return {}
         count = 2 * len(value)
         budget.spend(count, count + 2)
         if not value:

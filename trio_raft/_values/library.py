@@ -56,6 +56,12 @@ def _structure_pattern(plain: Any, _: Any) -> Any:
     return re.compile(text, flags & ~re.DEBUG.value)
 
 
+def _encode_bytearray(value: Any, budget: Budget) -> Any:
+    require(value, bytearray)
+    budget.spend(len(value), 2)  # Before it is copied.
+    return bytes(value)
+
+
 def _encode_fraction(value: Any, budget: Budget) -> Any:
     require(value, Fraction)
     budget.spend(0, 5)
@@ -79,7 +85,7 @@ LIBRARY: dict[Any, Shape] = {
     pathlib.PosixPath: attrs.evolve(_as_text(pathlib.Path, 10), encode=_encode_path),
     **{kind: _as_text(kind, 10) for kind in _PATHS},
     **{kind: _as_text(kind, 20) for kind in _ADDRESSES},
-    bytearray: _as_text(bytearray, 2, bytes, bytes),
+    bytearray: attrs.evolve(_as_text(bytearray, 2, bytes, bytes), encode=_encode_bytearray),
     re.Pattern: Shape(_encode_pattern, _structure_pattern, weigh=_weigh_pattern),
     Fraction: Shape(_encode_fraction, lambda value, _: Fraction(value[0], int(value[1])), weigh=costing(5)),
 }

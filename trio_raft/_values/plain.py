@@ -12,10 +12,14 @@ import sys
 import types
 import uuid
 from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from itertools import islice
 from operator import attrgetter
 from typing import Any
 
 import attrs
+import msgpack
 
 from trio_raft._errors import leaves
 from trio_raft._log_text import with_log_text
@@ -31,6 +35,13 @@ JSON_DEPTH = 100
 
 BULK = 16
 """More primitives than this in one collection are checked together.  So many of them then count as one step."""
+
+_MEASURED_AT_ONCE = 100
+LIST_HEADER = 3
+"""Bytes of msgpack before a list of so many items, at most."""
+
+_UNMEASURED_BYTES = 100_000
+"""Of primitives in one collection of an answer, as they are charged.  They may take nine times as many."""
 
 UPGRADE = "If newer code wrote it, upgrade this node"
 OTHER_PROGRAM = "Or this is the data directory of another program"
@@ -83,6 +94,12 @@ class Budget:
     """Why an attribute cannot be encoded, so that only the constructor can make it."""
     patterns: frozenset[object] = frozenset()
     """Those whose compilation is paid for."""
+    is_answer: bool = False
+    """For a client: a large collection is charged the bytes that it really takes, so that it stops near ``size``."""
+    only_measures: bool = False
+    """Then long collections drop their items once these are paid for, and the plain data is of no use."""
+    is_trial: bool = False
+    """Nobody reads the text of an error, so it need not show the value, whose ``repr`` may be huge."""
 
     def spend(self, size: int, steps: int) -> None:
         """Pay before the work is done.  Raises Exhausted."""
@@ -102,9 +119,23 @@ class Budget:
                     texts = items if len(kinds) == 1 else [item for item in items if type(item) in (str, bytes)]
                     count += sum(map(len, texts))
                 self.spend(count, 4)
+                if self.is_answer and count > _UNMEASURED_BYTES:
+                    self.size += count
+                    self.measure(items)
                 return True
         self.spend(count, count + 2)
         return False
+
+    def measure(self, items: Collection[Any], encode: "Encode | None" = None) -> None:
+        """Pay for the msgpack of these items, and keep none.  Without ``encode``, they are their own plain data."""
+        remaining = iter(items)
+        while some := list(islice(remaining, _MEASURED_AT_ONCE)):
+            before = self.size
+            self.spend(len(some), 0 if encode is None else len(some))
+            plain = some if encode is None else [encode(each, self) for each in some]
+            with suppress(OverflowError, ValueError):  # Packing the whole value says why.
+                self.size = min(self.size, before + LIST_HEADER - len(msgpack.packb(plain)))
+            self.spend(0, 0)
 
 
 Encode = Callable[[Any, Budget], Any]
@@ -170,7 +201,9 @@ def _primitive(kind: type, encode: Encode | None = None) -> Shape:
             if budget.size < 0:
                 raise Exhausted
             if kind is str and not value.isascii():
-                value.encode()  # A lone surrogate must raise here, where the error gets the name of the field.
+                encoded = value.encode()  # A lone surrogate must raise here, where the error gets the field's name.
+                if budget.is_answer:
+                    budget.spend(len(encoded) - len(value), 0)
         return value
 
     def structure(value: Any, _: Any) -> Any:
@@ -305,7 +338,7 @@ def _checked_json(value: Any, budget: Budget, depth: int = 0) -> Any:
     if kind in _JSON_PRIMITIVES:
         return PRIMITIVES[kind].encode(value, budget)
     if kind is not list and kind is not dict:
-        raise TypeError(f"expected a JSON value, got {value_and_type(value)}")
+        raise TypeError(f"expected a JSON value, got {kind.__name__ if budget.is_trial else value_and_type(value)}")
     if value and depth >= JSON_DEPTH:
         raise ValueError(f"expected a JSON value, got more than {JSON_DEPTH} lists and dicts inside each other")
     items, count = value, len(value)
@@ -314,7 +347,9 @@ def _checked_json(value: Any, budget: Budget, depth: int = 0) -> Any:
         items = value.values()
         for key in value:
             _TEXT.encode(key, budget)
-    if not budget.spend_on(items, _JSON_PRIMITIVES):
+    if budget.only_measures and count > BULK:
+        budget.measure(items, partial(_checked_json, depth=depth + 1))
+    elif not budget.spend_on(items, _JSON_PRIMITIVES):
         for item in items:
             if shape := _JSON_SHAPES.get(item.__class__):
                 shape.encode(item, budget)

@@ -146,12 +146,14 @@ def exact_shape(kind: Any, fields: list[Field], parts: Parts, untyped: Shape) ->
                 budget.needs_constructor = f"{kind.__name__} is also a {content.__name__}, whose content is not sent"
                 rebuilt.append("")
             for name in sorted(state.keys() - given):
+                size = budget.size
                 budget.spend(len(name), 3)
                 try:
                     # The key says whether the type is declared, because the class may change.
                     key, shape = (name, parts[name]) if name in parts else (name.encode(), untyped)
                     plain.setdefault(OTHER_ATTRIBUTES, {})[key] = shape.encode(state[name], budget)
                 except (TypeError, ValueError, Misfit) as problem:
+                    budget.size = size  # The attribute is left out.
                     if name not in cached:
                         budget.needs_constructor = str(Misfit(problem, kind, name))
                         rebuilt.append(name)

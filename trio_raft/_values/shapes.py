@@ -105,7 +105,8 @@ class Shapes(Resolver):
 
         def encode(value: Any, budget: Budget) -> Any:
             budget.steps -= 3  # For the check of its depth.
-            return made[0].encode(value, budget)
+            plain = made[0].encode(value, budget)
+            return None if budget.only_measures else plain  # A large tree may have no long collection.
 
         def weigh(plain: Any, budget: Budget) -> None:
             budget.steps -= 3

@@ -23,7 +23,7 @@ import attrs
 from trio_raft._log_text import log_text
 from trio_raft._values.containers import Alternative
 from trio_raft._values.hints import Hint
-from trio_raft._values.plain import JSON_DEPTH, PRIMITIVES, Budget, Encode, Shape
+from trio_raft._values.plain import BULK, JSON_DEPTH, PRIMITIVES, Budget, Encode, Shape
 from trio_raft._values.records import Misfit
 from trio_raft._values.shapes import Shapes
 from trio_raft._values.sql_rows import as_declared, is_row_class, new_row
@@ -81,6 +81,9 @@ class SqlShapes(Shapes):
 
         def encode(value: Any, budget: Budget) -> Any:
             require(value, kind)
+            if budget.only_measures and len(value) > BULK:
+                budget.measure(value, encode_item)
+                return []
             if kind in (set, frozenset):
                 return _encode_set(value, encode_item, budget)
             return _encode_items(value, repeat(encode_item), budget)
@@ -145,7 +148,7 @@ def _as_float(value: Any) -> Any:
 
 
 def _encode_items(value: Any, encoders: Iterable[Encode], budget: Budget) -> list[Any]:
-    budget.steps -= len(value)
+    budget.spend(len(value), len(value))
     plain: list[Any] = []
     try:
         for item, encode in zip(value, encoders, strict=False):
@@ -157,7 +160,7 @@ def _encode_items(value: Any, encoders: Iterable[Encode], budget: Budget) -> lis
 
 def _encode_set(value: Any, encode: Encode, budget: Budget) -> list[Any]:
     """The order of a set differs between members, so the first misfit in it would too."""
-    budget.steps -= len(value)
+    budget.spend(len(value), len(value))
     plain: list[Any] = []
     misfits: dict[str, Misplaced] = {}
     for item in value:
@@ -172,7 +175,11 @@ def _encode_set(value: Any, encode: Encode, budget: Budget) -> list[Any]:
 
 
 def _encode_dict(value: Any, encode_key: Encode, encode_item: Encode, budget: Budget) -> dict[Any, Any]:
-    budget.steps -= len(value)
+    if budget.only_measures and len(value) > BULK:
+        budget.measure(value.keys(), encode_key)
+        budget.measure(value.values(), encode_item)
+        return {}
+    budget.spend(2 * len(value), len(value))
     plain: dict[Any, Any] = {}
     for key, item in value.items():
         try:
@@ -192,7 +199,10 @@ def _encode_dict(value: Any, encode_key: Encode, encode_item: Encode, budget: Bu
 def _encode_row(value: Any, budget: Budget) -> Any:
     if not is_row_class(value.__class__):
         raise TypeError(f"expected Row, got {value.__class__.__name__}")
-    return [value.keys(), _encode_items(value, repeat(_encode_sql_value), budget)]
+    names = value.keys()
+    if budget.is_answer:
+        budget.size -= sum(map(len, names))
+    return [names, _encode_items(value, repeat(_encode_sql_value), budget)]
 
 
 def _structure_row(plain: Any, _: Any) -> Any:
@@ -225,6 +235,9 @@ def _encode_any(value: Any, budget: Budget, depth: int = 0) -> Any:
 
     if kind is dict:
         return _encode_dict(value, _encode_sql_value, encode_item, budget)
+    if budget.only_measures and len(value) > BULK:
+        budget.measure(value, encode_item)
+        return []
     items = _encode_items(value, repeat(encode_item), budget)
     return items if kind is list else {_TUPLE: items}
 

@@ -167,8 +167,21 @@ def _mapping(kind: Any, converter: cattrs.Converter) -> Structure:
     return hook
 
 
+class _ShortRepr(reprlib.Repr):
+    """Gives the texts of ``reprlib.repr``, without first making the whole ``repr`` of a huge blob."""
+
+    def repr_bytes(self, value: bytes, level: int) -> str:
+        if value.__class__ is bytes and len(value) > 2 * self.maxother:
+            quotes = bytes(quote for quote in b"'\"" if quote in value)  # They decide which ones ``repr`` uses.
+            value = value[: self.maxother] + quotes + value[-self.maxother :]
+        return self.repr_instance(value, level)
+
+
+_short_repr = _ShortRepr().repr
+
+
 def value_and_type(value: object) -> str:
     """For an error.  It may become a command's outcome, so it has no address, which differs between members."""
-    text = reprlib.repr(value)
+    text = _short_repr(value)
     name = type(value).__name__
     return name if re.search(r"[0-9a-fA-F]{6}>", text) else f"{text} ({name})"

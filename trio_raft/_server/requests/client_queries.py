@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeVar
 import attrs
 import trio
 
+from trio_raft._calls.answer_limit import AnswerTooLarge, longest_answer
 from trio_raft._calls.command_encoder import QUICK_BYTES
 from trio_raft._calls.machine_types import MOST_WAITING_QUERIES, CallCodecs
 from trio_raft._errors import (
@@ -296,7 +297,15 @@ class Queries:
             connection.guard.require(question)
         if more is not None:
             return more
-        data = answers.encode(answer := machine.query(question))
+        token = longest_answer.set(connection.longest)
+        try:
+            answer = machine.query(question)
+            data = answers.encode(answer, connection.longest)
+        except AnswerTooLarge:
+            problem = f"{answers.subject} has over {connection.longest} bytes, more than limits.max_frame_body"
+            return connection.failure(query.number, TypeError(f"{problem}. Ask for less at once"))
+        finally:
+            longest_answer.reset(token)
         data = data if connection.reads_exact else answers.for_old_client(data)
         if len(data) > connection.longest:
             return connection.failure(query.number, connection.too_large(answers.subject, data))

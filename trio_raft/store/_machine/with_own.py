@@ -72,7 +72,7 @@ class StoreWithOwn(PlainStore, HasGuest):
         if isinstance(question, LocalQuery):
             return self.own.query(question.question)
         if isinstance(question, OwnMachineQuery):
-            return [self._guest.answers.encode(self.own.query(question.question))]  # pyright: ignore[reportUnknownMemberType]
+            return [self._guest.answers.encode_answer(self.own.query(question.question))]  # pyright: ignore[reportUnknownMemberType]
         try:
             return super().query(question)
         except NotYet as wait:
