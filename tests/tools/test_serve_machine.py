@@ -53,6 +53,7 @@ def directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    monkeypatch.setattr(run, "queue_standard_streams", lambda: None)
     monkeypatch.setattr(run, "start_logging", lambda *_: None)  # It would replace pytest's handlers.
     yield tmp_path
     sys.modules.pop("machines", None)

@@ -72,8 +72,8 @@ def add_serve(verbs: Verbs) -> None:
         f"store on {DEFAULT_ADDRESS}.",
         epilog="Every setting in docs/settings.md is a key in the file, an environment variable and a flag: "
         "limits.pending_bytes, TRIO_RAFT_LIMITS_PENDING_BYTES, --limits-pending-bytes. A flag overrides a variable, "
-        "and a variable overrides the file. Exit status: 0 after SIGTERM, Ctrl-C or removal from the cluster; "
-        "1 the node failed; 2 wrong settings.",
+        "and a variable overrides the file. Exit status: 0 after SIGTERM, SIGHUP, Ctrl-C or removal from the "
+        "cluster; 1 the node failed; 2 wrong settings.",
     )
     parser.set_defaults(command=lazily("serve.run", "serve"), group="serve", json=False)
     parser.add_argument("--config", metavar="FILE", help="a TOML file with settings")

@@ -17,6 +17,7 @@ from trio_raft._cli.runner import exit_status
 from trio_raft._cli.serve.arguments import LISTS
 from trio_raft._cli.serve.log import holding_warnings, logger, start_logging
 from trio_raft._cli.serve.machine import new_machine
+from trio_raft._cli.serve.outlet import queue_standard_streams
 from trio_raft._cli.serve.settings import KINDS, TO_BE_A_MEMBER, Settings, read_settings
 from trio_raft._cli.serve.sockets import listening
 from trio_raft._errors import ConfigurationError, RaftError, Removed, StateMachineError, needs_extra
@@ -40,6 +41,7 @@ _OTHER_CODE = (
 
 
 def serve(options: argparse.Namespace) -> int:
+    queue_standard_streams()
     flags = {path: text for path in KINDS if (text := getattr(options, path)) is not None}
     flags |= {path: ",".join(flags[path]) for path in LISTS if path in flags}
     with holding_warnings():
@@ -49,6 +51,7 @@ def serve(options: argparse.Namespace) -> int:
     if settings.machine is not None:
         machine = new_machine(settings.machine, settings.database, settings.config.data_directory)
     prepare_signals()
+    _treat_sighup_as_sigterm()
     raise_open_file_limit()
     # See "Tuning" in docs/performance.md.
     gc.collect()
@@ -73,6 +76,16 @@ def serve(options: argparse.Namespace) -> int:
         return exit_status(error, options.group)
     logger.info("%s stopped", settings.config.node_id)
     return 0
+
+
+def _treat_sighup_as_sigterm() -> None:
+    """Unless ``nohup`` ignores it, or the machine's module handles it."""
+    if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
+        signal.signal(signal.SIGHUP, _on_sighup)
+
+
+def _on_sighup(_number: int, _frame: object) -> None:
+    signal.raise_signal(signal.SIGTERM)
 
 
 def _require_cluster(config: Config) -> None:
@@ -139,7 +152,7 @@ async def _withdraw_url(store: Store, member: str) -> None:
 async def _beside_node(node: Node[Any], config: Config, until_closed: ExitStack, tasks: list[Task]) -> None:
     """Tasks that run beside the node belong into this nursery.  They end before the node closes."""
     # Only now, so that a signal interrupts a long start; and to the end, so that none interrupts the handover.
-    signals = until_closed.enter_context(trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT))
+    signals = until_closed.enter_context(trio.open_signal_receiver(*_stop_signals()))
     async with trio.open_nursery() as nursery:
         for task in tasks:
             nursery.start_soon(task, node)
@@ -149,3 +162,9 @@ async def _beside_node(node: Node[Any], config: Config, until_closed: ExitStack,
         )
         logger.info("%s is stopping: %s", config.node_id, signal.Signals(await anext(signals)).name)
         nursery.cancel_scope.cancel()
+
+
+def _stop_signals() -> list[int]:
+    if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is _on_sighup:
+        return [signal.SIGTERM, signal.SIGINT, signal.SIGHUP]
+    return [signal.SIGTERM, signal.SIGINT]
