@@ -47,6 +47,7 @@ __all__ = [
     "DiskSlow",
     "DiskStalled",
     "Event",
+    "FamilyMissing",
     "FenceLifted",
     "Fenced",
     "JobNotEnded",
@@ -417,6 +418,32 @@ class OnlyLoopback(Event, subsystem="transport", level=logging.WARNING):
             f"listens only on {', '.join(self.bound)}, a loopback address, so {', '.join(self.members)} cannot connect "
             f"to it. Set {self.advice}"
         )
+
+
+@attrs.frozen
+class FamilyMissing(Event, subsystem="transport", level=logging.WARNING):
+    """This node listens only on IPv4, and its own address has only IPv6, or the reverse."""
+
+    address: str
+    """The ``host:port`` that the others dial."""
+    bound: tuple[str, ...]
+    """The IP addresses on which it listens."""
+    advice: str
+    """The setting that helps."""
+
+    @property
+    def finding(self) -> str:
+        """What is wrong."""
+        own, other = ("IPv6", "IPv4") if ":" in self.bound[0] else ("IPv4", "IPv6")
+        return f"listens only on {own} ({', '.join(self.bound)}), but others dial {self.address}, which is {other}"
+
+    @property
+    def remedy(self) -> str:
+        """What to do."""
+        return f"Set {self.advice}, unless a proxy translates between the two"
+
+    def __str__(self) -> str:
+        return f"{self.finding}. {self.remedy}"
 
 
 # -------------------------------------------------------------------------------------- first start, members

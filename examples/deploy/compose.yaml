@@ -38,6 +38,7 @@ x-member: &member
 
 x-settings: &settings
   TRIO_RAFT_MEMBERS: n1=n1:7101,n2=n2:7101,n3=n3:7101
+  # On a network without IPv4, write "[::]:7101".
   TRIO_RAFT_LISTEN: 0.0.0.0:7101
   TRIO_RAFT_HTTP: 0.0.0.0:8101
   TRIO_RAFT_DATA_DIRECTORY: /data/store

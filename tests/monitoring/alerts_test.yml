@@ -258,3 +258,30 @@ tests:
           - exp_labels: {cluster_id: c, node_id: n1, resource: connections, severity: warning}
             exp_annotations:
               summary: "The connections of n1 have reached their limit. Run trio-raft status for the largest user and the remedy."
+  - interval: 1m
+    input_series:
+      - series: 'trio_raft_problem{cluster_id="c", node_id="n1", code="snapshot_failed", degrades="true"}'
+        values: 1 1 stale 1 1 stale 1 1 stale
+      - series: 'trio_raft_problem{cluster_id="c", node_id="n1", code="first_start", degrades="true"}'
+        values: _x4 1 stale
+      - series: 'trio_raft_problem{cluster_id="c", node_id="n1", code="disk_full", degrades="true"}'
+        values: 1x15
+      - series: 'trio_raft_problem{cluster_id="c", node_id="n1", code="disk_low", degrades="false"}'
+        values: 1x8 stale
+      - series: 'trio_raft_problem{cluster_id="c", node_id="n1", code="loop_blocked", degrades="false"}'
+        values: _x4 1 1 stale
+    alert_rule_test:
+      - {alertname: TrioRaftDegraded, eval_time: 2m}
+      - {alertname: TrioRaftDegraded, eval_time: 14m}
+      - alertname: TrioRaftDegraded
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {cluster_id: c, node_id: n1, code: snapshot_failed, degrades: "true", severity: critical}
+            exp_annotations: {summary: "n1 reports snapshot_failed. Run trio-raft status there for the remedy."}
+      - {alertname: TrioRaftNotice, eval_time: 2m}
+      - {alertname: TrioRaftNotice, eval_time: 14m}
+      - alertname: TrioRaftNotice
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {cluster_id: c, node_id: n1, code: disk_low, degrades: "false", severity: warning}
+            exp_annotations: {summary: "n1 reports disk_low. Run trio-raft status there for the remedy."}

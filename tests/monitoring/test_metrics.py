@@ -17,6 +17,7 @@ from tests.monitoring.support import Notes, client_of, needs_prometheus, samples
 from tests.replicated.deploys import DEARER, OLD
 from tests.support.manual import section
 from trio_raft import monitoring
+from trio_raft._storage.files import OsFiles
 from trio_raft.monitoring import _access
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.store.raw import RawStore
@@ -107,9 +108,40 @@ async def test_full_disk(raft_cluster):
             if value_of(registry, "disk_full", cluster.nodes[member]):
                 break
         assert value_of(registry, "disk_full", cluster.nodes[member]) == 1
+        assert value_of(registry, "problem", cluster.nodes[member], code="disk_full", degrades="true") == 1
         assert (await web.get(f"http://{member}/readyz")).text == "not ready: disk_full\n"
         assert (await web.get(f"http://{member}/livez")).status_code == 200
         cluster.disks[member].capacity = None
+
+
+async def test_a_problem_is_a_series_while_it_lasts(raft_cluster):
+    def fail():
+        raise OSError("no room")
+
+    async with raft_cluster(Notes, size=1) as cluster:
+        node = await cluster.wait_leader()
+        registry = registry_of(node)
+        machine = cluster.machines[node.node_id]
+        await node.propose("first")
+        machine.snapshot = fail
+        with pytest.raises(trio_raft.RaftError):
+            await node.snapshot()
+        assert value_of(registry, "problem", node, code="snapshot_failed", degrades="true") == 1
+        assert node.statistics().problems == (await node.status()).problems
+        del machine.snapshot
+        await node.snapshot()
+        assert samples_of(generate_latest(registry).decode(), "trio_raft_problem") == []
+
+
+async def test_a_low_disk_shows_although_nobody_asks_for_the_status(tmp_path, monkeypatch):
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda *_: 100 << 20)
+    config = with_asyncio.config_of(tmp_path, None, members={"n1": "127.0.0.1:1"}, listen="127.0.0.1:0")
+    async with trio_raft.open_node(config, Notes()) as node:
+        registry = registry_of(node)
+        with trio.fail_after(30):
+            while not value_of(registry, "problem", node, code="disk_low", degrades="false"):  # noqa: ASYNC110
+                await trio.sleep(0.01)
+        assert "disk_low" in [each.code for each in (await node.status()).problems]
 
 
 async def test_diverged_member(raft_cluster):

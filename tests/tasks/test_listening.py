@@ -17,7 +17,7 @@ import trio.lowlevel
 import trio_raft
 from tests.support.ports import held_ports
 from tests.tasks.leftovers import nothing_left
-from trio_raft import AddressesMissing, Node, OnlyLoopback, OwnNameUnknown
+from trio_raft import AddressesMissing, FamilyMissing, Node, OnlyLoopback, OwnNameUnknown
 from trio_raft._recovery.rebuild import begin_cluster
 from trio_raft._server import listening
 from trio_raft._storage.files import OsFiles
@@ -179,6 +179,70 @@ async def test_reachable_members_get_no_warning(own: str, peer: str, listen: str
     async with started(tmp_path, own, peer, listen=listen) as (node, _):
         await first_event(node, trio_raft.BootstrapWaiting)
         assert "loopback" not in node.statistics().why_no_leader
+
+
+# ------------------------------------------------------------------------------------ IPv4 and IPv6
+
+
+def codes_of(node):
+    return [each.code for each in node.statistics().problems]
+
+
+@pytest.mark.parametrize(
+    ("own", "listen", "right"),
+    [("[::1]", "0.0.0.0", "[::]"), ("six.example", "0.0.0.0", "[::]"), ("[::1]", "127.0.0.1", "[::1]")],
+)
+async def test_a_missing_family_is_reported(own, listen, right, hosts, tmp_path, caplog):
+    hosts.hosts["six.example"] = ("::1",)
+    async with started(tmp_path, own, "127.0.0.2", listen=listen) as (node, port):
+        await first_event(node, FamilyMissing)
+        advice = f'Set listen = "{right}:{port}"'
+        [problem] = [each for each in (await node.status()).problems if each.code == "family_missing"]
+        assert advice in problem.remedy
+        assert advice in node.statistics().why_no_leader
+        assert caplog.text.count(advice) == 1
+
+
+async def test_a_name_that_gets_the_other_family_later(hosts, tmp_path, monkeypatch):
+    monkeypatch.setattr(listening, "NAME_PAUSE", 0.01)
+    hosts.hosts["me.example"] = ()
+    async with started(tmp_path, "me.example", listen="0.0.0.0") as (node, _):
+        await node.wait_leader()
+        assert "family_missing" not in codes_of(node)
+        hosts.hosts["me.example"] = ("::1",)
+        await first_event(node, FamilyMissing)
+        assert "family_missing" in codes_of(node)
+        assert (await node.status()).health == "healthy"
+
+
+@pytest.mark.parametrize("own", ["both.example", "[::ffff:127.0.0.1]"])
+async def test_one_common_family_is_enough(own, hosts, tmp_path):
+    hosts.hosts["both.example"] = ("::1", "127.0.0.1")
+    async with started(tmp_path, own, listen="0.0.0.0") as (node, port):
+        await host_name(f"{own}:{port}").addresses()
+        await node.wait_leader()
+        assert "family_missing" not in codes_of(node)
+
+
+async def test_the_notice_ends_when_a_member_connects_through_a_proxy(tmp_path):
+    class Translating(TCPTransport):
+        async def dial(self, address):
+            return await super().dial(address.replace("[::1]", "127.0.0.1"))
+
+    def opened(name, port):
+        config = trio_raft.Config(
+            node_id=name, cluster_id="c", members=members, listen=f"127.0.0.1:{port}", data_directory=tmp_path / name
+        )
+        return trio_raft.open_node(config, Machine(), transport=Translating())
+
+    with held_ports(2) as ports:
+        members = {"n1": f"[::1]:{ports[0]}", "n2": f"[::1]:{ports[1]}"}
+        async with opened("n1", ports[0]) as first:
+            assert "family_missing" in codes_of(first)
+            async with opened("n2", ports[1]) as second:
+                await first.wait_leader()
+                await second.status()
+                assert "family_missing" not in codes_of(first)
 
 
 # ------------------------------------------------------------------------------------ without certificates

@@ -8,6 +8,8 @@ wrong in three ways, and each has an event with advice:
 * one of its addresses does not exist on this machine, for example ::1 in a container without IPv6;
 * /etc/hosts gives it as 127.0.1.1, so that no other machine can connect.
 
+A wildcard in ``listen`` covers one family, IPv4 or IPv6.  A fourth event says if the node's address has only the other.
+
 House rule: a node never listens on more addresses than the settings name.  So an unknown name is tried again, and does
 not open the port on all interfaces.
 """
@@ -24,9 +26,9 @@ import trio
 from trio_raft._errors import ConfigurationError
 from trio_raft._server.core.server import Server
 from trio_raft._settings.config import split_address
-from trio_raft._settings.names import canonical_host
+from trio_raft._settings.names import canonical_host, is_wildcard
 from trio_raft._transport.names import host_name
-from trio_raft.events import AddressesMissing, OnlyLoopback, OwnNameUnknown
+from trio_raft.events import AddressesMissing, FamilyMissing, OnlyLoopback, OwnNameUnknown
 
 OWN_NAME_PATIENCE = 10.0
 """Seconds in which the node's own name must become known.  Platforms publish it a few seconds after the start."""
@@ -58,6 +60,8 @@ async def listen(server: Server) -> Sequence[trio.abc.Listener[trio.abc.Stream]]
             if (own := host_name(address)).missing:
                 events.publish_finding(AddressesMissing(address, own.bound, own.missing))
             _check_reachable(server)
+            if own.bound:
+                _check_family(server)
             return listeners
         await clock.sleep(NAME_PAUSE)
 
@@ -70,19 +74,25 @@ def _is_name_problem(address: str, error: OSError) -> bool:
 
 
 async def watch_names(server: Server) -> None:
-    """Look up the other members' host names now and then (A6).
+    """Look up the members' host names now and then (A6); this node's own only if it listens elsewhere.
 
     A follower connects to nobody, but must know where the others are when the name server fails and the leader, too.
     Returns at once if there is nothing to look up, or if the transport is not TCP.
     """
     config = server.config
     names = [host_name(address) for member, address in config.members.items() if member != config.node_id]
+    if config.listen and host_name(config.listen).bound:
+        names.append(host_name(config.own_address))
     names = [name for name in names if not name.is_number]
     pause = NAME_PAUSE
+    checked: set[int] = set()
     while names and host_name(config.listen_address).bound:
         for name in names:
             with suppress(OSError):
                 await name.addresses()
+        if (versions := _versions(host_name(config.own_address).found)) != checked:
+            checked = versions
+            _check_family(server)
         _check_reachable(server)
         all_known = all(name.found for name in names)
         await server.environment.clock.sleep(REFRESH_SECONDS if all_known else pause)
@@ -107,6 +117,27 @@ def _check_reachable(server: Server) -> None:
         server.events.publish_finding(server.only_loopback)
 
 
+def _check_family(server: Server) -> None:
+    """Warn if this node listens on no family that its own address has.  An unknown name may still get any."""
+    config = server.config
+    bound = host_name(config.listen_address).bound
+    own = host_name(config.own_address).found
+    if not own or _versions(own) & _versions(bound):
+        server.family_missing = None
+    elif server.family_missing is None:
+        advice = _any_interface(config.listen_address, ipv6=6 in _versions(own))
+        if _is_local(own[0]) and not is_wildcard(config.listen_address):
+            advice = _setting(own[0], config.listen_address)  # A wildcard would open the port to other machines.
+        server.family_missing = FamilyMissing(config.own_address, bound, advice)
+        server.events.publish_finding(server.family_missing)
+
+
+def _versions(hosts: Sequence[str]) -> set[int]:
+    """The versions of IP on which these addresses are reached.  ``::ffff:10.0.0.1`` is reached on IPv4."""
+    addresses = [ipaddress.ip_address(host) for host in hosts]
+    return {6 if isinstance(each, ipaddress.IPv6Address) and not each.ipv4_mapped else 4 for each in addresses}
+
+
 def is_loopback(address: str) -> bool:
     """Can only programs on this machine reach this ``host:port``?  A host name is not looked up."""
     host, _ = split_address("address", address)
@@ -124,9 +155,17 @@ def _is_local(host: str) -> bool:
     return address.is_loopback or address.is_unspecified
 
 
-def _any_interface(address: str, *, ipv6: bool = False) -> str:
-    """The setting that listens on all interfaces."""
-    return f'listen = "{"[::]" if ipv6 else "0.0.0.0"}:{split_address("address", address)[1]}"'
+def _any_interface(address: str, *, ipv6: bool | None = None) -> str:
+    """The setting that listens on all interfaces; by default for IPv6 only if the address is written as such."""
+    if ipv6 is None:
+        ipv6 = ":" in split_address("address", address)[0]
+    return _setting("::" if ipv6 else "0.0.0.0", address)
+
+
+def _setting(host: str, address: str) -> str:
+    """The setting that listens on this IP address, with the port of ``address``."""
+    port = split_address("address", address)[1]
+    return f'listen = "[{host}]:{port}"' if ":" in host else f'listen = "{host}:{port}"'
 
 
 # ---------------------------------------------------------------------------------------------- errors

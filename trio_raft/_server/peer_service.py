@@ -141,6 +141,8 @@ class PeerService:
             problem = f"{self._members} connections of members are open, the limit is reached"
             self._report(channel, BadInput(channel.peer, problem))
             return
+        if channel.purpose is not Purpose.JOIN:  # That may have come to another address.
+            self._server.family_missing = None
         self._members += 1
         try:
             await self._serve_channel(channel)

@@ -45,7 +45,14 @@ def _by_namespace(labels: Mapping[str, str], parts: Mapping[str, float]) -> Samp
     return [({**labels, "store_namespace": namespace}, amount) for namespace, amount in parts.items()]
 
 
+def _problems(statistics: Statistics) -> Samples:
+    """Not by member, because anybody may ask to join under any id."""
+    kinds = {(each.code, each.degrades) for each in statistics.problems}
+    return [({"code": code, "degrades": str(degrades).lower()}, 1) for code, degrades in sorted(kinds)]
+
+
 FAMILIES = (
+    Family("problem", "gauge", "1 while this server reports a problem with this code; otherwise absent", _problems),
     Family("has_leader", "gauge", "1 if this server knows a leader", _own(lambda s: s.leader is not None)),
     Family("is_leader", "gauge", "1 if this server leads", _own(lambda s: s.role == "leader")),
     Family("term", "gauge", "The current term", _own(lambda s: s.term)),

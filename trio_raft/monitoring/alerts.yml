@@ -108,6 +108,22 @@ groups:
         annotations:
           summary: '{{ $labels.member }} has diverged: its state differs at log index {{ printf "%.0f" $value }}.'
 
+      # The excluded codes have their own alerts above. The range bridges the retries of a snapshot that keeps failing.
+      - alert: TrioRaftDegraded
+        expr: max_over_time(trio_raft_problem{degrades="true", code!~"disk_full|disk_stalled|certificate_expires"}[2m])
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} reports {{ $labels.code }}. Run trio-raft status there for the remedy."
+
+      # A notice that lasts, such as disk_low, needs an operator, but not at once.
+      - alert: TrioRaftNotice
+        expr: trio_raft_problem{degrades="false"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} reports {{ $labels.code }}. Run trio-raft status there for the remedy."
+
   # Only the leader's figures count, because a follower's may be out of date. The range of 2m bridges a failover.
   - name: trio_raft_figures
     rules:

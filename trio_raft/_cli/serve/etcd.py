@@ -47,7 +47,9 @@ def prepare(
             f"DIR n1=HOST … client, and set tls as it says. Or set insecure to true: then everyone who can reach this "
             f"network can read, change and delete the data",
         )
-    url = url or _default_url(config, address, sockets[0].getsockname()[1])
+    if not url:
+        url = _default_url(config, address, sockets[0].getsockname()[1])
+        _warn_of_other_family(url, sockets)
     return partial(_serve, config, {host_of(address), *hosts}, url, sockets)
 
 
@@ -61,6 +63,18 @@ def _default_url(config: Config, address: str, port: int) -> str:
         raise ConfigurationError("etcd_url", "missing, and this member has only wildcards; say where clients reach it")
     host = host_of(known)
     return f"{'http' if config.tls is None else 'https'}://{f'[{host}]' if ':' in host else host}:{port}"
+
+
+def _warn_of_other_family(url: str, sockets: list[socket.socket]) -> None:
+    """A wildcard covers one family, and the URL has the member's own host."""
+    parts = urlsplit(url)
+    try:
+        version = ipaddress.ip_address(parts.hostname or "").version
+    except ValueError:
+        return
+    if all(ipaddress.ip_address(each.getsockname()[0]).version != version for each in sockets):
+        text = 'etcd\'s clients are sent to %s, but the gateway does not listen on IPv%d. Set etcd = "%s:%d"'
+        logger.warning(text, url, version, "[::]" if version == 6 else "0.0.0.0", parts.port)
 
 
 async def _serve(config: Config, hosts: set[str], url: str, sockets: list[socket.socket], store: Store) -> None:

@@ -92,7 +92,15 @@ from trio_raft._types.messages import (
     ServerId,
 )
 from trio_raft.abc import SaveVote, StoredSnapshot, Transport
-from trio_raft.events import ConfigurationChanged, LeaderChanged, LeaderGone, LoopBlocked, OnlyLoopback, RoleChanged
+from trio_raft.events import (
+    ConfigurationChanged,
+    FamilyMissing,
+    LeaderChanged,
+    LeaderGone,
+    LoopBlocked,
+    OnlyLoopback,
+    RoleChanged,
+)
 
 if TYPE_CHECKING:
     from trio_raft._server.machine.host import MachineHost
@@ -112,6 +120,8 @@ NO_PROCESS = (ServerId(""), "")
 class Server:
     """State, journal and wake-ups of one server."""
 
+    family_missing: FamilyMissing | None = None
+    """Set while ``listen`` lacks the family of this server's address, and no member has connected in spite of it."""
     only_loopback: OnlyLoopback | None = None
     """Set if members on other machines cannot connect to this server."""
 

@@ -14,7 +14,7 @@ from trio_raft._types.clients import ClientUsage
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.figure import Figure
 from trio_raft._types.histogram import Histogram
-from trio_raft._types.messages import ServerId
+from trio_raft._types.messages import Problem, ServerId
 
 
 @attrs.frozen
@@ -139,6 +139,8 @@ class Statistics:
     """Of ``StateMachine.status_figures``.  Empty during a restore, and while a new leader replays its log."""
     usage: tuple[ClientUsage, ...] = ()
     """The connections and watches of this node's clients, by namespace.  Empty if it serves none."""
+    problems: tuple[Problem, ...] = ()
+    """Those that this node adds to the status.  It finds them without asking another member."""
 
 
 def take_statistics(
@@ -146,6 +148,7 @@ def take_statistics(
     certificate_expires: float | None = None,
     certificate_overdue: float | None = None,
     figures: tuple[Figure, ...] = (),
+    problems: tuple[Problem, ...] = (),
 ) -> Statistics:
     """The statistics of a server at this moment."""
     state, leadership, now = server.state, server.leadership, server.environment.clock.now()
@@ -189,6 +192,7 @@ def take_statistics(
         closed=server.closed,
         certificate_overdue=certificate_overdue,
         figures=figures,
+        problems=problems,
     )
 
 
@@ -236,7 +240,8 @@ def why_no_leader(server: Server) -> str:
     if server.state.leader is not None:
         return ""
     reason = server.slow_links.explained(_why_no_leader(server))
-    return reason if server.only_loopback is None else f"{reason}. This server {server.only_loopback}"
+    unreachable = server.family_missing or server.only_loopback
+    return reason if unreachable is None else f"{reason}. This server {unreachable}"
 
 
 def _why_no_leader(server: Server) -> str:

@@ -39,6 +39,9 @@ FOLLOWERS_BYTES = 7 << 10
 
 SKEW_SECONDS = 5.0
 
+SPACE_SECONDS = 5.0
+"""The disk is measured so often, because ``Node.statistics`` cannot wait for it."""
+
 
 @attrs.define
 class Reporter:
@@ -54,6 +57,8 @@ class Reporter:
     figures: Figures | None = None
     """None if the machine reports none."""
     _began: float = attrs.field(init=False)
+    _space: disks.Space = attrs.field(init=False, factory=disks.Space)
+    """As it was last measured."""
 
     def __attrs_post_init__(self) -> None:
         self._began = self.server.environment.clock.now()
@@ -67,7 +72,21 @@ class Reporter:
         """See ``Node.statistics``."""
         overdue = min((each.overdue_at for each in self.certificates()), default=None)
         figures = self.figures.current() if self.figures else ()
-        return take_statistics(self.server, self.certificate_expires, overdue, figures)
+        problems = () if self.server.closed else tuple(self._problems(self._space))
+        return take_statistics(self.server, self.certificate_expires, overdue, figures, problems)
+
+    async def watch_space(self) -> None:
+        """Measure the disk regularly, until cancelled."""
+        while True:
+            await self._measure()
+            await self.server.environment.clock.sleep(SPACE_SECONDS)
+
+    async def _measure(self) -> disks.Space:
+        space = await disks.measure(self.server, self.measure_disk)
+        # One slow measurement must not end an alert.
+        if space.free is not None:
+            self._space = space
+        return space
 
     async def serve(self, channel: Channel) -> None:
         """Answer another member, until it has asked nothing for ``request_timeout``."""
@@ -102,14 +121,11 @@ class Reporter:
         clock = self.server.environment.clock
         trust = server.trust
         guards = server.host.guards_state
-        space = await disks.measure(server, self.measure_disk)
+        space = await self._measure()
         figures = await self.figures.fresh() if self.figures and server.trust.may.serve else ()
         followers = self._followers()
         digests = self._digests()
-        found = [*problems_of_trust(server.node_id, trust), *disks.problems(server, space), *self._membership()]
-        found += [*self._certificate(), *self._leading()]
-        found += [*self._machine(), *self._stalled_machine(), *self._slow_links(), *self._mismatches()]
-        found = [*sorted(found, key=lambda each: not each.degrades), *self._joiners()]
+        found = self._problems(space)
         reply = StatusReply(
             role=state.role.value,
             term=state.current_term,
@@ -149,6 +165,14 @@ class Reporter:
         if not _fits(reply):
             reply = attrs.evolve(reply, usage=())
         return reply if not reply.digest_parts or _fits(reply) else attrs.evolve(reply, digests={}, digest_parts={})
+
+    def _problems(self, space: disks.Space) -> list[Problem]:
+        """All that this server finds, for both the status and the metrics.  Uses neither the disk nor the network."""
+        server = self.server
+        found = [*problems_of_trust(server.node_id, server.trust), *disks.problems(server, space), *self._membership()]
+        found += [*self._listening(), *self._certificate(), *self._leading()]
+        found += [*self._machine(), *self._stalled_machine(), *self._slow_links(), *self._mismatches()]
+        return [*sorted(found, key=lambda each: not each.degrades), *self._joiners()]
 
     def _followers(self) -> list[Follower]:
         """As many as a report has room for: about 200 with short ids."""
@@ -207,6 +231,11 @@ class Reporter:
             yield self._own(
                 "cannot_return", f"it {event}", "Set address and join before the member's next start", degrades=False
             )
+
+    def _listening(self) -> Iterator[Problem]:
+        """Only a notice, because a proxy may translate between the families."""
+        if missing := self.server.family_missing:
+            yield self._own("family_missing", f"it {missing.finding}", missing.remedy, degrades=False)
 
     def _certificate(self) -> Iterator[Problem]:
         now = unix_time()
