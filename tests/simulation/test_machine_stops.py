@@ -162,7 +162,7 @@ def test_exception_of_an_expiry(commands, problem):
     failure = failure_of(Leases, [*commands, Leases.take("b", 1), Leases.leave()])
     assert re.search(problem, str(failure))
     assert numbers_in(failure)[1:] == [len(commands) + 2]
-    assert "no caller to reject" in str(failure)
+    assert "The cluster would go on, but what is due might never expire" in str(failure)
 
 
 @pytest.mark.usefixtures("one_hash_seed")
