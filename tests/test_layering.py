@@ -32,7 +32,7 @@ USE_REAL_FILES = (
     "_cli/serve/outlet.py",  # The standard streams.
     # SQLite's files are real, also in a simulation.
     *("_sqlite/database.py", "_sqlite/snapshots.py", "_sqlite/owned_file.py", "_sqlite/descriptors.py"),
-    "_sqlite/backfill.py",
+    *("_sqlite/backfill.py", "_sqlite/room.py", "_sqlite/temporary_directory.py", "_sqlite/unwritable.py"),
     *("_sqlite/full_disks.py", "_sqlite/offline.py", "_sqlite/importing.py", "_sqlite/exporting.py"),
     "testing/_faults/database_files.py",
 )

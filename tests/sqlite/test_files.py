@@ -174,7 +174,7 @@ async def test_a_snapshot_does_not_fill_the_disk(one_node, path, stored, monkeyp
     usage = shutil.disk_usage(path)._replace(free=path.stat().st_size)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
     async with one_node(Blobs(path)) as node:
-        with pytest.raises(trio_raft.SnapshotUnavailable, match="twice the size of the database"):
+        with pytest.raises(trio_raft.SnapshotUnavailable, match="one copy of the database"):
             await node.snapshot()
         await node.propose(insert(1))
 

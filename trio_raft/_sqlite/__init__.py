@@ -9,6 +9,7 @@
 * ``results.py`` and ``result_codec.py``: a result must fit its annotation.
 * ``changes.py``: the checksum of what a command writes.  ``old_triggers.py``: entries of release 0.7.0.
 * ``descriptors.py``: waits when SQLite cannot open a temporary file.
+* ``temporary_directory.py``: gives it a place for one.  ``unwritable.py`` names a path that it cannot write.
 * ``full_disks.py`` and ``outdated_indexes.py``: when "full" and "malformed" are no faults of the disk.
 * ``migrations.py``: runs the new ones, and refuses edited ones.
 * ``migration_files.py``: reads a folder of them.
@@ -26,7 +27,7 @@
 * ``caller_reads.py`` and ``kept_pin.py``: reads that a plain thread of the program makes itself.
 * ``snapshots.py`` and ``digest.py``: a pinned state as bytes, and as a hash.
 * ``operator_requests.py``, ``operator_command.py`` and ``operator_statements.py``: ``trio-raft sql``.
-* ``compaction.py``: a copy without free pages.
+* ``compaction.py``: a copy without free pages.  ``room.py``: how much of the disk a snapshot takes.
 * ``importing.py``, ``exporting.py`` and ``vacuuming.py``, with ``offline.py``: files that no node has open.
 * ``integrity.py``: tells damage from SQLite's other complaints.
 

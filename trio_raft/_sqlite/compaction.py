@@ -18,7 +18,7 @@ from trio_raft._sqlite.scripts import quoted
 
 LEAST_FREE_PAGES = 256
 LEAST_FREE_SHARE = 0.25
-"""With fewer, a snapshot is not worth a second copy."""
+"""With fewer, a snapshot is not worth compacting."""
 
 _UNLIMITED_PAGES = 2**30 - 1
 """The lowest default of ``max_page_count``."""
@@ -31,6 +31,14 @@ def is_worthwhile(db: Connection) -> bool:
     [(pages,)] = db.run("pragma page_count")
     [(free,)] = db.run("pragma freelist_count")
     return bool(free >= max(LEAST_FREE_PAGES, LEAST_FREE_SHARE * pages)) and not has_page_limit(db)
+
+
+def used_bytes(db: Connection) -> int:
+    """About the most that a compacted copy takes.  Raises sqlite3.Error."""
+    [(pages,)] = db.run("pragma page_count")
+    [(free,)] = db.run("pragma freelist_count")
+    [(page_bytes,)] = db.run("pragma page_size")
+    return int((pages - free) * page_bytes)
 
 
 def has_page_limit(db: Connection) -> bool:

@@ -31,6 +31,7 @@ from trio_raft._sqlite.refused_sql import NO_SETTINGS, NO_TRANSACTIONS
 from trio_raft._sqlite.script_text import BYTE_ORDER_MARK
 from trio_raft._sqlite.scripts import statements_in
 from trio_raft._sqlite.steps import CALL_STEPS, DATE_STEPS, ROW_STEPS, STATEMENT_STEPS, Steps
+from trio_raft._sqlite.unwritable import unwritable_path
 
 BUSY_SECONDS = 5.0
 """How long to wait for a lock that another program has."""
@@ -89,7 +90,7 @@ def host_error(error: sqlite3.Error, path: Path) -> OSError:
         failure = OSError(errno.EMFILE, f"{error}, probably because of too many open files", str(path))
     else:
         number = errno.ENOSPC if code_of(error) == sqlite3.SQLITE_FULL else errno.EIO
-        failure = OSError(number, str(error), str(path))
+        failure = unwritable_path(error, path) or OSError(number, str(error), str(path))
     failure.__cause__ = error
     return failure
 

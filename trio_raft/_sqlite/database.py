@@ -15,7 +15,7 @@ from trio_raft._calls.arguments import CONSTANTS, copy_of
 from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION
 from trio_raft._errors import ConfigurationError, MethodFailed, Rejected
 from trio_raft._server.machine.stored_data import Claim
-from trio_raft._sqlite import guards, migrations, own_tables, snapshots
+from trio_raft._sqlite import compaction, guards, migrations, own_tables, snapshots, temporary_directory
 from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.descriptors import lacks_descriptors
 from trio_raft._sqlite.digest import DatabaseDigest
@@ -58,6 +58,7 @@ class Database:
             raise ConfigurationError("", f"Python has SQLite {sqlite3.sqlite_version}. Install {needed} or later")
         self._definition = definition
         self.readers = Readers(self._connect_reader, self._require_in_place, self._least_index)
+        self._shared_readers = self.readers.sharing_a_cache(partial(self._connect_reader, options="&cache=shared"))
         self._quick_readers: QuickReaders | None = None
         self.writer = self._open_writer()
         self.connection: Connection = self.writer.db
@@ -74,8 +75,6 @@ class Database:
         """Of a write in ``next_expiry``."""
         self.switch_warnings: list[str] = []
         """For ``check_machine``.  A trial logs its own."""
-        self.note_copied: Callable[[int], object] = lambda _size: None
-        """A node's.  It gets the bytes that a snapshot copies, with the free pages."""
 
     def close(self) -> None:
         """Call this once."""
@@ -84,6 +83,7 @@ class Database:
             self._quick_readers.close()
         file = self.writer.file
         with ExitStack() as afterwards:
+            afterwards.callback(temporary_directory.withdraw, self.writer.db)
             afterwards.callback(self.writer.db.shut)
             if file is not None:
                 afterwards.callback(file.release)
@@ -107,17 +107,21 @@ class Database:
                 unless_opened.callback(db.shut)
                 if own_tables.read_label(db) is None:
                     own_tables.create_tables(db)
+                # Some builds overwrite each freed page.  To delete rows would then take as much room as they have.
+                db.run("pragma secure_delete = fast")
             db.set_up(self._definition.connection_opened)
             with reporting_faults(path):
                 db.run("pragma journal_mode = wal")
                 writer = Writer(db, _label_of(db))
+            if path != IN_MEMORY:
+                temporary_directory.provide(db, path)
             unless_opened.pop_all()
         return writer
 
-    def _connect_reader(self, kind: type[ReadConnection] = ReadConnection) -> ReadConnection:
+    def _connect_reader(self, kind: type[ReadConnection] = ReadConnection, options: str = "") -> ReadConnection:
         path = self._definition.path
         try:
-            db = kind(path, f"{path.as_uri()}?mode=ro")
+            db = kind(path, f"{path.as_uri()}?mode=ro{options}")
         except sqlite3.Error as error:
             raise host_error(error, path) from error
         try:
@@ -317,11 +321,19 @@ class Database:
         return self._quick_readers
 
     def snapshot(self) -> Iterator[bytes]:
-        pin = self._pin()
-        with reporting_faults(self._definition.path):
-            [(pages,)] = self.writer.db.run("pragma page_count")
-        self.note_copied(pages * own_tables.PAGE_BYTES)
-        return snapshots.chunks_of(pin, self._definition.connection_opened)
+        self.writer.commit()
+        file = self.writer.file
+        compacts = False
+        if file is not None:  # Without a node, the index does not tell one state from another.
+            with reporting_faults(self._definition.path):
+                file.truncate_wal()
+                compacts = snapshots.should_compact(self.writer.db)
+        return snapshots.chunks_of(self._pin(), LastingPin(self._shared_readers) if compacts else None)
+
+    def used_bytes(self) -> int:
+        """Of the pages that are not free.  For any thread.  Raises sqlite3.Error, and as ``Pin``."""
+        with Pin(self.readers) as pin:
+            return compaction.used_bytes(pin.db)
 
     def digest(self) -> DatabaseDigest:
         return DatabaseDigest(self._pin())

@@ -7,11 +7,12 @@ again in memory, and only an error that comes back there is its own.
 House rule: a full disk never becomes a rejection.
 """
 
-import os
 import shutil
+import sqlite3
 from pathlib import Path
 from typing import NamedTuple
 
+from trio_raft._sqlite import temporary_directory
 from trio_raft._sqlite.connection import Connection
 
 LEAST_FREE_BYTES = 1 << 20
@@ -26,11 +27,10 @@ _MEMORY = 2
 
 def has_room(database: Path) -> bool:
     """Beside the database, and in SQLite's temporary directory."""
-    candidates = [os.environ.get("SQLITE_TMPDIR"), os.environ.get("TMPDIR"), "/var/tmp", "/usr/tmp", "/tmp"]
-    usable = [each for each in candidates if each and os.path.isdir(each) and os.access(each, os.W_OK | os.X_OK)]
     try:
-        return all(shutil.disk_usage(each).free >= LEAST_FREE_BYTES for each in [str(database.parent), *usable[:1]])
-    except OSError:
+        directories = filter(None, [str(database.parent), temporary_directory.current()])
+        return all(shutil.disk_usage(each).free >= LEAST_FREE_BYTES for each in directories)
+    except (OSError, sqlite3.Error):
         return False
 
 

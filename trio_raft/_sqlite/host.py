@@ -7,7 +7,7 @@ The others take a snapshot, so that new code need not replay entries on the old 
 import hashlib
 import json
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -24,6 +24,7 @@ from trio_raft._log_text import with_log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.host import OwnStorage
 from trio_raft._sqlite.script_text import normalized
 from trio_raft._types.entry import LogIndex, Term, no_op_data_in
 from trio_raft._values.method_calls import OperatorCommand
@@ -63,6 +64,10 @@ class DatabaseHost(ClassHost):
     notes_changes = True
     checksum_scheme = 2
     """See ``changes.py``."""
+    room_advice = (
+        "Delete rows in batches of a few MB, because each needs its size free. Then run trio-raft backup on "
+        "each member, which takes a snapshot. To shrink the file, stop one member at a time and run trio-raft vacuum"
+    )
     _has_scripts = True
 
     def __init__(self, machine: "ReplicatedSQLite", *, has_own_digest: bool) -> None:
@@ -144,7 +149,6 @@ class DatabaseHost(ClassHost):
         if self.guards_state:
             database.writer.note_change = server.outcomes.note_change
         database.check_rejection = self._require_guard
-        database.note_copied = server.snapshots.timing.note_copied
 
     def tasks(self, propose: "Propose") -> "list[ExtraTask]":
         own = [("quick queries", self._on_loop.end_turns)] if self._on_loop.methods else []
@@ -221,6 +225,13 @@ class DatabaseHost(ClassHost):
             f"Check the disk. Stop this member, move {self._machine._raft_path} away together with its -wal and -shm, "
             f"and start it again. Keep its data directory, from which it builds the database"
         )
+
+    def own_storage(self) -> OwnStorage | None:
+        database = self._machine._raft_database
+        if database is not None:
+            with suppress(Exception):  # Also of ``connection_opened``.  Commands and queries report such faults.
+                return OwnStorage(database.writer.db.path, database.used_bytes())
+        return None
 
     def is_fault_of_storage(self, error: Exception) -> bool:
         return isinstance(error, StorageError)

@@ -8,7 +8,7 @@ from typing import BinaryIO
 
 from trio_raft._errors import ConfigurationError, RecoveryRefused, error_text
 from trio_raft._runtime.platform import fcntl, require_posix
-from trio_raft._sqlite import compaction
+from trio_raft._sqlite import compaction, temporary_directory
 from trio_raft._sqlite.connection import Connection, code_of, is_callers_mistake
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft._storage.files import ReportProgress
@@ -22,10 +22,6 @@ _STEPS = 20_000
 """Of SQLite, between two chances for Ctrl-C."""
 
 _CACHE_KIBIBYTES = 32 << 10
-
-_USED_BYTES = (
-    "select (page_count - freelist_count) * page_size from pragma_page_count, pragma_freelist_count, pragma_page_size"
-)
 
 
 @contextmanager
@@ -92,17 +88,19 @@ def connected(path: Path, connection_opened: Callable[[sqlite3.Connection], obje
             db.set_up(connection_opened)
         except Exception as error:
             raise ConfigurationError("machine", f"connection_opened has raised {error_text(error)}") from error
+        temporary_directory.provide(db, path)
         db.run(f"pragma cache_size = -{_CACHE_KIBIBYTES}")
         db.run("pragma mmap_size = 0")
         _on_progress(db, lambda: None)
         yield db
     finally:
+        temporary_directory.withdraw(db)
         db.shut()
 
 
 def compact(db: Connection, target: Path, progress: ReportProgress) -> None:
     """As ``compaction.compact``."""
-    [(total,)] = db.run(_USED_BYTES)
+    total = compaction.used_bytes(db)
     _on_progress(db, lambda: progress("compacting the database", min(target.stat().st_size, total), total))
     try:
         compaction.compact(db, target)

@@ -18,16 +18,18 @@ from typing import Any, cast
 import attrs
 
 from trio_raft._calls.versions import FIRST_FORMAT
-from trio_raft._errors import MethodFailed, RaftError, error_text
+from trio_raft._errors import MethodFailed, RaftError, StorageError, error_text
 from trio_raft._runtime.topics import applying
 from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.host import SqlNode, SqlRequest
+from trio_raft._sqlite import compaction, full_disks, room
 from trio_raft._sqlite.operator_command import WRITE
 from trio_raft._sqlite.operator_statements import Statements
+from trio_raft._sqlite.owned_file import OwnedFile
 from trio_raft._sqlite.refused_sql import NO_WRITES
 from trio_raft._sqlite.write_connection import WriteConnection
-from trio_raft._sqlite.writer import Writer
+from trio_raft._sqlite.writer import Discard, Writer
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import Committed
 
@@ -36,8 +38,7 @@ class SqlFailed(RaftError):
     """The operator's SQL has failed, and has changed nothing."""
 
 
-class _Undo(BaseException):
-    """Rolls a trial back."""
+_NO_ROOM = "the disk has no room for this write. Nothing was changed. Change fewer rows at a time, also to delete them"
 
 
 @attrs.frozen
@@ -109,7 +110,12 @@ class OperatorRequests:
         writer = self._writer()
         token = applying.set(lambda _topic: None)
         try:
-            with self._during(entry), writer.batch():
+            with (
+                cast("OwnedFile", writer.file).lending_wal(),
+                self._during(entry),
+                _refusing_if_full(writer),
+                writer.batch(),
+            ):
                 return writer.persist(partial(self._run_and_undo, writer, statements, entry, checks_keys))
         finally:
             applying.reset(token)
@@ -119,13 +125,16 @@ class OperatorRequests:
         db = writer.db
         answer = ""
         violations = 0
-        with suppress(_Undo), writer.method(entry, "command"):
+        with suppress(Discard), writer.method(entry, "command"):
             db.bound_method()
             answer = statements.write(db, None)
             if checks_keys and db.has_foreign_keys and db.may_violate_deferred_key():
                 violations = _count_violations(db)
             self._require_working_expiry(entry)
-            raise _Undo
+            raise Discard
+        # The trial has met a full disk, and then written nothing.  But a commit would, and stop all members.
+        if db.is_in_memory and not room.has_room(db.path, compaction.used_bytes(db)):
+            raise SqlFailed(_NO_ROOM)
         if violations and violations > _count_violations(db):
             raise sqlite3.IntegrityError("FOREIGN KEY constraint failed")
         return answer
@@ -137,6 +146,16 @@ class OperatorRequests:
             raise SqlFailed(
                 f"with these rows, next_expiry or expire would fail: {error_text(error)}. Nothing was changed"
             ) from None
+
+
+@contextmanager
+def _refusing_if_full(writer: Writer) -> Iterator[None]:
+    try:
+        yield
+    except StorageError:
+        if full_disks.has_room(writer.db.path):
+            raise
+        raise SqlFailed(_NO_ROOM) from None
 
 
 def _count_violations(db: WriteConnection) -> int:

@@ -231,6 +231,21 @@ class OwnedFile:
         if self._low == self._latest:
             self._run_checkpoint("truncate", wait_seconds=0)
 
+    @contextmanager
+    def lending_wal(self) -> Iterator[None]:
+        """For a block that rolls its writes back, and may fill the disk.  Afterwards, a note might find no room."""
+        if self._low != self._latest:
+            self._checkpoint(wait_seconds=0)
+        try:
+            yield
+        finally:
+            self.truncate_wal()
+
+    def truncate_wal(self) -> None:
+        """Give back the room of a large transaction now, and not at the next one.  Outside a transaction."""
+        if self._low == self._latest and self.require_in_place() > self._usual_wal_bytes:
+            self._run_checkpoint("truncate", wait_seconds=0)
+
     def _checkpoint(self, *, wait_seconds: float) -> None:
         """Outside a transaction.  Left out while the note cannot be written."""
         try:

@@ -64,7 +64,8 @@ class Readers:
         self._idle: list[ReadConnection] = []
         self._busy: set[ReadConnection] = set()
         self._is_closed = False
-        self._of_plain_threads: Readers | None = None
+        self._further: list[Readers] = []
+        """They are closed with these."""
 
     def for_plain_threads(self) -> "Readers":
         """Further connections, which are closed with these.  Ctrl-C ends their SQL with SQLITE_INTERRUPT."""
@@ -74,8 +75,13 @@ class Readers:
             db.steps.call_python_often()
             return db
 
-        self._of_plain_threads = Readers(connect, self.require_in_place, self.least_index)
-        return self._of_plain_threads
+        self._further.append(Readers(connect, self.require_in_place, self.least_index))
+        return self._further[-1]
+
+    def sharing_a_cache(self, connect: Callable[[], ReadConnection]) -> "Readers":
+        """Further connections, which are closed with these.  While one has a pin, all see its state, however old."""
+        self._further.append(Readers(connect, self.require_in_place, lambda: 0))
+        return self._further[-1]
 
     def take(self) -> ReadConnection:
         """Raises OSError, and what ``connection_opened`` raises."""
@@ -99,8 +105,8 @@ class Readers:
 
     def close(self) -> None:
         """Busy connections are interrupted, and closed when they come back."""
-        if self._of_plain_threads is not None:
-            self._of_plain_threads.close()
+        for readers in self._further:
+            readers.close()
         with self._lock:
             self._is_closed = True
             for db in list(self._busy):
@@ -136,6 +142,15 @@ class Pin:
         if self._cursor is None:
             raise RuntimeError(TOO_LATE)
         return self.db
+
+    @contextmanager
+    def sibling(self) -> Iterator[ReadConnection]:
+        """Another connection of the same readers.  Raises as ``Readers.take``."""
+        db = self._readers.take()
+        try:
+            yield db
+        finally:
+            self._readers.give_back(db)
 
     def require_current(self) -> None:
         """After reading.  Raises OSError if what was read may come from another file."""

@@ -2,9 +2,9 @@
 
 The line is ``[[NAME, format], scripts]``.  A restore replaces the row of ``_trio_raft``, except for ``time``.
 
-Both directions go through a temporary file beside the database, and SQLite's backup.  So they take little memory, and
-queries go on.  The database itself must not be read as a plain file: closing that would release SQLite's locks.
-If much of the copy is free pages, it is compacted (``compaction.py``).
+Both directions go through a temporary file beside the database.  So they take little memory, and queries go on.  The
+database itself must not be read as a plain file: closing that would release SQLite's locks.  The copy is SQLite's
+backup, or a compacted one if there are many free pages (``compaction.py``).  It shrinks as it is read (``room.py``).
 
 House rule: a damaged database gives no snapshot.  It would replace the log, and reach other members.
 """
@@ -12,22 +12,23 @@ House rule: a damaged database gives no snapshot.  It would replace the log, and
 import errno
 import json
 import logging
-import shutil
+import os
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
 from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT
 from trio_raft._log_text import with_log_text
-from trio_raft._sqlite import compaction
+from trio_raft._sqlite import compaction, room
 from trio_raft._sqlite.compaction import without_journal
 from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.integrity import DamagedDatabase, passes
 from trio_raft._sqlite.migrations import scripts_in
-from trio_raft._sqlite.own_tables import PAGE_BYTES, STORE_LABEL, TABLES, Label
+from trio_raft._sqlite.own_tables import PAGE_BYTES, READ_INDEX, STORE_LABEL, TABLES, Label
 from trio_raft._sqlite.readers import Pin
 
 NAME = "trio_raft.ReplicatedSQLite"
@@ -36,6 +37,10 @@ CHUNK_BYTES = 1 << 20
 
 COMPACTED = "snapshot-compacted"
 """A start removes the file of this purpose, so it has a name that no user gives to a copy."""
+
+_PAGES_IN_STEP = 512
+_STEPS = 20_000
+"""Of a backup, and of SQLite in a ``vacuum``, between two looks at the free space."""
 
 _PURPOSES = ("snapshot", COMPACTED, "restore")
 
@@ -46,27 +51,38 @@ class Contents(NamedTuple):
     file: Iterable[bytes]
 
 
-def chunks_of(pin: Pin, connection_opened: Callable[[sqlite3.Connection], object]) -> Iterator[bytes]:
-    """Releases the pin as early as it can.  Raises OSError, and what the hook raises."""
+def should_compact(db: Connection) -> bool:
+    """Also for a few free pages, if the disk has no room for them.  Raises OSError and sqlite3.Error."""
+    if compaction.is_worthwhile(db):
+        return True
+    return not room.has_room(db.path, _file_bytes(db)) and not compaction.has_page_limit(db)
+
+
+def chunks_of(pin: Pin, shared: Pin | None) -> Iterator[bytes]:
+    """Releases the pins as early as it can.  Raises OSError, and what ``connection_opened`` raises.
+
+    With ``shared``, the copy is compacted.  It holds the same state, and comes from ``Readers.sharing_a_cache``.
+    """
     path = pin.db.path
-    with temporary(path, "snapshot") as copy, temporary(path, COMPACTED) as compacted:
+    with ExitStack() as afterwards:
         try:
-            with pin.for_whole_file():
+            with pin.for_whole_file(), shared or nullcontext():
                 [(file_format,)] = pin.db.run("select format from _trio_raft")
                 migrations = scripts_in(pin.db)
-                _require_room(pin.db)
+                size = compaction.used_bytes(pin.db) if shared else _file_bytes(pin.db)
+                room.require_room(path, size)
                 _require_intact(pin.db)
-                has_many_free_pages = compaction.is_worthwhile(pin.db)
-                with closing(without_journal(copy)) as target:
-                    _copy(pin.db, target)
+                copy = afterwards.enter_context(temporary(path, "snapshot"))
+                if shared is None or not _try_compacting(shared, pin.applied, copy, size):
+                    _copy_all_pages(pin.db, copy)
                 pin.require_current()
         except sqlite3.Error as error:
             raise with_log_text(host_error(error, path)) from error
-        is_compacted = has_many_free_pages and _try_compacting(copy, compacted, connection_opened)
-        file = (compacted if is_compacted else copy).open("rb")
+        file = copy.open("r+b")
     with file:
         yield first_line(file_format, migrations)
-        while chunk := file.read(CHUNK_BYTES):
+        for chunk in room.drain(file, CHUNK_BYTES):
+            room.give_way(path, size)
             yield chunk
 
 
@@ -74,28 +90,35 @@ def first_line(file_format: int, migrations: list[str]) -> bytes:
     return json.dumps([[NAME, file_format], migrations]).encode() + b"\n"
 
 
-def _try_compacting(copy: Path, target: Path, connection_opened: Callable[[sqlite3.Connection], object]) -> bool:
-    """SQLite cannot compact the pinned state itself, because that is in a transaction."""
+def _try_compacting(shared: Pin, applied: int, target: Path, size: int) -> bool:
+    """SQLite runs no ``vacuum`` in a transaction.  But connections that share a cache all see the pinned state."""
+    path = shared.db.path
     try:
-        with ExitStack() as afterwards:
-            db = Connection(copy, copy.as_uri())
-            afterwards.callback(db.shut)
-            db.set_up(connection_opened)
+        with shared.sibling() as db:
+            sqlite3.Connection.set_progress_handler(db, partial(room.is_nearly_full, path, size), _STEPS)
             db.run("pragma synchronous = off")
             compaction.compact(db, target)
+        with closing(without_journal(target)) as copy:
+            # SQLite may be built without shared caches, and an earlier snapshot may still have its pin.
+            if copy.execute(READ_INDEX).fetchall() != [(applied,)]:
+                raise sqlite3.OperationalError("a compacted copy would have the state of another entry")
     except sqlite3.Error as error:
-        logging.getLogger("trio_raft").warning("%s keeps its free pages: %s", copy, error)
+        logging.getLogger("trio_raft").warning("the snapshot of %s keeps its free pages: %s", path, error)
+        os.truncate(target, 0)
         return False
     return True
 
 
-def _require_room(db: Connection) -> None:
-    """On a full disk, the next command would stop the node."""
+def _copy_all_pages(db: Connection, copy: Path) -> None:
+    size = _file_bytes(db)
+    room.require_room(db.path, size)
+    with closing(without_journal(copy)) as target:
+        _copy(db, target, after_step=partial(room.give_way, db.path, size))
+
+
+def _file_bytes(db: Connection) -> int:
     [(pages,)] = db.run("pragma page_count")
-    needed = 2 * pages * PAGE_BYTES
-    if shutil.disk_usage(db.path).free < needed:
-        problem = f"a snapshot needs {needed} free bytes, twice the size of the database"
-        raise with_log_text(OSError(errno.ENOSPC, problem, str(db.path)))
+    return int(pages) * PAGE_BYTES
 
 
 def _require_intact(db: Connection) -> None:
@@ -145,22 +168,23 @@ def empty(db: Connection, label: Label) -> None:
 def remove_leftovers(path: Path) -> None:
     """Of a crash."""
     for purpose in _PURPOSES:
-        _remove(Path(f"{path}-{purpose}"))
+        _remove(Path(f"{path.resolve()}-{purpose}"))
+        _remove(Path(f"{path}-{purpose}"))  # Release 0.7.0 put it beside a link.
 
 
-def _copy(source: sqlite3.Connection, target: sqlite3.Connection) -> None:
-    def give_up_if_locked(status: int, _remaining: int, _total: int) -> None:
-        """Python would try again for ever."""
-        if status in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+def _copy(source: sqlite3.Connection, target: sqlite3.Connection, *, after_step: Callable[[], object] = tuple) -> None:
+    def check(status: int, _remaining: int, _total: int) -> None:
+        if status in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):  # Python would try again for ever.
             raise sqlite3.OperationalError("database is locked")
+        after_step()
 
-    sqlite3.Connection.backup(source, target, progress=give_up_if_locked)
+    sqlite3.Connection.backup(source, target, pages=_PAGES_IN_STEP, progress=check)
 
 
 @contextmanager
 def temporary(path: Path, purpose: str) -> Iterator[Path]:
     """An empty file that nobody may read who may not read the database."""
-    copy = Path(f"{path}-{purpose}")
+    copy = Path(f"{path.resolve()}-{purpose}")
     _remove(copy)
     try:
         copy.touch(mode=0o600)
@@ -171,5 +195,6 @@ def temporary(path: Path, purpose: str) -> Iterator[Path]:
 
 def _remove(copy: Path) -> None:
     for suffix in ("", "-wal", "-shm", "-journal"):
-        with suppress(FileNotFoundError):
-            Path(f"{copy}{suffix}").unlink()
+        file = Path(f"{copy}{suffix}")
+        if os.path.lexists(file):  # A read-only file system refuses to remove even what is not there.
+            file.unlink(missing_ok=True)

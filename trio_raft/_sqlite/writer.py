@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, NoReturn, TypeVar, cast
 
 from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, ReplayDiffers, StorageError
-from trio_raft._sqlite import full_disks, migrations, outdated_indexes
+from trio_raft._sqlite import full_disks, migrations, outdated_indexes, unwritable
 from trio_raft._sqlite.connection import code_of, extended_code_of, host_error, is_callers_mistake
 from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
 from trio_raft._sqlite.functions import Draws
@@ -56,6 +56,10 @@ class _SeemsDamaged(StorageError):
 
 class _Undo(Exception):
     """Rolls a method back."""
+
+
+class Discard(BaseException):
+    """Rolls a method back with its transaction.  After a savepoint's rollback, a commit would still write its pages."""
 
 
 _OBSTACLES = (NoTemporaryFile, _SeemsFull, _SeemsDamaged)
@@ -394,7 +398,7 @@ class Writer:
         raise self._error_of_method(self.db.failure_for(error)) from error
 
     def _undo_after(self, error: BaseException) -> None:
-        if isinstance(error, NoTemporaryFile | _SeemsFull | _SeemsDamaged):
+        if isinstance(error, NoTemporaryFile | _SeemsFull | _SeemsDamaged | Discard):
             self._repeat_lost_commands()
         elif isinstance(error, StorageError | MemoryError):
             self._roll_back()
@@ -500,6 +504,8 @@ def storage_error(error: OSError, kind: type[StorageError] = StorageError) -> St
         advice = "Free some space there, and in the temporary directory"
     elif error.errno in DESCRIPTOR_ADVICE:
         advice = DESCRIPTOR_ADVICE[error.errno]
+    elif error.errno in (errno.EROFS, errno.EACCES):
+        advice = unwritable.ADVICE
     elif error.errno == errno.ESTALE:
         advice = "Nothing is lost. Stop what changes the file"
     else:

@@ -28,11 +28,6 @@ class SnapshotTiming:
         self.spaces_small_snapshots = False
         """Do the thresholds also grow with a snapshot below the default ``threshold_bytes``?  The host may set this.
         Other machines may rely on low thresholds, as for a short replay."""
-        self._copied_size = 0
-
-    def note_copied(self, size: int) -> None:
-        """The machine copies so many bytes for a snapshot, which may end up smaller.  Any thread may call this."""
-        self._copied_size = size
 
     def count(self, entries: int, size: int, seconds: float) -> None:
         self.entries += entries
@@ -48,7 +43,7 @@ class SnapshotTiming:
     def has_enough(self, newest_size: int) -> bool:
         """Have enough entries or bytes been applied after a snapshot of so many bytes?"""
         settings = self._settings
-        spacing = self._spacing(max(newest_size, self._copied_size))
+        spacing = self._spacing(newest_size)
         has_entries = 0 < settings.threshold_entries * spacing <= self.entries
         return has_entries or 0 < settings.threshold_bytes * spacing <= self.size
 

@@ -35,6 +35,8 @@ from trio_raft._types.messages import Problem, ServerId
 from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from trio_raft._runtime.pulse import Pulse
     from trio_raft._server.core.leadership import Leadership
     from trio_raft._server.core.machine_thread import MachineThread
@@ -79,6 +81,14 @@ def host_of(machine: StateMachine[Any, Any]) -> "MachineHost":
     return host or MachineHost(machine)
 
 
+class OwnStorage(NamedTuple):
+    """The file in which a machine keeps its state."""
+
+    path: "Path"
+    size: int
+    """Bytes that a snapshot of it takes, also on that file's disk."""
+
+
 class MachineHost:
     """Of one machine.  Its methods run on the event loop, unless they say otherwise."""
 
@@ -87,6 +97,8 @@ class MachineHost:
 
     # ------------------------------------------------------------------------------------ the start and the end
 
+    room_advice = ""
+    """How an operator makes the state smaller, when a disk is nearly full."""
     may_block_loop = False
     """May the event loop wait a moment for the machine's thread, if its calls are quick (``_runtime/threads.py``)?"""
     may_end_at_placeholder = False
@@ -313,6 +325,10 @@ class MachineHost:
     def remedy_for_damage(self) -> str:
         """Empty unless a snapshot or a digest has found the machine's own storage damaged."""
         return ""
+
+    def own_storage(self) -> OwnStorage | None:
+        """None if the machine has none, or cannot tell.  Blocks, in any thread."""
+        return None
 
     def digest_version(self) -> int:
         """Members compare their digests only if this is equal."""

@@ -130,12 +130,24 @@ class SnapshotTaker:
 
     async def run(self) -> None:
         """Take snapshots when they are due or requested, until cancelled."""
+        await self._keep_only_newest()
         pause = 0.0
         while True:
             await self._wait_until_due(pause)
             await self._attempt()
             pause = min(max(2 * pause, 1.0), LONGEST_RETRY_PAUSE) if self._snapshots.has_failed else 0.0
             await self._snapshots.io.remove_abandoned()
+
+    async def _keep_only_newest(self) -> None:
+        """If the settings say so.  That is how an operator makes room, so it must not wait for the next snapshot."""
+        snapshots = self._snapshots
+        if snapshots.settings.keep > 1 or snapshots.newest is None:
+            return
+        await snapshots.retain()
+        if snapshots.keeps_way_back:
+            while snapshots.restore_due or self._machine_is_ahead():
+                await self._server.change_lot.park()
+            snapshots.compact()
 
     async def _attempt(self) -> None:
         snapshots = self._snapshots

@@ -8,6 +8,8 @@ import attrs
 from trio_raft._errors import is_about_descriptors
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.server import Server
+from trio_raft._server.machine.host import MachineHost, OwnStorage
+from trio_raft._storage.files import OsFiles
 from trio_raft._types.messages import Problem
 
 DISK_SECONDS = 0.2
@@ -16,6 +18,9 @@ DISK_SECONDS = 0.2
 LOW_DISK_SEGMENTS = 16
 """With room for fewer log files, or for less than a copy of the data, the disk is nearly full."""
 
+GROWTH_BYTES = 64 << 20
+"""A machine's own storage may double, or grow by this much, before its next snapshot is due."""
+
 
 @attrs.frozen
 class Space:
@@ -23,29 +28,39 @@ class Space:
 
     used: int = 0
     free: int | None = None
+    storage: OwnStorage | None = None
+    storage_free: int | None = None
+    """On the volume of ``storage``."""
 
 
 async def measure(server: Server, measure_disk: Callable[[], tuple[int, int | None]] | None) -> Space:
     """Takes a moment, also while the disk hangs."""
+    space = Space()
     if measure_disk is not None:
         # In the worker whose delay does least harm, because a hung disk would keep it.
         with server.environment.clock.move_on_after(DISK_SECONDS), suppress(OSError, RuntimeError):  # No thread.
-            return Space(*await server.environment.run_blocking(Worker.CERTIFICATES, measure_disk))
-    return Space()
+            space = Space(*await server.environment.run_blocking(Worker.CERTIFICATES, measure_disk))
+            space = await server.environment.run_blocking(Worker.CERTIFICATES, _with_storage, space, server.host)
+    return space
+
+
+def _with_storage(space: Space, host: MachineHost) -> Space:
+    storage = host.own_storage()
+    if storage is None:
+        return space
+    return attrs.evolve(space, storage=storage, storage_free=OsFiles().free_bytes(storage.path))
 
 
 def problems(server: Server, space: Space) -> Iterator[Problem]:
     """Those that hold now."""
-    used, free = space.used, space.free
-    remedy = "Free space or enlarge the volume, without deleting files of the data directory"
     full = server.journal.full
     if full is not None and is_about_descriptors(full):
         remedy = "Raise its limit of open files (ulimit -n), or find out what keeps so many open"
         yield _own(server, "disk_full", "it has no free file descriptors, so it stores nothing new", remedy)
     elif full is not None:
-        yield _own(server, "disk_full", "its disk is full, so it stores nothing new", remedy)
-    elif free is not None and free < max(used, LOW_DISK_SEGMENTS * server.config.limits.segment_bytes):
-        yield _own(server, "disk_low", f"its disk has only {free >> 20} MiB free", remedy, degrades=False)
+        yield _own(server, "disk_full", "its disk is full, so it stores nothing new", _remedy_for_room(server))
+    elif lack := _lack_of_room(server, space):
+        yield _own(server, "disk_low", lack, _remedy_for_room(server), degrades=False)
     # A write that waits for room is overdue too.
     if server.journal.overdue(server.environment.clock.now()) and full is None:
         yield _own(
@@ -63,12 +78,37 @@ def problems(server: Server, space: Space) -> Iterator[Problem]:
         )
 
 
+def _lack_of_room(server: Server, space: Space) -> str:
+    """Empty if there is plenty.  It comes early, because deleting data takes room, too."""
+    for_snapshot = 0 if space.storage is None else 2 * space.storage.size + GROWTH_BYTES
+    wanted = max(space.used, LOW_DISK_SEGMENTS * server.config.limits.segment_bytes, for_snapshot)
+    if space.free is not None and space.free < wanted:
+        return f"its disk has only {space.free >> 20} MiB free{_need_of(space.storage)}"
+    if space.storage_free is not None and space.storage_free < for_snapshot:
+        return f"the disk of its database has only {space.storage_free >> 20} MiB free{_need_of(space.storage)}"
+    return ""
+
+
+def _need_of(storage: OwnStorage | None) -> str:
+    return "" if storage is None else f", and a snapshot takes {storage.size >> 20} MiB"
+
+
 def remedy_for_snapshot(server: Server) -> str:
     """For a snapshot that could not be written."""
     return (
-        "Check the free space and the permissions of the data directory, and read the member's log. Until a "
-        "snapshot succeeds, the Raft log grows"
+        "Until a snapshot succeeds, the Raft log grows. Read the member's log, and check its permissions and its free "
+        f"space. {_remedy_for_room(server)}"
     )
+
+
+def _remedy_for_room(server: Server) -> str:
+    steps = ["Free space or enlarge the volume, without deleting files of the data directory"]
+    settings = server.config.snapshots
+    if server.snapshots.supported and (settings.keep > 1 or settings.trailing_entries):
+        steps.append("Or set keep = 1 and trailing_entries = 0 in [snapshots], and restart one member at a time")
+    if server.host.room_advice:
+        steps.append(server.host.room_advice)
+    return ". ".join(steps)
 
 
 def _own(server: Server, code: str, text: str, remedy: str, *, degrades: bool = True) -> Problem:

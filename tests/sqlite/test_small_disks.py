@@ -1,0 +1,145 @@
+"""A database needs no writable place but its own, and gets out of a full volume."""
+
+import io
+import os
+import shutil
+import sqlite3
+from contextlib import closing
+
+import attrs
+import pytest
+
+import trio_raft
+from tests.sqlite.machines import Sql, plain_rows
+from trio_raft._sqlite import room, temporary_directory
+from trio_raft._storage.files import OsFiles
+
+FILL = Sql.script(
+    "create table t (data);"
+    "with n (i) as (select 1 union all select i + 1 from n limit 30) insert into t select zeroblob(100000) from n"
+)
+
+
+def leave_free(monkeypatch, size):
+    usage = shutil.disk_usage("/")._replace(free=size)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+
+
+@pytest.mark.parametrize("size", range(20))
+def test_a_drained_file_shrinks_by_what_was_read(size):
+    data = bytes(range(size))
+    file = io.BytesIO(data)
+    read = b""
+    for chunk in room.drain(file, 3):
+        read += chunk
+        assert size < 3 or len(read) + len(file.getvalue()) <= size
+    assert data == read
+
+
+async def test_deleting_rows_lets_snapshots_resume(one_node, path, monkeypatch):
+    async with one_node(Sql(path)) as node:
+        await node.propose(FILL)
+        leave_free(monkeypatch, 500_000)
+        with pytest.raises(trio_raft.SnapshotUnavailable, match="free bytes"):
+            await node.snapshot()
+        await node.propose(Sql.run("delete from t where rowid != 7"))
+        assert (await node.snapshot()).size < 200_000
+    path.unlink()
+    async with one_node(Sql(path)) as node:
+        assert await node.query(Sql.rows("select rowid from t")) == [(7,)]
+
+
+@pytest.mark.parametrize("captures", [1, 2])
+async def test_a_compacted_snapshot_has_the_state_of_its_call(one_node, path, tmp_path, captures):
+    async with one_node(machine := Sql(path)) as node:
+        await node.propose(FILL)
+        snapshots = {}
+        for rows in (5, 4)[:captures]:
+            await node.propose(Sql.run(f"delete from t where rowid > {rows}"))
+            snapshots[rows] = machine.snapshot()
+        await node.propose(Sql.run("delete from t"))
+        for rows, snapshot in reversed(snapshots.items()):
+            copy = tmp_path / f"{rows}.db"
+            copy.write_bytes(b"".join(snapshot).partition(b"\n")[2])
+            assert plain_rows(copy, "select count(*) from t") == [(rows,)]
+    assert (tmp_path / "5.db").stat().st_size < 600_000
+
+
+async def test_a_snapshot_gives_way_when_the_disk_gets_full(one_node, path, monkeypatch):
+    async with one_node(machine := Sql(path)) as node:
+        await node.propose(FILL)
+        snapshot = machine.snapshot()
+        next(snapshot)
+        leave_free(monkeypatch, 100_000)
+        with pytest.raises(OSError, match="got full"):
+            next(snapshot)
+
+
+async def test_deleting_large_values_takes_little_room(one_node, path):
+    async with one_node(Sql(path)) as node:
+        await node.propose(FILL)
+    async with one_node(Sql(path)) as node:
+        await node.propose(Sql.run("delete from t where rowid > 1"))
+        assert os.path.getsize(f"{path}-wal") < 500_000
+
+
+async def test_keeping_one_snapshot_makes_room_at_the_start(one_node, config, path, monkeypatch):
+    async with one_node(Sql(path)) as node:
+        for name in "ab":
+            await node.propose(Sql.run(f"create table {name} (n)"))
+            newest = await node.snapshot()
+    leave_free(monkeypatch, 0)
+    lean = attrs.evolve(config, snapshots=trio_raft.Snapshots(keep=1, trailing_entries=0))
+    async with trio_raft.open_node(lean, Sql(path)) as node:
+        await node.wait_leader()
+        with pytest.raises(trio_raft.SnapshotUnavailable):
+            await node.snapshot()
+        assert [newest.name] == list(map(str, config.data_directory.glob("*.snapshot")))
+        assert node.statistics().first_index > newest.position.index
+
+
+async def test_status_warns_of_the_disk_of_the_database(one_node, path, monkeypatch):
+    free = {path: 1 << 40}
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda _, at: free.get(at, 1 << 40))
+    monkeypatch.setattr("trio_raft._server.status.disks.DISK_SECONDS", 60)
+    async with one_node(Sql(path)) as node:
+        await node.propose(FILL)
+        assert "disk_low" not in [each.code for each in (await node.status()).problems]
+        free[path] = 66 << 20
+        [low] = [each for each in (await node.status()).problems if each.code == "disk_low"]
+    assert "the disk of its database has only 66 MiB free, and a snapshot takes 2 MiB" in low.text
+    assert all(step in low.remedy for step in ("keep = 1", "in batches", "trio-raft vacuum"))
+
+
+def sqlites_setting():
+    with closing(sqlite3.connect(":memory:")) as db:
+        return db.execute("pragma temp_store_directory").fetchall()
+
+
+def test_temporary_files_go_beside_an_open_database_only_for_lack_of_a_place(tmp_path, monkeypatch):
+    def opened(name):
+        machine = Sql(tmp_path / name / "app.db")
+        machine.run("select 1")
+        return machine
+
+    opened("usual").node_closed()
+    assert sqlites_setting() == []
+    monkeypatch.setattr(temporary_directory, "_directories", {})
+    monkeypatch.setattr(temporary_directory, "_is_writable", lambda: bool(sqlites_setting()))
+    first, second = opened("it's first"), opened("second")
+    assert sqlites_setting() == [(str(tmp_path / "it's first"),)]
+    first.node_closed()
+    assert sqlites_setting() == [(str(tmp_path / "second"),)]
+    second.node_closed()
+    assert sqlites_setting() == []
+
+
+@pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
+async def test_a_directory_that_cannot_be_written_is_named(one_node, tmp_path):
+    path = tmp_path / "mounted" / "app.db"
+    path.parent.mkdir()
+    path.touch()
+    path.parent.chmod(0o500)
+    with pytest.raises(trio_raft.StorageError, match="mounted cannot be written: Permission denied"):
+        async with one_node(Sql(path)):
+            pass

@@ -1,0 +1,70 @@
+"""A snapshot shares its disk with the commands, and a command that finds it full stops the node.
+
+So a snapshot takes room for one copy of the rows, and gives way when the disk gets full all the same.
+"""
+
+import errno
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+from trio_raft._log_text import with_log_text
+
+SPARE_BYTES = 8 << 20
+"""Are left to the commands: twice their usual write-ahead log.  A smaller database leaves its own size."""
+
+
+def has_room(database: Path, size: int) -> bool:
+    """For a copy of so many bytes.  Raises OSError."""
+    return shutil.disk_usage(database).free >= _needed(size)
+
+
+def require_room(database: Path, size: int) -> None:
+    """Raises OSError."""
+    if not has_room(database, size):
+        problem = f"a snapshot needs {_needed(size)} free bytes, for one copy of the database"
+        raise with_log_text(OSError(errno.ENOSPC, problem, str(database)))
+
+
+def is_nearly_full(database: Path, size: int) -> bool:
+    """While a copy of so many bytes is made.  Raises OSError."""
+    return shutil.disk_usage(database).free < min(size, SPARE_BYTES) // 2
+
+
+def give_way(database: Path, size: int) -> None:
+    """Raises OSError if ``is_nearly_full``."""
+    if is_nearly_full(database, size):
+        problem = "the disk got full during the snapshot, which has left its room to the commands"
+        raise with_log_text(OSError(errno.ENOSPC, problem, str(database)))
+
+
+def _needed(size: int) -> int:
+    return size + min(size, SPARE_BYTES)
+
+
+def drain(file: BinaryIO, chunk_bytes: int) -> Iterator[bytes]:
+    """Read a temporary file in order, and shrink it by each chunk.  Raises OSError.
+
+    A file shrinks only at its end.  So the last chunk moves into the place of the one that was read.  From the middle
+    on, the next chunk is therefore the last one.
+    """
+
+    def read(place: int) -> bytes:
+        file.seek(place * chunk_bytes)
+        return file.read(chunk_bytes)
+
+    count = file.seek(0, os.SEEK_END) // chunk_bytes
+    rest = read(count)
+    for first in range(count):
+        last = count - 1 - first
+        chunk = read(min(first, last))
+        if first < last:
+            moved = read(last)
+            file.seek(first * chunk_bytes)
+            file.write(moved)
+        file.truncate(last * chunk_bytes)
+        yield chunk
+    if rest:
+        yield rest

@@ -1,0 +1,74 @@
+"""SQLite needs a directory for the files of savepoints, sorts and new indexes.  A container may have none.
+
+So if SQLite cannot write such a file, we point it beside a database.  It has one such setting for the whole process.
+
+House rule: a directory that works stays in use, whoever has chosen it.
+"""
+
+import os
+import sqlite3
+import threading
+from contextlib import closing, suppress
+from pathlib import Path
+from weakref import WeakKeyDictionary
+
+_lock = threading.Lock()
+
+_directories: WeakKeyDictionary[sqlite3.Connection, str] = WeakKeyDictionary()
+"""Of the open databases."""
+
+_chosen: set[str] = set()
+"""What we have pointed SQLite to, if anything."""
+
+
+def provide(db: sqlite3.Connection, path: Path) -> None:
+    """For the first connection to a file.  If no place can be written, the statement that needs one says so."""
+    directory = str(path.resolve().parent)
+    with _lock, suppress(sqlite3.Error, UnicodeError):
+        _directories[db] = directory
+        if not _is_writable():
+            _point_to(directory)
+
+
+def withdraw(db: sqlite3.Connection) -> None:
+    """The directory of a closed database may be removed, so that of another one takes over.  Idempotent."""
+    with _lock, suppress(sqlite3.Error, UnicodeError):
+        directory = _directories.pop(db, None)
+        if directory in _chosen and directory == _setting():
+            _point_to(next(filter(_is_usable, _directories.values()), ""))
+
+
+def current() -> str | None:
+    """The one that SQLite would take.  Raises sqlite3.Error."""
+    named = [_setting(), os.environ.get("SQLITE_TMPDIR", ""), os.environ.get("TMPDIR", "")]
+    return next(filter(_is_usable, [*named, "/var/tmp", "/usr/tmp", "/tmp", "."]), None)
+
+
+def _is_usable(directory: str) -> bool:
+    return os.path.isdir(directory) and os.access(directory, os.W_OK | os.X_OK)
+
+
+def _is_writable() -> bool:
+    """Only a trial tells: SQLite may have read the environment earlier, and a sandbox may forbid what modes allow."""
+    try:
+        with closing(sqlite3.Connection("", isolation_level=None)) as trial:
+            trial.execute("pragma cache_size = 1")
+            trial.execute("create table larger_than_the_cache as select zeroblob(100000)")
+    except sqlite3.OperationalError:
+        return False
+    return True
+
+
+def _setting() -> str:
+    with closing(sqlite3.Connection(":memory:")) as db:
+        rows = db.execute("pragma temp_store_directory").fetchall()
+    return str(rows[0][0]) if rows else ""
+
+
+def _point_to(directory: str) -> None:
+    """The empty text lets SQLite choose again."""
+    literal = directory.replace("'", "''")
+    with closing(sqlite3.Connection(":memory:")) as db:
+        db.execute(f"pragma temp_store_directory = '{literal}'")
+    _chosen.clear()
+    _chosen.add(directory)
