@@ -24,8 +24,9 @@ from trio_raft._log_text import with_log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.host import OwnStorage
+from trio_raft._server.machine.host import StorageUse
 from trio_raft._sqlite.script_text import normalized
+from trio_raft._storage.files import OsFiles
 from trio_raft._types.entry import LogIndex, Term, no_op_data_in
 from trio_raft._values.method_calls import OperatorCommand
 from trio_raft.abc import Committed
@@ -226,11 +227,11 @@ class DatabaseHost(ClassHost):
             f"and start it again. Keep its data directory, from which it builds the database"
         )
 
-    def own_storage(self) -> OwnStorage | None:
+    def own_storage(self) -> StorageUse | None:
         database = self._machine._raft_database
         if database is not None:
             with suppress(Exception):  # Also of ``connection_opened``.  Commands and queries report such faults.
-                return OwnStorage(database.writer.db.path, database.used_bytes())
+                return StorageUse(database.used_bytes(), OsFiles().free_bytes(database.writer.db.path))
         return None
 
     def is_fault_of_storage(self, error: Exception) -> bool:

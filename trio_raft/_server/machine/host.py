@@ -35,8 +35,6 @@ from trio_raft._types.messages import Problem, ServerId
 from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from trio_raft._runtime.pulse import Pulse
     from trio_raft._server.core.leadership import Leadership
     from trio_raft._server.core.machine_thread import MachineThread
@@ -81,12 +79,13 @@ def host_of(machine: StateMachine[Any, Any]) -> "MachineHost":
     return host or MachineHost(machine)
 
 
-class OwnStorage(NamedTuple):
-    """The file in which a machine keeps its state."""
+class StorageUse(NamedTuple):
+    """The room that a machine with its own storage needs, and has."""
 
-    path: "Path"
     size: int
     """Bytes that a snapshot of it takes, also on that file's disk."""
+    free: int | None
+    """Bytes on that disk; None if it does not tell."""
 
 
 class MachineHost:
@@ -326,7 +325,7 @@ class MachineHost:
         """Empty unless a snapshot or a digest has found the machine's own storage damaged."""
         return ""
 
-    def own_storage(self) -> OwnStorage | None:
+    def own_storage(self) -> StorageUse | None:
         """None if the machine has none, or cannot tell.  Blocks, in any thread."""
         return None
 

@@ -8,8 +8,7 @@ import attrs
 from trio_raft._errors import is_about_descriptors
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.server import Server
-from trio_raft._server.machine.host import MachineHost, OwnStorage
-from trio_raft._storage.files import OsFiles
+from trio_raft._server.machine.host import StorageUse
 from trio_raft._types.messages import Problem
 
 DISK_SECONDS = 0.2
@@ -28,9 +27,7 @@ class Space:
 
     used: int = 0
     free: int | None = None
-    storage: OwnStorage | None = None
-    storage_free: int | None = None
-    """On the volume of ``storage``."""
+    storage: StorageUse | None = None
 
 
 async def measure(server: Server, measure_disk: Callable[[], tuple[int, int | None]] | None) -> Space:
@@ -40,15 +37,9 @@ async def measure(server: Server, measure_disk: Callable[[], tuple[int, int | No
         # In the worker whose delay does least harm, because a hung disk would keep it.
         with server.environment.clock.move_on_after(DISK_SECONDS), suppress(OSError, RuntimeError):  # No thread.
             space = Space(*await server.environment.run_blocking(Worker.CERTIFICATES, measure_disk))
-            space = await server.environment.run_blocking(Worker.CERTIFICATES, _with_storage, space, server.host)
+            storage = await server.environment.run_blocking(Worker.CERTIFICATES, server.host.own_storage)
+            space = attrs.evolve(space, storage=storage)
     return space
-
-
-def _with_storage(space: Space, host: MachineHost) -> Space:
-    storage = host.own_storage()
-    if storage is None:
-        return space
-    return attrs.evolve(space, storage=storage, storage_free=OsFiles().free_bytes(storage.path))
 
 
 def problems(server: Server, space: Space) -> Iterator[Problem]:
@@ -84,12 +75,12 @@ def _lack_of_room(server: Server, space: Space) -> str:
     wanted = max(space.used, LOW_DISK_SEGMENTS * server.config.limits.segment_bytes, for_snapshot)
     if space.free is not None and space.free < wanted:
         return f"its disk has only {space.free >> 20} MiB free{_need_of(space.storage)}"
-    if space.storage_free is not None and space.storage_free < for_snapshot:
-        return f"the disk of its database has only {space.storage_free >> 20} MiB free{_need_of(space.storage)}"
+    if space.storage is not None and space.storage.free is not None and space.storage.free < for_snapshot:
+        return f"the disk of its database has only {space.storage.free >> 20} MiB free{_need_of(space.storage)}"
     return ""
 
 
-def _need_of(storage: OwnStorage | None) -> str:
+def _need_of(storage: StorageUse | None) -> str:
     return "" if storage is None else f", and a snapshot takes {storage.size >> 20} MiB"
 
 
