@@ -23,6 +23,7 @@ from tests.support.scenario import running_scenario
 from trio_raft._calls.machine_types import MOST_CLIENT_CALLS
 from trio_raft._runtime.environment import QUERIES_AT_ONCE, Worker
 from trio_raft._types.entry import no_op_data_in
+from trio_raft.monitoring._readiness import readiness
 
 PATIENCE = 60
 """Seconds after which a test that hangs fails."""
@@ -287,7 +288,10 @@ async def test_queries_are_bounded(kind, config, words, gate):
 @pytest.mark.slow
 async def test_status_names_slow_reads_while_they_have_every_place(kind, config, words, gate, monkeypatch):
     async def stalls():
-        return [each.text for each in (await node.status()).problems if each.code == "machine_stalled"]
+        status = await node.status()
+        assert status.health == "healthy"
+        assert await readiness(node, status) == (True, "it has caught up")
+        return [each.text for each in status.problems if each.code == "reads_slow"]
 
     async with opened(kind, config, words) as (node, caller, nursery):
         now = 0.0

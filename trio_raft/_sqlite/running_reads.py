@@ -53,7 +53,7 @@ class RunningReads:
             self._reads[thread] = began, question
 
     def problems(self) -> Iterator[Problem]:
-        """One, while slow reads have all places."""
+        """One, while slow reads have all places.  Only a notice, because commands go on and the reads may be right."""
         now = self._stopwatch()
         slow = [(began, subject) for began, subject in self._reads.copy().values() if now - began >= self._patience]
         if len(slow) < QUERIES_AT_ONCE:
@@ -62,7 +62,7 @@ class RunningReads:
         counts = Counter(_name_of(subject) for _, subject in slow)
         names = ", ".join(f"{name} ({count})" for name, count in counts.most_common())
         text = f"further reads must wait, because {len(slow)} reads have occupied every place for {seconds:.0f} s"
-        yield Problem("machine_stalled", self._member, f"{text}: {names}", _REMEDY)
+        yield Problem("reads_slow", self._member, f"{text}: {names}", _REMEDY, degrades=False)
 
 
 def _name_of(subject: object) -> str:
