@@ -4,10 +4,14 @@ import io
 import os
 import shutil
 import sqlite3
+import threading
 from contextlib import closing
+from pathlib import Path
 
 import attrs
 import pytest
+import trio
+import trio.testing
 
 import trio_raft
 from tests.sqlite.machines import Sql, plain_rows
@@ -143,3 +147,55 @@ async def test_a_directory_that_cannot_be_written_is_named(one_node, tmp_path):
     with pytest.raises(trio_raft.StorageError, match="mounted cannot be written: Permission denied"):
         async with one_node(Sql(path)):
             pass
+
+
+class NewestIsDamaged(trio_raft.MemorySnapshotStore):
+    """Its ``retain`` does what the interface says, and no more."""
+
+    older = None
+
+    def open(self, identity):
+        found = super().open(identity)
+        if self.older is None:
+            return found
+        damage = trio_raft.SnapshotCorrupt(Path(found.newest.name), offset=0, problem="its checksum is wrong")
+        return trio_raft.abc.SnapshotsFound(self.older, (damage,))
+
+
+async def test_keeping_one_snapshot_spares_the_only_undamaged_one(config, path):
+    snapshots = NewestIsDamaged()
+    stores = {"log_store": trio_raft.MemoryLogStore(), "snapshot_store": snapshots}
+    async with trio_raft.open_node(config, Sql(path), **stores) as node:
+        await node.propose(Sql.run("create table a (n)"))
+        older = await node.snapshot()
+        await node.propose(Sql.run("insert into a values (1)"))
+        await node.snapshot()
+    snapshots.older = older
+    lean = attrs.evolve(config, snapshots=trio_raft.Snapshots(keep=1))
+    async with trio_raft.open_node(lean, Sql(path), **stores) as node:
+        assert await node.query(Sql.rows("select n from a")) == [(1,)]
+        snapshots.read(older).close()
+
+
+async def test_closing_waits_for_the_connection_that_measures_the_database(one_node, path, monkeypatch):
+    monkeypatch.setattr("trio_raft._server.status.disks.DISK_SECONDS", 60)
+    measures = threading.Event()
+    may_go_on = threading.Event()
+
+    def measure_slowly(_db):
+        measures.set()
+        may_go_on.wait(10)
+        return 0
+
+    monkeypatch.setattr("trio_raft._sqlite.compaction.used_bytes", measure_slowly)
+
+    async def go_on_when_idle():
+        await trio.testing.wait_all_tasks_blocked(cushion=0.1)
+        may_go_on.set()
+
+    async with trio.open_nursery() as nursery:
+        async with one_node(Sql(path)):
+            assert await trio.to_thread.run_sync(measures.wait, 10)
+            nursery.start_soon(go_on_when_idle)
+        assert may_go_on.is_set()
+        assert not os.path.exists(f"{path}-wal")

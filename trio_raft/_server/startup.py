@@ -123,6 +123,7 @@ async def recover(
             restore_index=found.newest.position.index if found.newest is not None else LogIndex(0),
             supported=machine.snapshots,
             restores_only=host.restores_only and stores.keeps_snapshots,
+            found_damage=bool(found.damaged),
             journal=journal,
             events=events,
         ),

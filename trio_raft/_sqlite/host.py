@@ -55,7 +55,8 @@ class DatabaseHost(ClassHost):
 
     may_block_loop = True
     may_end_at_placeholder = True
-    workers = (Worker.QUERY,)
+    workers = (Worker.QUERY, Worker.CERTIFICATES)
+    """Both hold connections; the second runs ``own_storage``."""
     gather_seconds = 0.02
     """A transaction costs more than a command."""
     needs_snapshot_after_switch = False

@@ -111,6 +111,8 @@ class ServerSnapshots:
     """Does the state machine define ``snapshot`` and ``restore``?"""
     restores_only: bool = attrs.field(default=False, kw_only=True)
     """Does it take no snapshots, but restore those that exist?"""
+    found_damage: bool = attrs.field(default=False, kw_only=True)
+    """Has the start ignored damaged snapshots that are newer than the one it has taken?"""
     _journal: Journal = attrs.field(alias="journal")
     _events: EventHub = attrs.field(alias="events")
 

@@ -143,6 +143,8 @@ class SnapshotTaker:
         snapshots = self._snapshots
         if snapshots.settings.keep > 1 or snapshots.newest is None:
             return
+        if snapshots.found_damage:  # A store may keep the damaged one, and remove the one in use.
+            return
         await snapshots.retain()
         if snapshots.keeps_way_back:
             while snapshots.restore_due or self._machine_is_ahead():
