@@ -8,15 +8,18 @@ from tests.support.manual import section
 
 ROOT = Path(__file__).parent.parent
 
+PLACES_OF_CODES = {"Problem": 0, "self._own": 0, "_own": 1}
+"""Which argument of each call is the code."""
+
 
 def problems_in_the_code():
     """Each (code, effect)."""
-    packages = ("_server/status", "_server/trust", "store/_host")
+    packages = ("_server/status", "_server/trust", "_classes", "_sqlite", "store/_host")
     for path in [path for package in packages for path in ROOT.glob(f"trio_raft/{package}/*.py")]:
         for call in ast.walk(ast.parse(path.read_bytes())):
-            makes = isinstance(call, ast.Call) and ast.unparse(call.func) in ("Problem", "self._own")
-            if makes and isinstance(call.args[0], ast.Constant):
-                yield call.args[0].value, "notice" if "degrades=False" in ast.unparse(call) else "degrades"
+            place = PLACES_OF_CODES.get(ast.unparse(call.func)) if isinstance(call, ast.Call) else None
+            if place is not None and isinstance(code := call.args[place], ast.Constant):
+                yield code.value, "notice" if "degrades=False" in ast.unparse(call) else "degrades"
 
 
 def test_page_has_each_problem():
