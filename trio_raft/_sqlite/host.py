@@ -26,7 +26,6 @@ from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import StorageUse
 from trio_raft._sqlite.script_text import normalized
-from trio_raft._storage.files import OsFiles
 from trio_raft._types.entry import LogIndex, Term, no_op_data_in
 from trio_raft._values.method_calls import OperatorCommand
 from trio_raft.abc import Committed
@@ -229,6 +228,8 @@ class DatabaseHost(ClassHost):
         )
 
     def own_storage(self) -> StorageUse | None:
+        from trio_raft._storage.files import OsFiles
+
         database = self._machine._raft_database
         if database is not None:
             with suppress(Exception):  # Also of ``connection_opened``.  Commands and queries report such faults.
