@@ -136,13 +136,18 @@ async def recover(
     server.versions = opened.versions
     server.rejected = opened.rejected
     host.attach(server)
+    await _resume(server, opened, codec, newest_time)
+    environment.observe(server)
+    return server
+
+
+async def _resume(server: Server, opened: Opened, codec: CommandCodec[Any], newest_time: LogTime) -> None:
+    """Let a new server go on where its stores have left off."""
     server.log_clock.note_entry(newest_time)
     await continue_interval(server)
     _begin_restored_cluster(server, codec, newest_time)
-    _recover_upgrade(server, recovered, found.newest)
+    _recover_upgrade(server, opened.log, opened.snapshots.newest)
     await _recover_standing(server)
-    environment.observe(server)
-    return server
 
 
 async def _show_to_host(host: MachineHost, stored: StoredData) -> None:
