@@ -68,6 +68,7 @@ class RunningReads:
 def _name_of(subject: object) -> str:
     if isinstance(subject, Asking):
         subject = subject.question
-    if isinstance(subject, Query):
-        return subject.__class__.__qualname__
+    kind = type(subject)
+    if issubclass(kind, Query):
+        return kind.__qualname__
     return name_of_reader(subject) or "trio-raft sql or another read"
