@@ -138,6 +138,27 @@ def test_temporary_files_go_beside_an_open_database_only_for_lack_of_a_place(tmp
     assert sqlites_setting() == []
 
 
+@pytest.mark.parametrize("step", ["_is_writable", "_is_usable"])
+def test_a_finalizer_may_close_a_database_while_another_one_opens_or_closes(tmp_path, monkeypatch, step):
+    """``check_machine`` leaves that to the garbage collector, which may run at any allocation."""
+    monkeypatch.setattr(temporary_directory, "_directories", {})
+    monkeypatch.setattr(temporary_directory, "_is_writable", lambda: bool(sqlites_setting()))
+    first, garbage, last = (Sql(tmp_path / name / "app.db") for name in ("first", "garbage", "last"))
+    first.run("select 1")
+    garbage.run("select 1")
+    original = getattr(temporary_directory, step)
+
+    def collect_and_call(*arguments):
+        garbage.node_closed()
+        return original(*arguments) and str(tmp_path / "garbage") not in arguments
+
+    monkeypatch.setattr(temporary_directory, step, collect_and_call)
+    last.run("select 1")
+    first.node_closed()
+    assert sqlites_setting() == [(str(tmp_path / "last"),)]
+    last.node_closed()
+
+
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
 async def test_a_directory_that_cannot_be_written_is_named(one_node, tmp_path):
     path = tmp_path / "mounted" / "app.db"

@@ -12,10 +12,11 @@ from contextlib import closing, suppress
 from pathlib import Path
 from weakref import WeakKeyDictionary
 
-_lock = threading.Lock()
+_lock = threading.RLock()
+"""The garbage collector may close a database while this thread has the lock."""
 
 _directories: WeakKeyDictionary[sqlite3.Connection, str] = WeakKeyDictionary()
-"""Of the open databases."""
+"""Empty for a closed database.  Its entry stays, because the garbage collector may close one during a loop."""
 
 _chosen: set[str] = set()
 """What we have pointed SQLite to, if anything."""
@@ -33,7 +34,10 @@ def provide(db: sqlite3.Connection, path: Path) -> None:
 def withdraw(db: sqlite3.Connection) -> None:
     """The directory of a closed database may be removed, so that of another one takes over.  Idempotent."""
     with _lock, suppress(sqlite3.Error, UnicodeError):
-        directory = _directories.pop(db, None)
+        directory = _directories.get(db)
+        if not directory:
+            return
+        _directories[db] = ""
         if directory in _chosen and directory == _setting():
             _point_to(next(filter(_is_usable, _directories.values()), ""))
 
