@@ -8,6 +8,7 @@ import trio
 import trio_raft
 from trio_raft._runtime.environment import Worker
 from trio_raft._sqlite.own_tables import STORE_INDEX_AND_TIME
+from trio_raft.testing import ClusterSettings
 from trio_raft.testing._faults.interception import intercepted
 
 pytestmark = pytest.mark.slow
@@ -151,8 +152,11 @@ async def test_a_restore_that_fails_when_it_has_replaced_the_rows(raft_cluster):
 
 async def test_a_wal_that_has_outlived_its_file(raft_cluster):
     """As in Turso's pull request 8103: its pages must not get into a new file."""
-    async with raft_cluster(Numbers, size=1) as cluster:
-        await add(cluster, range(12))
+    on_demand = trio_raft.Snapshots(threshold_entries=0, threshold_bytes=0, interval=0)  # Each may empty the WAL.
+    async with raft_cluster(Numbers, ClusterSettings(size=1, snapshots=on_demand)) as cluster:
+        await add(cluster, range(6))
+        await cluster.nodes["n1"].snapshot()
+        await add(cluster, range(6, 12))
         await cluster.kill("n1")
         path = cluster.members["n1"].storage.value
         assert Path(f"{path}-wal").stat().st_size > 0
