@@ -10,6 +10,7 @@ Every third seed also runs the takeovers of ``tests.simulation.takeovers``.  A d
 import re
 import sys
 from collections import Counter
+from contextlib import suppress
 
 import attrs
 import trio
@@ -20,9 +21,10 @@ from tests.simulation import takeovers
 from tests.sqlite.bank import ACCOUNTS, CLOSED, FIRST_BALANCE, MANY_ROWS, TOTAL, Bank, NewBank, draw_transfer
 from tests.sqlite.mutants import STORAGE_MUTANTS
 from tests.store.simulated import main
-from trio_raft import MethodFailed, RaftError
-from trio_raft.testing import Trace, run
+from trio_raft import MethodFailed, RaftError, StorageError
+from trio_raft.testing import Trace, run, running_cluster
 from trio_raft.testing._faults.fault_plan import OF_STORAGE
+from trio_raft.testing._faults.interception import intercepted
 from trio_raft.testing._final_check import required_members
 from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._world.determinism import divide
@@ -245,6 +247,35 @@ def run_seed(seed, inline_writes=None, has_readers=True):
 def only_with(*faults, has_readers=False):
     """A run for a mutant that needs a rare situation, or few faults."""
     return lambda seed: run(simulate, seed, faults, False, has_readers, seed=seed)
+
+
+async def lose_a_transaction(seed):
+    """No error reports it.  Random errors seldom do that, because nearly each of them stops the node."""
+    members = Members()
+    async with running_cluster(Bank, size=1, seed=seed, trace=members) as cluster:
+        members.watch(cluster)
+        cluster.expect_failure("n1", StorageError)
+        node = await cluster.wait_leader()
+        await node.propose(Bank.transfer(1, 0, 1, 10))
+
+        def run_and_roll_back(run, sql, *parameters):
+            rows = run(sql, *parameters)
+            if sql.startswith("release"):
+                run("rollback")
+            return rows
+
+        with suppress(RaftError):
+            with intercepted(node.machine.db, "run", run_and_roll_back):
+                await node.propose(Bank.transfer(2, 0, 1, 10))
+            await node.propose(Bank.transfer(3, 0, 1, 10))
+        await cluster.until(lambda: cluster.failures, "the node stops")
+        await cluster.start("n1")
+        return await (await cluster.wait_leader()).query(Bank.receipts())
+
+
+def with_lost_transaction(seed):
+    """Returns the receipts in the end."""
+    return run(lose_a_transaction, seed, seed=seed)
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ import pytest
 
 from tests.replicated.readers import MISSED_RECEIPTS
 from tests.simulation import takeovers
-from tests.sqlite.faults import only_with, run_seed
+from tests.sqlite.faults import only_with, run_seed, with_lost_transaction
 from tests.sqlite.mutants import STORAGE_MUTANTS
 from tests.support.extent import seeds
 from trio_raft._sqlite import writer
@@ -25,7 +25,7 @@ LOST_TABLES = "(?s)A command has the same result on every member.*no such table"
 
 CATCHING_SEEDS = {
     "index-outside-savepoint": (without_readers, 24, OTHER_INDEX),
-    "lost-transaction-unnoticed": (only_with("host error"), 6, "Your invariant each_transfer_once"),
+    "lost-transaction-unnoticed": (with_lost_transaction, 0, "Your invariant each_transfer_once"),
     "index-before-lock": (takeovers.run_seed, 6, APPLIED_AGAIN),
     "snapshots-before-lock": (takeovers.run_seed, 9, r"opening of \S+\.snapshot failed: No such file"),
     "abandoned-call-unlocked": (takeovers.run_seed, 3, APPLIED_AGAIN),
@@ -51,6 +51,10 @@ FURTHER_SEEDS = 40
 @pytest.mark.parametrize("seed", seeds(1, 3))
 def test_a_bank_keeps_its_total_and_each_transfer_once(seed):
     assert run_seed(seed)["acknowledged"] > 0
+
+
+def test_a_lost_transaction_stops_the_node_and_is_applied_again():
+    assert with_lost_transaction(0) == [1, 2]
 
 
 def test_each_mutant_has_a_seed():
