@@ -26,6 +26,9 @@ from trio_raft.testing import run
 POISON = 13
 """Nights."""
 
+MOST_POISON = 10
+"""Times that it is sent in a run."""
+
 _SPOIL = f"\n        if nights == {POISON}:\n            raise MemoryError"
 _IN_CLASS = "self.bookings[number] = Booking(70 * nights)"
 _IN_DATABASE = "(number, 70 * nights, None))"
@@ -92,7 +95,11 @@ class PoisonRun(HotelRun):
         return self.counts
 
     async def send_poison(self):
-        for _ in range(self.random.randint(1, 3)):
+        """Faults may keep it from the log.  So this goes on until a member has a mark."""
+        least = self.random.randint(1, 3)
+        for sent in range(MOST_POISON):
+            if sent >= least and self.marked:
+                return
             await trio.sleep(self.random.uniform(0.8, 2))
             await self.wait_for_service()
             await self.poison_perhaps_without_a_member()
