@@ -308,6 +308,29 @@ def test_full_disk_does_not_keep_a_log_from_opening(directory: Path) -> None:
     recover(Disk(0), directory=directory, segment_bytes=SEGMENT_BYTES)
 
 
+def test_a_start_on_a_cramped_disk_frees_prepared_space(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A database needs it to delete rows.  The log still grows, and gets its reserve back once there is room."""
+    monkeypatch.setattr("trio_raft._storage.log_segments._fill", real_fill)
+    size = 2 << 20
+
+    def segments() -> float:
+        keep_up(store)
+        return sum(path.stat().st_size for path in directory.glob("*.segment")) / size
+
+    disk = Disk(3 * size)
+    with contextlib.closing(open_store(disk, directory=directory, segment_bytes=size)) as store:
+        assert segments() == 3
+    disk.free = 3 * size - 1
+    with contextlib.closing(open_store(disk, directory=directory, segment_bytes=size)) as store:
+        assert segments() == 1.5
+        for index in (1, 2):
+            save(store, commands(index, index, term=1, data=bytes(size // 2)))
+        assert segments() == 2.5
+        disk.free = 3 * size
+        save(store, commands(3, 3, term=1, data=bytes(size // 2)))
+        assert segments() == 5
+
+
 @pytest.mark.parametrize("operation", ["make_directory", "create", "write"])
 def test_disk_that_fills_up_at_the_start(operation: str, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A start on a full disk reports the space that a new log needs, whichever step fails."""

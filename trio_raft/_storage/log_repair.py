@@ -94,8 +94,7 @@ def begin(
     ``needed`` is the size of this segment and of those that are prepared next.  With less free space the node would
     start, and then never be able to lead.  Raises StorageFull, after which nothing is left behind, and StorageError.
     """
-    free = _free_bytes(files, directory)
-    if free is not None and free < needed:
+    if lacks_room(files, directory, needed=needed):
         raise StorageFull(directory, needed, starting=True)
     number, length = header.segment_number, header.segment_bytes
     path = segment_path(directory, number)
@@ -116,8 +115,9 @@ def begin(
     return segment, len(batch)
 
 
-def _free_bytes(files: Files, directory: Path) -> int | None:
-    """None if the file system does not tell; then a write finds out."""
+def lacks_room(files: Files, directory: Path, *, needed: int) -> bool:
+    """False if the file system does not tell; then a write finds out."""
     with contextlib.suppress(OSError):
-        return files.free_bytes(directory)
-    return None
+        free = files.free_bytes(directory)
+        return free is not None and free < needed
+    return False

@@ -13,6 +13,10 @@ prepared segment first, and then the batch.  If no segment is prepared, there is
 Upkeep prepares segments in slices (``log_segments.py``), and removes old ones that a snapshot covers.  ``done`` removes
 their entries from the index, in the order of the journal.  The files are removed later, and no write waits for that.
 
+The prepared segments are also a reserve.  A start discards them, and on a *cramped* disk only half of one is prepared
+until the writer waits for it.  So a database that has filled the disk gets the room that it needs to delete rows.  That
+half is the reserve of the next start, which writes to the database before it can compact the log.
+
 House rules: only the event loop uses the store's state, and threads get plans.  After a failed write or sync nothing is
 written again (S2).  A thread that uses a descriptor is inside ``with self._open_files``.
 """
@@ -31,7 +35,7 @@ from trio_raft._storage.log_format import encode_segment_header, first_segment_h
 from trio_raft._storage.log_index import MAX_SEGMENT_BYTES, DurableState, EntryMap
 from trio_raft._storage.log_reader import ReadPlan, plan_entries, read_entries, read_records
 from trio_raft._storage.log_recovery import ScannedLog, after_last_gap, recent_entries, reconcile_log, scan
-from trio_raft._storage.log_repair import begin, lock_directory, repair
+from trio_raft._storage.log_repair import begin, lacks_room, lock_directory, repair
 from trio_raft._storage.log_segments import (
     SEGMENTS_READY,
     Preparation,
@@ -108,6 +112,10 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         self._ready: deque[Segment] = deque()
         self._preparing: Preparation | None = None
         self._full = False
+        self._is_cramped = False
+        """Had the disk no room for a new log at the start, nor after any upkeep since?"""
+        self._writer_waits = False
+        """For a prepared segment."""
         self._planned: WritePlan | None = None
         self._upgrades: Sequence[int] = ()
         """``WritePlan.upgrades`` of the next plan."""
@@ -171,6 +179,7 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         with storage_errors(directory, "removing unfinished notes"):
             self._notes.remove_unfinished(directory)
         self._current = self._repair_or_begin(scanned, identity, before_gap)
+        self._is_cramped = scanned.active is not None and self._lacks_room()
         self._state = scanned.state
         self._old = OldSegments(directory, oldest=numbers[0] if numbers else 1)
         self._secret = identity.new_incarnation
@@ -216,6 +225,9 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
     def _new_log_bytes(self) -> int:
         """Size of a new log: the active segment, and those that are prepared next."""
         return (1 + SEGMENTS_READY) * self._segment_bytes
+
+    def _lacks_room(self) -> bool:
+        return lacks_room(self._files, self._directory, needed=self._new_log_bytes)
 
     @property
     def _active(self) -> ActiveSegment:
@@ -306,7 +318,8 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
                 f"a batch of {size} bytes does not fit: {self._longest_batch} bytes are the longest that is allowed, "
                 f"and {len(first_batch)} of a segment's {self._segment_bytes} bytes hold its header"
             )
-        if not self._ready:
+        self._writer_waits = not self._ready
+        if self._writer_waits:
             return None
         return WritePlan(
             items,
@@ -356,10 +369,14 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         has_room = self._ready or 2 * self._active.end < self._active.segment.length
         if removal and (has_room or self._full):
             return removal
-        if self._preparing is None and len(self._ready) < SEGMENTS_READY:
+        wanted = 1 if self._is_cramped else SEGMENTS_READY
+        if self._preparing is None and len(self._ready) < wanted:
             number = self._active.segment.number + len(self._ready) + 1
             path = segment_path(self._directory, number)
             self._preparing = Preparation(path, number, self._segment_bytes, descriptor=None)
+        is_half_done = self._preparing is not None and 2 * self._preparing.offset >= self._preparing.length
+        if self._is_cramped and is_half_done and not self._writer_waits:
+            return removal
         return self._preparing or removal
 
     def execute_upkeep(self, upkeep: Upkeep) -> None:
@@ -377,6 +394,7 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
                 self._failure = "upkeep", error
                 raise
             self._full = False
+            self._is_cramped = self._is_cramped and self._lacks_room()
 
     def done_upkeep(self, upkeep: Upkeep) -> None:
         if isinstance(upkeep, Removal):
@@ -384,7 +402,7 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
             return
         if upkeep is not self._preparing:
             raise AssertionError("this slice was not planned")
-        self._preparing = next_slice(upkeep, batch_bytes=self._batch_bytes)
+        self._preparing = next_slice(upkeep, batch_bytes=0 if self._is_cramped else self._batch_bytes)
         if self._preparing is None:
             self._ready.append(as_segment(upkeep))
 

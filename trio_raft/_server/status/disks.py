@@ -97,6 +97,8 @@ def _remedy_for_room(server: Server) -> str:
     settings = server.config.snapshots
     if server.snapshots.supported and (settings.keep > 1 or settings.trailing_entries):
         steps.append("Or set keep = 1 and trailing_entries = 0 in [snapshots], and restart one member at a time")
+    elif server.host.room_advice and server.journal.full is not None:
+        steps.append("Or pause the writes, and restart the member, which frees its spare log files")
     if server.host.room_advice:
         steps.append(server.host.room_advice)
     return ". ".join(steps)
