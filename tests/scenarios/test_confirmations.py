@@ -64,14 +64,14 @@ def total(answered, kind):
 
 @pytest.mark.parametrize(
     ("way", "size"),
-    extent([("client", 3), ("follower", 5)], [*product(["client", "leader", "follower"], [3, 4, 5])]),
+    extent([("client", 3), ("follower", 3), ("follower", 5)], [*product(["client", "leader", "follower"], [3, 4, 5])]),
 )
 async def test_only_a_majority_is_asked(autojump_clock, answered, size, way):
     async with reading(size, way) as (_, _, read):
         answered.clear()
         for _ in range(20):
             await read()
-        assert total(answered, "confirm") == 20 * (size // 2)
+        assert total(answered, "confirm") == (0 if (way, size) == ("follower", 3) else 20 * (size // 2))
         assert total(answered, "heartbeat") < size
 
 
@@ -112,6 +112,14 @@ async def test_an_earlier_release_gets_only_heartbeats(autojump_clock, answered,
         await cluster.kill(next(name for name in cluster.others(leader) if name != "n2"))
         assert max([await read() for _ in range(20)]) < 0.001
         assert not [name for kind, name in answered if kind == "confirm" and name in old]
+
+
+async def test_an_earlier_leader_gets_the_request_that_it_knows(autojump_clock, answered, versions):  # noqa: F811
+    versions.update(dict.fromkeys(("n1", "n2", "n3"), FEATURES - Feature.READS_IN_TERM))
+    async with reading(3, "follower") as (_, _, read):
+        answered.clear()
+        await read()
+        assert total(answered, "confirm") == 1
 
 
 @pytest.mark.parametrize(

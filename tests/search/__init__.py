@@ -5,6 +5,7 @@ every path within small bounds.  Each search begins in term 1, with a leader and
 
 * each server that could win an election has every committed entry;
 * every living majority (docs/rules.md) has a server that could win;
+* no leader would answer a request for a read index without a round, if it lacks a commit from before that read;
 * no two servers lead one term or have committed different entries, and no rule raises an error.
 
 The slow tests run the searches of ``QUICK`` below 30,000 states, and ``make soak`` all.  ``python -m tests.search``
@@ -15,9 +16,9 @@ The search proves nothing beyond its bounds, and its model leaves out:
 
 * timers, leader stickiness, the wait for pre-votes, and M7: a server *could* win, but perhaps none does in time;
 * the admission of a server that was never a member;
-* delayed, duplicated and pipelined messages;
+* delayed, duplicated and pipelined messages, except one request for a read index;
 * unsynced writes, and disks that hang, fill up or are replaced by an old copy;
-* snapshots, reads, leases, leadership transfer, sessions and the first start;
+* snapshots, the rounds of reads, leases, leadership transfer, sessions and the first start;
 * the code of ``_server/`` and the handshake.
 
 Reading order:

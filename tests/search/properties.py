@@ -8,7 +8,7 @@ property of a single state.
 from itertools import combinations
 
 from tests.search.memo import memoized
-from tests.search.server import configurations_in, server_with
+from tests.search.server import Running, configurations_in, server_with
 from tests.search.steps import ask_for_pre_vote
 from trio_raft._rules.state import Role
 
@@ -26,6 +26,21 @@ def check(cluster):
     if len(led_terms) != len({*led_terms}):
         raise Violation("two servers lead one term")
     _check_next_election(tuple(map(_before_next_election, servers)), committed)
+    for server in servers:
+        if server.role is Role.LEADER and server.commit_index < len(committed):
+            _check_reads(cluster, server)
+
+
+def _check_reads(cluster, leader):
+    """This leader lacks a commit, so it must answer no read that began after it (Q1, Q4)."""
+    for read in filter(None, [cluster.delayed, *map(cluster.read_on, cluster.servers)]):
+        if leader.commit_index < read.needs and _answers_at_once(leader, read.asker):
+            raise Violation(f"{leader.id} would give {read.asker.id} a stale read index")
+
+
+@memoized
+def _answers_at_once(leader, asker):
+    return Running(leader).answers_at_once(asker)
 
 
 @memoized

@@ -16,6 +16,7 @@ QUICK = {
     "readmission": Bounds(voters=3, learners=0, terms=2, entries=3, restarts=1, wipes=1),
     "fourth-voter": Bounds(voters=3, learners=1, terms=2, entries=2, changes=1),
     "four-voters": Bounds(voters=4, learners=0, terms=2, entries=2, wipes=1),
+    "late-read": Bounds(voters=3, learners=0, terms=2, entries=2, changes=1, reads=1),
 }
 """The slow tests run the small ones, and under ``make soak`` all."""
 
@@ -38,6 +39,7 @@ STATES = {
     "readmission": 26_431,
     "fourth-voter": 127_231,
     "four-voters": 88_775,
+    "late-read": 10_614,
     "fourth-voter-long": 259_396,
     "wipe-and-change": 179_640,
     "two-changes": 134_486,

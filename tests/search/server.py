@@ -9,7 +9,7 @@ from typing import NamedTuple
 import attrs
 
 from tests.search.memo import memoized
-from trio_raft._rules import append_entries, commit, request_vote
+from trio_raft._rules import append_entries, commit, reads, request_vote
 from trio_raft._rules.log import Log
 from trio_raft._rules.progress import Progress
 from trio_raft._rules.state import Role, State
@@ -197,6 +197,15 @@ class Running:
         if is_later:
             self.state.enter(reply.term, Role.FOLLOWER)
         return is_later
+
+    # ------------------------------------------------------------------------------------------ reads
+
+    def answers_at_once(self, asker):
+        """Would this leader give its commit index as the read index, without a round?"""
+        state = self.state
+        progress = {member: each for (member, _), each in self.progress.items()}.get(asker.id)
+        serves_reads = state.commit_index >= state.log.first_of_term(state.log.last_index)
+        return serves_reads and progress is not None and reads.is_confirmed_by(state, asker, progress)
 
     # ------------------------------------------------------------------------------------------ replication
 

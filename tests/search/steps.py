@@ -10,7 +10,7 @@ from typing import NamedTuple
 from tests.search.memo import memoized
 from tests.search.server import Follower, Running, Server, Slot, server_with
 from trio_raft import ConfigurationChangeInProgress, MembershipRefused
-from trio_raft._rules import membership, request_vote
+from trio_raft._rules import membership, reads, request_vote
 from trio_raft._rules.state import Role
 from trio_raft._types.configuration import Configuration, encode_configuration
 
@@ -29,6 +29,16 @@ class Bounds(NamedTuple):
     """Changes that an operator asks for.  The steps that a leader takes by itself are free."""
     restarts: int = 0
     wipes: int = 0
+    reads: int = 0
+    """1: a request for a read index may be delayed.  Those that arrive at once are checked in every search."""
+
+
+class Read(NamedTuple):
+    """A request for a read index.  It may reach any server, at any later time, and any number of times."""
+
+    asker: reads.Asker
+    needs: int
+    """The highest index that was committed when the read began."""
 
 
 class Cluster(NamedTuple):
@@ -39,6 +49,10 @@ class Cluster(NamedTuple):
     """The longest log that any server has ever known to be committed."""
     left: Bounds
     """The bounds, less the commands, changes, restarts and wipes so far."""
+    delayed: Read | None = None
+
+    def read_on(self, server):
+        return Read(_as_asker(server), len(self.committed))
 
     def after(self, changed, cost=""):
         """The cluster with these servers in place of their earlier selves."""
@@ -47,7 +61,7 @@ class Cluster(NamedTuple):
             servers[_place(server.id)] = server
             if server.commit_index > len(committed):
                 committed += server.log[len(committed) : server.commit_index]
-        return Cluster(tuple(servers), committed, _spend(self.left, cost) if cost else self.left)
+        return Cluster(tuple(servers), committed, _spend(self.left, cost) if cost else self.left, self.delayed)
 
 
 def first_cluster(bounds):
@@ -65,6 +79,8 @@ def first_cluster(bounds):
 def steps(cluster):
     """Each (what happens, the cluster afterwards)."""
     for server in cluster.servers:
+        if cluster.left.reads and not cluster.delayed and server.role is Role.FOLLOWER:
+            yield f"{server.id} asks for a read index", cluster._replace(delayed=cluster.read_on(server))
         for what, changed, cost in _steps_alone(server, cluster.left):
             yield what, cluster.after([changed], cost)
         for other in cluster.servers:
@@ -90,6 +106,11 @@ def _steps_alone(server, left):
     if server.incarnation != server.wiped().incarnation:
         found.append((f"{server.id} loses its disk", server.wiped(), "wipes"))
     return [(what, changed, cost) for what, changed, cost in found if not cost or getattr(left, cost)]
+
+
+@memoized
+def _as_asker(server):
+    return reads.Asker(server.id, server.incarnation, reads.term_to_state(Running(server).state, may_vote=True))
 
 
 def _plans(leader):

@@ -7,6 +7,7 @@ import pytest
 
 from tests.search.__main__ import main
 from tests.search.search import LONG, QUICK, STATES, Counterexample, search
+from tests.search.steps import Bounds
 from tests.support.extent import extent
 from trio_raft._rules.state import State
 from trio_raft._types.configuration import Configuration
@@ -23,7 +24,9 @@ def counterexample(name):
     return str(raised.value).splitlines()
 
 
-@pytest.mark.parametrize("name", extent(["three-terms", "one-voter", "whole-change", "readmission"], QUICK))
+@pytest.mark.parametrize(
+    "name", extent(["three-terms", "one-voter", "whole-change", "readmission", "late-read"], QUICK)
+)
 def test_properties_hold(name):
     """Whoever could win has every committed entry, and every living majority has a possible winner (E3, E7, M5, M6).
 
@@ -96,6 +99,21 @@ def test_mutant_is_found(mutant, name, problem):
     """The search finds mistakes that lose entries (E1, E3, M3, M5, R2)."""
     with MUTANTS[mutant].applied():
         assert problem in counterexample(name)[0]
+
+
+@pytest.mark.parametrize(
+    ("mutant", "bounds"),
+    [
+        ("learner-confirms-own-read", Bounds(voters=3, learners=1, terms=2, entries=1)),
+        ("two-of-five-confirm-read", Bounds(voters=5, learners=0, terms=2, entries=1)),
+        ("new-voters-confirm-read", QUICK["fourth-voter"]),
+        ("any-term-confirms-read", QUICK["late-read"]),
+    ],
+)
+def test_stale_read_is_found(mutant, bounds):
+    """The others elect a leader and commit, while the old one still answers a member without a round (Q4)."""
+    with MUTANTS[mutant].applied(), pytest.raises(Counterexample, match=r"n1 would give n\d a stale read index"):
+        search(bounds)
 
 
 def test_command(capsys):

@@ -14,6 +14,7 @@ from tests.storage import test_log_store_damage, test_snapshot_store
 from tests.support.extent import seeds
 from tests.tasks import (
     test_election,
+    test_follower_reads,
     test_forwarding,
     test_leadership,
     test_server,
@@ -129,6 +130,9 @@ def test_mutant_fails_the_test_of_its_rule(catches, name, test, arguments):
     [
         ("campaigns-with-hung-disk", test_election.test_follow_does_not_campaign_on_a_stalled_disk),
         ("read-before-own-commit", test_leadership.test_read_index_waits_for_the_no_op),
+        ("any-term-confirms-read", test_follower_reads.test_request_outlives_its_term),
+        ("lost-data-confirms-read", test_follower_reads.test_leader_knows_that_the_asker_lost_data),
+        ("term-stated-after-lost-data", test_follower_reads.test_asker_knows_that_it_lost_data),
         ("reply-covers-unsynced-entry", test_server.test_answer_append_probe_waits_for_the_previous_entry),
         ("installed-before-durable", test_snapshot_receiving.test_answer_installed_only_when_the_marker_is_durable),
         ("installed-again", test_snapshot_receiving.test_answer_when_the_log_covers_it),

@@ -27,6 +27,14 @@ class ReadIndex:
 
 
 @attrs.frozen
+class ReadIndexInTerm:
+    """A ``ReadIndex`` that also confirms the leader: its sender was in this term after its reads had begun (Q4)."""
+
+    term: int
+    """0 if the sender confirms nothing."""
+
+
+@attrs.frozen
 class TellCommits:
     """Queries wait at the caller's server: tell it of each commit at once, until it gives up this call."""
 
@@ -96,6 +104,7 @@ class TransferLeadership:
 
 LeaderCall: TypeAlias = (
     ReadIndex
+    | ReadIndexInTerm
     | TellCommits
     | MarkForDigest
     | OutcomeOf

@@ -15,14 +15,23 @@ confirmed and the state machine has applied up to that index.
 
 The same rounds travel in the smaller ``Confirm``, which goes only to a majority (``_server/reads/confirming.py``).
 
+A follower's read may need no round.  The follower states its term in its request, which it makes after the read began.
+That is all that its acknowledgement of a round would show.  If the two are a majority, no later leader had been elected
+when the read began, however long the request has travelled (``term_to_state``, ``is_confirmed_by``).
+
 The leader must first have committed an entry of its own term: until then it may not know all committed entries (paper
 8).  The caller checks this before it calls ``join`` (Q3).
 
 House rule: acknowledged rounds only rise, for each server, so late and repeated acknowledgements are harmless.
 """
 
+from typing import NamedTuple
+
+from trio_raft._rules.progress import Progress
+from trio_raft._rules.state import Role, State
 from trio_raft._types.configuration import Configuration
-from trio_raft._types.messages import ServerId
+from trio_raft._types.entry import Term
+from trio_raft._types.messages import Incarnation, ServerId
 
 
 class BadRound(ValueError):
@@ -74,3 +83,34 @@ class ReadRounds:
     def confirmed(self, configuration: Configuration, own: ServerId) -> int:
         """The highest round that a majority acknowledged.  The leader, ``own``, acknowledges every round."""
         return configuration.quorum_value({**self._acknowledged, own: self.current}) or 0
+
+
+class Asker(NamedTuple):
+    """A member that asks the leader for a read index."""
+
+    id: ServerId
+    incarnation: Incarnation
+    term: Term
+    """What ``term_to_state`` returned after its reads had begun."""
+
+
+def term_to_state(state: State, *, may_vote: bool) -> Term:
+    """The term for a request for a read index; 0, which nobody leads, if the request must confirm nothing.
+
+    A server that may not vote may have forgotten a vote in a later term (R6).  A new leader does not know that yet.
+    """
+    return state.current_term if may_vote else Term(0)
+
+
+def is_confirmed_by(state: State, asker: Asker, progress: Progress) -> bool:
+    """Does the request itself prove that no later leader had been elected when the asker's reads began (Q4)?
+
+    The leader's configuration decides, as for a round (M2).  The asker's own does not matter.
+    """
+    return (
+        state.role is Role.LEADER
+        and asker.term == state.current_term
+        and state.configuration.names(asker.id, asker.incarnation)
+        and progress.counts_for_quorum
+        and state.configuration.is_quorum({state.node_id, asker.id})
+    )

@@ -142,6 +142,9 @@ class Feature(enum.IntFlag):
     THIRD_FORMAT = 512
     """Likewise their third.  Such a member also has the second scheme of checksums, and knows ``Trust.COPY``."""
 
+    READS_IN_TERM = 1024
+    """The forwarded call ``ReadIndexInTerm``."""
+
 
 # ---------------------------------------------------------------------------------------------- handshake
 

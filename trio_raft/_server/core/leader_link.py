@@ -83,11 +83,15 @@ class LeaderLink:
         max_frame_body: int = 0,
         check: Callable[[ServerId, bytes, EntryKind], None] | None = None,
         awaits_snapshot: Callable[[], bool] = lambda: False,
+        read_call: Callable[[], LeaderCall] = ReadIndex,
     ) -> None:
         """``max_frame_body``: that of the leader; by default, this server's.  ``check`` may refuse a command.
 
         While this server ``awaits_snapshot``, there is no room for a command without a session.
+
+        ``read_call`` makes the request for reads, at the moment from which no more can join it (Q4).
         """
+        self._read_call = read_call
         self._check = check
         self._awaits_snapshot = awaits_snapshot
         self._max_frame_body = max_frame_body or limits.max_frame_body
@@ -347,7 +351,7 @@ class LeaderLink:
         """The frames to send now; empty if there are none."""
         if self._next_read is not None and self._read is None:
             self._read, self._next_read = self._next_read, None
-            self._begin_call(encode_call(ReadIndex()), self._read)
+            self._begin_call(encode_call(self._read_call()), self._read)
         frames = [*self._unsent_calls]
         self._unsent_calls.clear()
         if self._unsent or self._asks_whether_alive:

@@ -32,7 +32,7 @@ from trio_raft._calls.tickets import EndedCalls
 from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION, Versions, switch_to_format
 from trio_raft._errors import ConfigurationChangeInProgress, LeadershipLost, NotLeader, twin_of
 from trio_raft._log_text import log_text
-from trio_raft._rules import append_entries, commit, divergence, membership, request_vote
+from trio_raft._rules import append_entries, commit, divergence, membership, reads, request_vote
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.progress import NEVER
 from trio_raft._rules.state import Role, State
@@ -667,6 +667,11 @@ class Server:
         self.note_read()
         confirms = self.standing.may_vote and self.follows(leader, request.term)
         return ConfirmReply(self.state.current_term, request.round if confirms else 0)
+
+    def is_confirmed_by(self, leadership: Leadership, asker: reads.Asker) -> bool:
+        """Does this member's request for a read index need no round (Q4)?"""
+        follower = leadership.followers.get(asker.id)
+        return follower is not None and reads.is_confirmed_by(self.state, asker, follower.progress)
 
     def answer_vote(self, request: RequestVote, process: str = "") -> tuple[RequestVoteReply, int]:
         """The reply to a RequestVote, and the journal position that it must wait for; 0 for a pre-vote.

@@ -1,7 +1,8 @@
 """Linearizable reads without a log entry (dissertation 6.4).
 
 The leader notes its commit index, proves with a new round that it still leads (``confirming.py``), and waits until the
-state machine has applied that index.  Reads that arrive together share a round.
+state machine has applied that index.  Reads that arrive together share a round.  The request of a follower that
+is a majority with the leader needs none.
 """
 
 from collections.abc import Callable
@@ -9,6 +10,7 @@ from collections.abc import Callable
 import attrs
 import trio
 
+from trio_raft._rules.reads import Asker
 from trio_raft._server.core.confirmations import WaitingRead
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
@@ -19,6 +21,15 @@ from trio_raft._types.entry import LogIndex
 async def confirm_read_index(server: Server) -> LogIndex:
     """An index that covers every write that completed before this call.  Raises NotLeader."""
     return await _confirm_read_index(server, server.require_leadership())
+
+
+async def read_index_for(server: Server, asker: Asker) -> LogIndex:
+    """An index that covers every write that completed before the reads of this member began.  Raises NotLeader."""
+    leadership = server.require_leadership()
+    if leadership.serves_reads(server.state.commit_index) and server.is_confirmed_by(leadership, asker):
+        server.note_read()
+        return server.state.commit_index
+    return await _confirm_read_index(server, leadership)
 
 
 async def confirm_applied(server: Server) -> None:

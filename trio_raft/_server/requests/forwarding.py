@@ -27,6 +27,7 @@ from trio_raft._calls.leader_calls import (
     LeaderCall,
     MarkForDigest,
     ReadIndex,
+    ReadIndexInTerm,
     TellCommits,
     TransferLeadership,
     in_doubt,
@@ -43,6 +44,7 @@ from trio_raft._errors import (
     RaftError,
 )
 from trio_raft._log_text import log_text
+from trio_raft._rules import reads
 from trio_raft._rules.state import Role
 from trio_raft._server.core.leader_link import ForwardedTicket, LeaderLink
 from trio_raft._server.core.pace import PERIOD_OF_LINK, Pace
@@ -326,7 +328,12 @@ def _new_link(server: Server, leader: ServerId, channel: Channel) -> LeaderLink:
         channel.max_frame_body,
         server.proposals.check_leader_decodes if server.vocabularies.is_used else None,
         partial(_awaits_snapshot, server, clock.now() + 2 * FRESH_SECONDS),
+        partial(_read_in_term, server) if channel.peer_features & Feature.READS_IN_TERM else ReadIndex,
     )
+
+
+def _read_in_term(server: Server) -> ReadIndexInTerm:
+    return ReadIndexInTerm(reads.term_to_state(server.state, may_vote=server.standing.may_vote))
 
 
 def _awaits_snapshot(server: Server, until: float) -> bool:

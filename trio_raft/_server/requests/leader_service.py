@@ -26,6 +26,7 @@ from trio_raft._calls.leader_calls import (
     MarkForDigest,
     OutcomeOf,
     ReadIndex,
+    ReadIndexInTerm,
     RemoveMember,
     ReplaceMember,
     TellCommits,
@@ -35,13 +36,14 @@ from trio_raft._calls.leader_calls import (
 from trio_raft._calls.leader_outcomes import TRANSFERABLE, OutcomePart, Result, encode_error, encode_result
 from trio_raft._calls.tickets import Ticket, WaitingCommand
 from trio_raft._errors import IncarnationRefused, NotLeader, ProtocolError, Rejected, twin_of
+from trio_raft._rules.reads import Asker
 from trio_raft._server.core.digests import MARK
 from trio_raft._server.core.leader_link import MOST_CALLS, MOST_UNANSWERED
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._server.elections.transfer import transfer_leadership
 from trio_raft._server.membership.reconfiguration import add_member, change_members, remove_member, replace_member
-from trio_raft._server.reads.read_index import confirm_own_entry, confirm_read_index
+from trio_raft._server.reads.read_index import confirm_own_entry, confirm_read_index, read_index_for
 from trio_raft._server.requests.bounds import Bounds, Share
 from trio_raft._transport.channel import Channel
 from trio_raft._transport.frames import MAX_FORWARDED_COMMANDS, MAX_HEADER_BYTES, encode_frame
@@ -64,16 +66,18 @@ _KINDS = {int(kind): kind for kind in EntryKind}
 """Looking up a member of an enum is slow."""
 
 
-async def carry_out(server: Server, call: LeaderCall, caller: ServerId | None = None) -> Result:
+async def carry_out(server: Server, call: LeaderCall, caller: Channel | None = None) -> Result:
     """Carry out a call on this server, which must lead.  Raises NotLeader, and the errors of the call.
 
-    ``caller``: the member that has forwarded it.
+    ``caller``: the connection of the member that has forwarded it.
     """
     match call:
-        case ReadIndex():
+        case ReadIndexInTerm() if caller is not None:
+            return await read_index_for(server, Asker(caller.peer, caller.peer_incarnation, Term(call.term)))
+        case ReadIndex() | ReadIndexInTerm():
             return await confirm_read_index(server)
         case TellCommits():
-            await _tell_commits(server, caller)
+            await _tell_commits(server, None if caller is None else caller.peer)
         case MarkForDigest():
             return await _mark_for_digest(server)
         case OutcomeOf():
@@ -347,10 +351,10 @@ class _Service:
         # Its caller may have given it up already.
         with scope:
             try:
-                result = await carry_out(self._server, call, self._channel.peer)
+                result = await carry_out(self._server, call, self._channel)
                 encoded = encode_result(result)
                 leadership = self._server.leadership
-                if isinstance(call, ReadIndex) and isinstance(result, int) and leadership is not None:
+                if isinstance(call, ReadIndex | ReadIndexInTerm) and isinstance(result, int) and leadership is not None:
                     leadership.note_awaited(self._channel.peer, LogIndex(result))
                     leadership.send_now()
             except (NotLeader, IncarnationRefused, trio.ClosedResourceError):

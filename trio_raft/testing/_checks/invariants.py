@@ -417,6 +417,7 @@ def attach(life: ObservedLife) -> MachineChecks:
     _around(server, "transition", elections.around_transition)
     _after(life, server, "transition", membership.after_transition)
     _around(server, "append_configuration", membership.around_append_configuration)
+    _around(server, "is_confirmed_by", membership.around_is_confirmed_by)
     _around(server, "answer_vote", elections.around_answer_vote)
     _after(life, server, "accept_leader", elections.after_accept_leader)
     _around(server, "answer_append", log.around_answer_append)

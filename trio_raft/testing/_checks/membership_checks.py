@@ -7,7 +7,7 @@ memory.
 import math
 from collections.abc import Callable
 
-from trio_raft._rules.reads import ReadRounds
+from trio_raft._rules.reads import Asker, ReadRounds
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Incarnation, ServerId
@@ -82,6 +82,26 @@ class MembershipChecks(LifeChecks):
                 "A returning member is readmitted after an election timeout of silence (O1)",
                 expected=f"not before {ended + patience:.3f} s: its old directory was in use until {ended:.3f} s",
                 seen=f"{member} is a learner now",
+            )
+
+    def around_is_confirmed_by(
+        self, original: Callable[[Leadership, Asker], bool]
+    ) -> Callable[[Leadership, Asker], bool]:
+        def is_confirmed_by(leadership: Leadership, asker: Asker) -> bool:
+            is_confirmed = original(leadership, asker)
+            if is_confirmed:
+                self._life.run(self._check_asker, asker)
+            return is_confirmed
+
+        return is_confirmed_by
+
+    def _check_asker(self, asker: Asker) -> None:
+        life, term = self._life, self._life.server.state.current_term
+        if asker.term != term or not is_majority(life.configuration, [life.identity, (asker.id, asker.incarnation)]):
+            life.fail(
+                "Only a member that is a majority with the leader confirms its own read (M2, Q4)",
+                expected=f"a round, or a request of term {term} that makes a majority of {life.names()}",
+                seen=f"only a request of {asker.id} in term {asker.term}",
             )
 
     def after_transition(self, *_: object) -> None:

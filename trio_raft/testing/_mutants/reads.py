@@ -3,14 +3,20 @@
 from collections.abc import Mapping
 from typing import Any
 
+import attrs
+
+from trio_raft._rules import reads
 from trio_raft._rules.bootstrap import Bootstrap
-from trio_raft._rules.reads import ReadRounds
+from trio_raft._rules.progress import Progress
+from trio_raft._rules.reads import Asker, ReadRounds
+from trio_raft._rules.state import State
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._server.reads import read_index as linearizable_reads
 from trio_raft._server.replication.heartbeat import HeartbeatTask
 from trio_raft._server.requests import forwarding
 from trio_raft._transport.handshake import Handshake
+from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.testing._mutants.mutant import Patch, patches, replaced, replaces, returning, wraps
@@ -35,9 +41,56 @@ def keep_acknowledged_rounds(original: Any, self: Server, term: Term) -> None:
     The rounds of a new leadership begin at 1 again, but the acknowledgements of the earlier one stay.
     """
     original(self, term)
-    reads = self.require_leadership().reads
-    reads._acknowledged = vars(self).get("_earlier_reads", reads)._acknowledged  # noqa: SLF001
-    vars(self)["_earlier_reads"] = reads
+    rounds = self.require_leadership().reads
+    rounds._acknowledged = vars(self).get("_earlier_reads", rounds)._acknowledged  # noqa: SLF001
+    vars(self)["_earlier_reads"] = rounds
+
+
+def _with_voters(state: State, *voters: ServerId) -> State:
+    """A copy in whose configuration only these vote."""
+    return attrs.evolve(state, configuration=Configuration(tuple(sorted(voters))))
+
+
+@wraps("learner-confirms-own-read", "Q4", reads, "is_confirmed_by")
+def count_learner(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
+    """among three voters, the request of any member confirms its read, also that of a learner"""
+    if asker.id in state.configuration.learners and len(state.configuration.voters) == 3:
+        state = _with_voters(state, state.node_id, asker.id)
+    return original(state, asker, progress)
+
+
+@wraps("two-of-five-confirm-read", "Q4", reads, "is_confirmed_by")
+def count_any_voter(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
+    """the request of a voter confirms its read, however many voters there are"""
+    if state.configuration.is_voter(asker.id):
+        state = _with_voters(state, state.node_id, asker.id)
+    return original(state, asker, progress)
+
+
+@wraps("new-voters-confirm-read", "Q4", reads, "is_confirmed_by")
+def count_only_new_voters(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
+    """in a joint configuration, a request confirms its read if it makes a majority of the new voters"""
+    if state.configuration.old_voters:
+        state = _with_voters(state, *state.configuration.voters)
+    return original(state, asker, progress)
+
+
+@wraps("any-term-confirms-read", "Q4", reads, "is_confirmed_by")
+def ignore_term_of_asker(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
+    """a request confirms its read in whichever term it was made"""
+    return original(state, asker._replace(term=state.current_term), progress)
+
+
+@wraps("lost-data-confirms-read", "Q4", reads, "is_confirmed_by")
+def count_asker_that_lost_data(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
+    """a request confirms its read although the leader knows that its sender has lost data"""
+    return original(state, asker, attrs.evolve(progress, lost_data=False))
+
+
+@wraps("term-stated-after-lost-data", "Q4", reads, "term_to_state")
+def state_term_after_lost_data(original: Any, state: State, **_: bool) -> Term:
+    """a member that knows that it has lost data still states its term when it asks for a read index"""
+    return original(state, may_vote=True)
 
 
 @replaces(
