@@ -14,6 +14,7 @@ from tests.scenarios.test_clients import Store, client_of
 from tests.scenarios.test_membership_safety import versions  # noqa: F401
 from tests.support.extent import extent
 from tests.support.scenario import running_scenario
+from trio_raft._server.core.confirmations import MOST_ROUNDS, READ_GAP
 from trio_raft._server.core.server import Server
 from trio_raft._server.reads.confirming import PATIENCE
 from trio_raft._transport.handshake import FEATURES
@@ -136,6 +137,69 @@ async def test_a_reply_to_another_question_confirms_nothing(autojump_clock, monk
         await trio.sleep(1)
         [lost] = cluster.seen(leader.node_id, ContactLost)
         assert "answered round" in str(lost)
+
+
+async def overlapping(read, count, pause):
+    """The durations of reads that begin at fixed intervals."""
+    durations = []
+
+    async def timed():
+        durations.append(await read())
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(count):
+            nursery.start_soon(timed)
+            await trio.sleep(pause)
+    return durations
+
+
+async def move_apart(cluster, leader, round_trip):
+    for follower in cluster.others(leader):
+        cluster.network.set_delay(follower, leader.node_id, round_trip / 2)
+        cluster.network.set_delay(leader.node_id, follower, round_trip / 2)
+    await trio.sleep(0.5)
+
+
+@pytest.mark.parametrize(("way", "size", "round_trips"), [("leader", 3, 1), ("follower", 3, 1), ("follower", 5, 2)])
+async def test_reads_do_not_wait_for_earlier_ones(autojump_clock, way, size, round_trips):
+    async with reading(size, way) as (cluster, leader, read):
+        await move_apart(cluster, leader, 0.01)
+        assert max(await overlapping(read, 20, 2 * READ_GAP)) < 0.01 * round_trips + 0.001
+
+
+async def test_reads_in_quick_succession_share_rounds(autojump_clock, answered):
+    async with reading(3, "leader") as (cluster, leader, read):
+        await move_apart(cluster, leader, 0.01)
+        answered.clear()
+        await overlapping(read, 50, READ_GAP / 10)
+        assert total(answered, "confirm") <= 6
+
+
+async def test_rounds_in_flight_are_bounded(autojump_clock, answered):
+    async with reading(3, "leader") as (cluster, leader, read):
+        await move_apart(cluster, leader, 0.15)
+        in_flight = []
+
+        async def read_and_look():
+            confirmers = leader._server.leadership.confirmations.confirmers
+            in_flight.extend(len(each.asked) for each in confirmers.values())
+            return await read()
+
+        await overlapping(read_and_look, 3 * MOST_ROUNDS, 1.1 * READ_GAP)
+        assert max(in_flight) == MOST_ROUNDS
+
+
+async def test_a_silent_follower_gets_no_more_rounds(autojump_clock, answered):
+    """Although one is in flight at all times."""
+    async with reading(3, "leader") as (cluster, leader, read):
+        await move_apart(cluster, leader, 0.004)
+        answered.clear()
+        await read()
+        [asked] = [name for kind, name in answered if kind == "confirm"]
+        cluster.pause(asked)
+        durations = await overlapping(read, 40, 2 * READ_GAP)
+        assert max(durations) < 2 * PATIENCE * INTERVAL + 0.005
+        assert max(durations[-20:]) < 0.005
 
 
 async def test_reads_go_on_while_the_voters_change(autojump_clock):

@@ -6,10 +6,12 @@ import trio
 
 from tests.tasks.parts import N1, N2, N3, acknowledge, connect, lead_term, settle
 from tests.tasks.test_forwarding import make_follower, make_leader
-from trio_raft._calls.leader_calls import ReadIndex, ReadIndexInTerm, decode_call, encode_call
-from trio_raft._calls.leader_outcomes import decode_outcome
-from trio_raft._server.requests.forwarding import find_read_index
-from trio_raft._types.messages import ForwardedCall, Heartbeat, LossNotice, Purpose
+from trio_raft._calls.leader_calls import ReadIndex, ReadIndexInTerm, TellCommits, decode_call, encode_call
+from trio_raft._calls.leader_outcomes import decode_outcome, encode_result
+from trio_raft._server.core.confirmations import READ_GAP
+from trio_raft._server.core.leader_link import CALLS_KEPT_FROM_READS, MOST_CALLS
+from trio_raft._server.requests.forwarding import ask_leader, find_read_index
+from trio_raft._types.messages import ForwardedCall, ForwardedCallReply, Heartbeat, LossNotice, Purpose
 
 
 async def leader_and_channel(nursery):
@@ -85,3 +87,50 @@ async def test_asker_knows_that_it_lost_data(autojump_clock, nursery):
     nursery.start_soon(find_read_index, server)
     channel = await peer.channel(Purpose.FORWARD)
     assert decode_call((await channel.receive()).message.call) == ReadIndexInTerm(0)
+
+
+async def calls_on(channel):
+    """The request ids and the calls that have arrived."""
+    calls = {}
+    with trio.move_on_after(0.01):
+        while True:
+            frame = await channel.receive()
+            calls[frame.request_id] = decode_call(frame.message.call)
+    return calls
+
+
+async def test_each_read_gets_the_answer_to_its_own_request(autojump_clock, nursery):
+    """A late answer to an earlier request serves no later read."""
+    server, peer = await make_follower(nursery)
+    found = {}
+
+    async def read(name):
+        found[name] = await find_read_index(server)
+
+    nursery.start_soon(read, "first")
+    channel = await peer.channel(Purpose.FORWARD)
+    first = await channel.receive()
+    await trio.sleep(2 * READ_GAP)
+    nursery.start_soon(read, "second")
+    second = await channel.receive()
+    await channel.send(ForwardedCallReply(encode_result(5)), request_id=first.request_id)
+    await trio.sleep(0.01)
+    assert found == {"first": 5}
+    await channel.send(ForwardedCallReply(encode_result(6)), request_id=second.request_id)
+    await trio.sleep(0.01)
+    assert found == {"first": 5, "second": 6}
+
+
+async def test_reads_and_other_calls_share_one_bound(autojump_clock, nursery):
+    """Every release ends a connection with more calls.  Reads that get no answer leave room for the others."""
+    server, peer = await make_follower(nursery)
+    nursery.start_soon(find_read_index, server)
+    channel = await peer.channel(Purpose.FORWARD)
+    for _ in range(2 * MOST_CALLS):
+        await trio.sleep(2 * READ_GAP)
+        nursery.start_soon(find_read_index, server)
+    for _ in range(MOST_CALLS):
+        nursery.start_soon(ask_leader, server, TellCommits())
+    calls = await calls_on(channel)
+    assert len(calls) == MOST_CALLS + 1
+    assert [*calls.values()].count(TellCommits()) == CALLS_KEPT_FROM_READS

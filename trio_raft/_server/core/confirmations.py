@@ -10,12 +10,19 @@ import trio
 
 from trio_raft._types.messages import ServerId
 
+READ_GAP = 0.001
+"""Seconds.  A round or a request for reads need not wait for the answer to one that left so long ago.  Where answers
+come sooner, one is in flight at a time, and many reads share it."""
+
+MOST_ROUNDS = 32
+"""In flight to one follower."""
+
 
 class Confirmer(Protocol):
     """The connection for heartbeats to a voter that answers ``Confirm``."""
 
-    is_asked: bool
-    """Is one in flight?"""
+    asked: deque[int]
+    """The round of each that is in flight, oldest first."""
 
     def ask(self, round_number: int) -> bool:
         """Send a ``Confirm``.  False if that cannot be done without waiting.  Never raises."""
@@ -38,6 +45,8 @@ class Confirmations:
     """The newest for which a read waits."""
     asked: int = 0
     """The newest that was sent for reads."""
+    asked_at: float = -math.inf
+    """When that was, in seconds."""
     confirmed: int = 0
     for_all: int = 0
     """The newest that every follower gets at once, in a heartbeat."""
@@ -59,6 +68,11 @@ class Confirmations:
             self.confirmers.pop(follower, None)
         else:
             self.confirmers[follower] = confirmer
+
+    def may_ask(self, confirmer: Confirmer) -> bool:
+        """Not if it has too many rounds in flight, or owes the answer to one that others have confirmed."""
+        asked = confirmer.asked
+        return not asked or (asked[0] > self.confirmed and len(asked) < MOST_ROUNDS)
 
     def lot_of(self, number: int) -> trio.lowlevel.ParkingLot:
         """Its tasks are woken when this round is confirmed, or the leadership has ended."""

@@ -33,6 +33,7 @@ from trio_raft._calls.leader_outcomes import Result, decode_outcome
 from trio_raft._calls.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, WaitingCommands, wait_for_room
 from trio_raft._errors import LeadershipLost, NotLeader, OutcomeUnknown, ProtocolError
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
+from trio_raft._server.core.confirmations import READ_GAP
 from trio_raft._server.core.features import MemberFeatures
 from trio_raft._server.core.member_limits import too_large_for
 from trio_raft._server.core.pace import Pace
@@ -45,7 +46,11 @@ MOST_UNANSWERED = 4 * MAX_FORWARDED_COMMANDS
 """Commands that the leader has not answered, at most; urgent ones may add a frame.  It keeps those without room."""
 
 MOST_CALLS = 32
-"""Calls other than commands, at most, that one member has under way at the leader.  Further ones wait."""
+"""Calls other than commands, at most, that one member has under way at the leader.  Further ones wait.  One request for
+reads comes on top.  The leader ends a connection with more, also that of an earlier release."""
+
+CALLS_KEPT_FROM_READS = MOST_CALLS // 4
+"""Further requests for reads count as calls, but leave so many to the others."""
 
 RESULTS_KEPT = 16 * MAX_FORWARDED_COMMANDS
 """Results that are kept while the leader's reply is due.  The entry overtakes the reply by some milliseconds; after a
@@ -84,6 +89,7 @@ class LeaderLink:
         check: Callable[[ServerId, bytes, EntryKind], None] | None = None,
         awaits_snapshot: Callable[[], bool] = lambda: False,
         read_call: Callable[[], LeaderCall] = ReadIndex,
+        now: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """``max_frame_body``: that of the leader; by default, this server's.  ``check`` may refuse a command.
 
@@ -92,6 +98,7 @@ class LeaderLink:
         ``read_call`` makes the request for reads, at the moment from which no more can join it (Q4).
         """
         self._read_call = read_call
+        self._now = now
         self._check = check
         self._awaits_snapshot = awaits_snapshot
         self._max_frame_body = max_frame_body or limits.max_frame_body
@@ -132,7 +139,10 @@ class LeaderLink:
         self._last_call = 0
         self._calls_allowed = trio.CapacityLimiter(MOST_CALLS)
         self._read: Ticket[Result] | None = None
-        """The reads that share the request under way."""
+        """The reads that share the request under way that is not counted in ``_calls_allowed``."""
+        self._further_reads: set[Ticket[Result]] = set()
+        """Those of each other request under way.  It has borrowed from ``_calls_allowed``."""
+        self._read_left_at = 0.0
         self._next_read: Ticket[Result] | None = None
         """The reads that came since: the leader confirms its leadership only for those that it knows (Q4)."""
 
@@ -293,8 +303,36 @@ class LeaderLink:
             raise self._not_leader()
         if self._next_read is None:
             self._next_read = Ticket(*_NOWHERE)
-            self._wake()
+        self._wake_for_reads()
         return self._next_read
+
+    def _wake_for_reads(self) -> None:
+        if self._next_read is not None and self.work_lot and self._may_send_read():
+            self._wake()
+
+    def _may_send_read(self) -> bool:
+        """No timer watches ``READ_GAP``: each new read and each answer looks."""
+        if self._read is None:
+            return True
+        has_room = self._calls_allowed.available_tokens > CALLS_KEPT_FROM_READS
+        return has_room and self._now() >= self._read_left_at + READ_GAP
+
+    def _send_read(self, ticket: Ticket[Result]) -> None:
+        if self._read is None:
+            self._read = ticket
+        else:
+            self._calls_allowed.acquire_on_behalf_of_nowait(ticket)
+            self._further_reads.add(ticket)
+        self._next_read = None
+        self._read_left_at = self._now()
+        self._begin_call(encode_call(self._read_call()), ticket)
+
+    def _end_read(self, ticket: Ticket[Result]) -> None:
+        if ticket is self._read:
+            self._read = None
+        elif ticket in self._further_reads:
+            self._further_reads.remove(ticket)
+            self._calls_allowed.release_on_behalf_of(ticket)
 
     async def ask(self, call: LeaderCall) -> Result:
         """Let the leader carry out a call.  Returns its result, or raises its error.
@@ -334,9 +372,8 @@ class LeaderLink:
         ticket = self._calls.pop(number, None)
         if ticket is None:
             return  # The caller has given up.
-        if ticket is self._read:
-            self._read = None
-            self._wake()
+        self._end_read(ticket)
+        self._wake_for_reads()
         if isinstance(outcome, Exception):
             ticket.fail(outcome)
         else:
@@ -349,9 +386,8 @@ class LeaderLink:
 
     def next_frames(self) -> bytes:
         """The frames to send now; empty if there are none."""
-        if self._next_read is not None and self._read is None:
-            self._read, self._next_read = self._next_read, None
-            self._begin_call(encode_call(self._read_call()), self._read)
+        if self._next_read is not None and self._may_send_read():
+            self._send_read(self._next_read)
         frames = [*self._unsent_calls]
         self._unsent_calls.clear()
         if self._unsent or self._asks_whether_alive:
@@ -390,8 +426,9 @@ class LeaderLink:
         self.retired.set()
         calls, self._calls = self._calls, {}
         for ticket in [*calls.values(), *([self._next_read] if self._next_read else [])]:
+            self._end_read(ticket)
             ticket.fail(self._not_leader())
-        self._read = self._next_read = None
+        self._next_read = None
         self._unsent_calls.clear()
         for ticket in self._unsent:
             del self._unanswered[ticket.number]

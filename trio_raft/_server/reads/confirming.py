@@ -1,6 +1,7 @@
 """Confirms the rounds of reads with one small exchange, and only with a majority (dissertation 6.4).
 
-One round is in flight at a time.  The reads that arrive meanwhile share the next one.
+Reads share the next round.  It leaves when the last one is confirmed, or is older than ``READ_GAP``.  No timer watches
+that: each new read and each answer looks.  A round in heartbeats always waits for the last one.
 
     if                                                   the round is sent
     the voters that know ``Confirm`` are a majority      as a ``Confirm``, to the fastest that make one
@@ -14,7 +15,7 @@ House rule: this only chooses whom to ask.  ``ReadRounds`` decides what is confi
 
 import math
 
-from trio_raft._server.core.confirmations import Confirmer
+from trio_raft._server.core.confirmations import READ_GAP, Confirmer
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._types.messages import ServerId
@@ -30,14 +31,20 @@ def join_round(leadership: Leadership) -> int:
 
 
 def send_round(server: Server, leadership: Leadership) -> None:
-    """Send the round for which reads wait, unless one is in flight."""
+    """Send the round for which reads wait, unless one has only just left."""
     state = leadership.confirmations
-    if state.wanted <= state.confirmed or state.asked > state.confirmed:
+    if state.wanted <= max(state.asked, state.confirmed):
+        return
+    is_in_flight, now = state.asked > state.confirmed, server.environment.clock.now()
+    if is_in_flight and now < state.asked_at + READ_GAP:
+        return
+    chosen = state.chosen
+    if chosen is None or not all(map(state.may_ask, chosen)):
+        chosen = state.chosen = _choose(server, leadership)
+    if is_in_flight and chosen is None:
         return
     server.note_read()
-    chosen = state.chosen
-    if chosen is None or any(each.is_asked for each in chosen):
-        chosen = state.chosen = _choose(server, leadership)
+    state.asked_at = now
     if chosen is None:
         state.asked = leadership.begin_round()
     else:
@@ -52,16 +59,17 @@ def send_round(server: Server, leadership: Leadership) -> None:
 
 
 def _choose(server: Server, leadership: Leadership) -> list[Confirmer] | None:
-    """The fastest idle ones that are a majority with the leader; None if there are too few."""
-    configuration, confirmers = server.state.configuration, leadership.confirmations.confirmers
-    idle = [
+    """The fastest that may be asked, and are a majority with the leader; None if there are too few."""
+    configuration, state = server.state.configuration, leadership.confirmations
+    confirmers = state.confirmers
+    ready = [
         follower
         for follower in leadership.followers.values()
-        if configuration.is_voter(follower.id) and follower.id in confirmers and not confirmers[follower.id].is_asked
+        if configuration.is_voter(follower.id) and follower.id in confirmers and state.may_ask(confirmers[follower.id])
     ]
-    idle.sort(key=lambda follower: math.inf if follower.round_trip is None else follower.round_trip)
-    for count in range(len(idle) + 1):
-        ids = [follower.id for follower in idle[:count]]
+    ready.sort(key=lambda follower: math.inf if follower.round_trip is None else follower.round_trip)
+    for count in range(len(ready) + 1):
+        ids = [follower.id for follower in ready[:count]]
         if configuration.is_quorum({server.node_id, *ids}):
             return [confirmers[each] for each in ids]
     return None

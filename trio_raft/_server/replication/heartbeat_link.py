@@ -1,11 +1,12 @@
 """The leader's connection for heartbeats to one follower.  It also carries the ``Confirm`` of reads.
 
-At most one of each is in flight.  A decoder reads the replies, so a read is answered in the step in which its
-confirmation arrives.
+At most one heartbeat is in flight, and ``MOST_ROUNDS`` of ``Confirm``, which are answered in order.  A decoder reads
+the replies, so a read is answered in the step in which its confirmation arrives.
 
 House rule: an error of the connection is raised by the next heartbeat, and only there.
 """
 
+from collections import deque
 from collections.abc import Callable
 
 import trio
@@ -26,9 +27,8 @@ class HeartbeatLink:
         self._term = term
         self._note_answer = note_answer
         self._can_confirm = bool(channel.peer_features & Feature.CONFIRMATIONS) and channel.can_send_soon
-        self.is_asked = False
-        """Is a ``Confirm`` in flight?"""
-        self._asked_round = 0
+        self.asked: deque[int] = deque()
+        """See ``Confirmer``."""
         self._request_id = 0
         """Of the heartbeat in flight; 0 if there is none."""
         self._reply: HeartbeatReply | None = None
@@ -53,8 +53,7 @@ class HeartbeatLink:
 
     def ask(self, round_number: int) -> bool:
         """See ``Confirmer``.  If this returns False, the next heartbeat sends the rest."""
-        self.is_asked = True
-        self._asked_round = round_number
+        self.asked.append(round_number)
         return self._channel.send_soon(encode_frame(Confirm(self._term, round_number), request_id=0))
 
     async def decode(self) -> None:
@@ -62,7 +61,7 @@ class HeartbeatLink:
         try:
             while True:
                 for frame in await self._channel.receive_batch():
-                    if type(frame.message) is ConfirmReply and self.is_asked:
+                    if type(frame.message) is ConfirmReply and self.asked:
                         self._take_confirmation(frame.message)
                     else:
                         self._take_reply(frame)
@@ -72,10 +71,10 @@ class HeartbeatLink:
             self._note_answer(0)
 
     def _take_confirmation(self, reply: ConfirmReply) -> None:
-        if reply.round and (reply.term, reply.round) != (self._term, self._asked_round):
-            asked = f"round {self._asked_round} of term {self._term}"
+        if reply.round and (reply.term, reply.round) != (self._term, self.asked[0]):
+            asked = f"round {self.asked[0]} of term {self._term}"
             raise ProtocolError(self._channel.peer, f"answered {asked} with {reply.round} of {reply.term}")
-        self.is_asked = False
+        self.asked.popleft()
         self._note_answer(reply.round)
 
     def _take_reply(self, frame: Frame) -> None:

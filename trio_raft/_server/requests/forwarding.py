@@ -329,6 +329,7 @@ def _new_link(server: Server, leader: ServerId, channel: Channel) -> LeaderLink:
         server.proposals.check_leader_decodes if server.vocabularies.is_used else None,
         partial(_awaits_snapshot, server, clock.now() + 2 * FRESH_SECONDS),
         partial(_read_in_term, server) if channel.peer_features & Feature.READS_IN_TERM else ReadIndex,
+        clock.now,
     )
 
 
