@@ -1,7 +1,8 @@
 """Compares trio_raft with other systems, with real processes, sockets and disk syncs.
 
 All systems take turns in every round, so that slow changes of the machine affect all of them. The table shows medians
-over the rounds. Each caller writes a command, waits until it is committed and applied, and writes the next one.
+over the rounds; both sides of a ratio come from the round with the median ratio. Each caller writes a command, waits
+until it is committed and applied, and writes the next one.
 
 Columns:
   cpu_us_per_command         processor time of all processes per command
@@ -9,8 +10,8 @@ Columns:
                              run in a separate client process
   others_percent             the part of the machine that other programs used meanwhile
   figure, lowest, highest    for clients: per_second divided by its_per_second within one round, or KiB; the median
-                             and the extremes. For store, fleet, schedules, workers, replicated, sqlite, embedded and
-                             gateway-watchers: the column ours divided by the column its. For gateway: trio_raft's
+                             and the extremes. For store, fleet, schedules, workers, replicated, sqlite, embedded, costs
+                             and gateway-watchers: the column ours divided by the column its. For gateway: trio_raft's
                              per_second divided by etcd's, or in a baseline's row by the baseline's
   member_cpu_us              processor time per request of the member that the callers are connected to
 
@@ -37,6 +38,7 @@ except (ImportError, AttributeError) as error:  # missing, or too old
     sys.exit(2)
 
 from comparison.children import BenchmarkFailed, progress
+from comparison.delays import Delays
 from comparison.interleaving import Plan, Results
 from comparison.machine import description
 from comparison.measures import MEASURES, Measure
@@ -58,6 +60,8 @@ from comparison.systems import BASELINE, ETCD, HASHICORP, SKELETON, SUBJECT, Sys
 from comparison.tables import Row
 
 SYSTEMS = {system.name: system for system in (SUBJECT, SKELETON, HASHICORP, ETCD, ARQ, PGQUEUER, PYSYNCOBJ, DQLITE)}
+
+WITH_CLUSTER_OPTIONS = ", ".join(name for name, measure in MEASURES.items() if measure.takes_cluster_options)
 
 QUIET_PERCENT = 5.0
 """If other programs use more of the machine than this, the figures are no reference."""
@@ -106,6 +110,8 @@ async def run(arguments: argparse.Namespace) -> int:
             jobs=arguments.jobs,
             processes=arguments.processes,
             mebibytes=arguments.mebibytes,
+            members=arguments.members or 3,
+            delays=Delays(sync_ms=arguments.sync_ms or 0, round_trip_ms=arguments.round_trip_ms or 0),
         )
         await measure.measure(plan, results)
 
@@ -224,7 +230,7 @@ def read_arguments() -> argparse.Namespace:
         "--rounds",
         type=count,
         metavar="N",
-        help="number of rounds (default: 4, overview, fleet, schedules, workers, replicated and sqlite 3, "
+        help="number of rounds (default: 4, overview, fleet, schedules, workers, replicated, sqlite and costs 3, "
         "clients and crowd 5, failover 10, embedded 11, certificates 21, store-size and store-jobs 1)",
     )
     parser.add_argument(
@@ -232,7 +238,7 @@ def read_arguments() -> argparse.Namespace:
         type=positive,
         metavar="S",
         help="time of each measurement (default: 2, clients, crowd, fleet, schedules, workers, replicated, sqlite, "
-        "store-size and store-jobs 1, certificates 0.4, embedded 0.3)",
+        "costs, store-size and store-jobs 1, certificates 0.4, embedded 0.3)",
     )
     parser.add_argument("--minutes", type=positive, default=60.0, metavar="M", help="store-steady only (default: 60)")
     parser.add_argument(
@@ -276,6 +282,7 @@ def read_arguments() -> argparse.Namespace:
         metavar="DIRECTORY",
         help=f"{with_baseline} only: another checkout of trio_raft, which also takes turns; embedded takes several",
     )
+    add_cluster_options(parser)
     add_common_options(parser)
     parser.add_argument(
         "--json",
@@ -290,6 +297,9 @@ def read_arguments() -> argparse.Namespace:
         parser.error(f"argument --baseline: {arguments.measure} takes only one")
     if arguments.keys < 1:
         parser.error("argument --keys: must be a positive number")
+    for option in ("--members", "--sync-ms", "--round-trip-ms"):
+        if getattr(arguments, option[2:].replace("-", "_")) and not measure.takes_cluster_options:
+            parser.error(f"argument {option}: only for {WITH_CLUSTER_OPTIONS}")
     if arguments.processes < 3:
         parser.error("argument --processes: must be at least 3, because two of them end")
     builds = [build.name for build in arguments.hashicorp or ()]
@@ -303,6 +313,16 @@ def read_arguments() -> argparse.Namespace:
     except argparse.ArgumentTypeError as error:
         parser.error(f"argument --loads: {error}")
     return arguments
+
+
+def add_cluster_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that shape the clusters of all systems alike."""
+    group = parser.add_argument_group(f"the clusters of {WITH_CLUSTER_OPTIONS}")
+    group.add_argument("--members", type=int, choices=(3, 5, 7), help="default: 3")
+    group.add_argument("--sync-ms", type=positive, metavar="MS", help="add this to each sync of a member")
+    group.add_argument(
+        "--round-trip-ms", type=positive, metavar="MS", help="add this to each round trip between members"
+    )
 
 
 def systems_named(words: str) -> list[System]:

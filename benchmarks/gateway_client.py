@@ -150,6 +150,8 @@ def handle(request: Request, members: Mapping[str, str]) -> Answer:
             return {"leader": find_leader(members)}
         case "usage":
             return {"term": int(status_of(address)["raftTerm"])}
+        case "propose":
+            return handle({**request, "do": "call", "call": "put", "keys": 1}, members)
         case "call" | "call each":
             keys = request["keys" if request["do"] == "call" else "count"]
             exchanges = itertools.cycle(

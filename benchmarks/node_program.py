@@ -9,6 +9,8 @@ import gc
 import itertools
 import json
 import os
+import random
+import statistics
 import sys
 import threading
 import time
@@ -172,6 +174,25 @@ async def propose_in_loops(
 
     await run_all(caller, callers)
     return summary(latencies, time.perf_counter() - began)
+
+
+async def call_at_random(call: Callable[[], Awaitable[object]], *, rate: int, seconds: float) -> Answer:
+    """Begin calls as independent callers do: at random moments, whether or not the earlier ones have ended."""
+    latencies: list[float] = []
+
+    async def timed() -> None:
+        sent_at = time.perf_counter()
+        await call()
+        latencies.append(time.perf_counter() - sent_at)
+
+    chance = random.Random(0)  # All turns get the same moments.
+    began = due = trio.current_time()
+    async with trio.open_nursery() as nursery:
+        while due < began + seconds:
+            await trio.sleep_until(due)
+            nursery.start_soon(timed)
+            due += chance.expovariate(rate)
+    return {**summary(latencies, trio.current_time() - began), "mean_ms": 1000 * statistics.fmean(latencies)}
 
 
 def write_in_loop(write: Callable[[bytes], object], *, seconds: float, command_bytes: int) -> Answer:

@@ -1,4 +1,4 @@
-"""A node with a ``ReplicatedSQLite``, for ``compare.py sqlite`` and ``embedded``.
+"""A node with a ``ReplicatedSQLite``, for ``compare.py sqlite``, ``embedded`` and ``costs``.
 
 ``comparison/sqlite.py`` describes the requests.
 """
@@ -30,6 +30,8 @@ from node_program import (
 
 import trio_raft
 import trio_raft.sync
+
+CLUSTER_ID = "sqlite"
 
 ROWS_PER_COMMAND = 100
 LOADERS = 4
@@ -91,6 +93,8 @@ async def serve(config: trio_raft.Config, path: Path) -> None:
     async with trio_raft.open_node(config, Items(path)) as node:
 
         async def handle_request(request: Request) -> Answer:
+            if request["do"] == "clients":
+                return {"address": config.members[config.node_id]}
             try:
                 return await handle(node, request)
             except* trio_raft.RaftError as errors:
@@ -110,9 +114,13 @@ async def handle(node: ItemsNode, request: Request) -> Answer:
         case "fill":
             await fill(node, rows=request["count"], value_bytes=request["command_bytes"])
             return {}
-        case "insert":
+        case "insert" | "propose":
             load = {name: request[name] for name in ("callers", "seconds", "command_bytes")}
             return await propose_in_loops(lambda value: node.propose(Items.insert(value)), **load)
+        case "insert in session":
+            load = {name: request[name] for name in ("callers", "seconds", "command_bytes")}
+            async with node.session() as session:
+                return await propose_in_loops(lambda value: session.propose(Items.insert(value)), **load)
         case "read":
             load = {name: request[name] for name in ("callers", "seconds", "command_bytes")}
             return await propose_in_loops(point_read(node, request), **load)
@@ -234,15 +242,17 @@ def main() -> None:
     parser.add_argument("members", nargs="+", metavar="ID=HOST:PORT", help="all members, including this one")
     parser.add_argument("--directory", type=Path, required=True, help="for the database and the data directory")
     parser.add_argument("--plain", action="store_true", help="use trio_raft.sync")
+    parser.add_argument("--max-clients", type=int, default=0, metavar="N", help="serve so many clients (default: 0)")
     arguments = parser.parse_args()
     arguments.directory.mkdir(exist_ok=True)
     config = trio_raft.Config(
         node_id=arguments.node_id,
-        cluster_id="sqlite",
+        cluster_id=CLUSTER_ID,
         members=dict(member.split("=", 1) for member in arguments.members),
         data_directory=arguments.directory / "raft",
         timeouts=trio_raft.Timeouts(**given_settings("timeouts")),
         limits=trio_raft.Limits(**given_settings("limits")),
+        max_clients=arguments.max_clients,
     )
     tune_garbage_collector()
     if arguments.plain:

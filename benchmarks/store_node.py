@@ -4,7 +4,15 @@ import argparse
 from pathlib import Path
 
 import trio
-from node_program import Answer, Request, RequestFailed, given_settings, serve_requests, tune_garbage_collector
+from node_program import (
+    Answer,
+    Request,
+    RequestFailed,
+    given_settings,
+    propose_in_loops,
+    serve_requests,
+    tune_garbage_collector,
+)
 
 import trio_raft
 from trio_raft.store import open_store
@@ -24,6 +32,9 @@ async def serve(config: trio_raft.Config) -> None:
                     now = node.statistics()
                     written = {"entries": now.journal.entries, "batches": now.journal.batches}
                     return {**written, "term": now.term, "snapshots": now.snapshots.taken}
+                case "propose":
+                    load = {name: request[name] for name in ("callers", "seconds", "command_bytes")}
+                    return await propose_in_loops(lambda value: store.put("other", value), **load)
                 case "count leases":
                     state = node.machine._state  # noqa: SLF001  # Nothing public counts the grants.
                     leases = {"leases": state.leases.count, "granted": state.leases.granted}

@@ -16,6 +16,7 @@ from node_program import (
     Request,
     RequestFailed,
     add_settings_option,
+    call_at_random,
     distinct_commands,
     given_settings,
     propose_in_loops,
@@ -111,6 +112,10 @@ async def handle(node: BenchmarkNode, request: Request) -> Answer:
                 seconds=request["seconds"],
                 command_bytes=request["command_bytes"],
             )
+        case "call at random":
+            command = bytes(request["command_bytes"])
+            calls = {"read": lambda: node.read(lambda table: len(table.values)), "write": lambda: node.propose(command)}
+            return await call_at_random(calls[request["call"]], rate=request["rate"], seconds=request["seconds"])
         case "submit":
             return await submit_in_window(node, request, bytes)
         case "write":

@@ -4,6 +4,7 @@ In reading order:
 
 * ``children``: one child process, with requests and answers.
 * ``machine``: processor time, memory, ports, the disk.
+* ``delays``: slower syncs and longer links.
 * ``systems``: the systems that are compared, and how a cluster of each starts.
 * ``queue_peers``: the same for arq and pgqueuer.
 * ``interleaving``: rounds, in which all systems take turns.
@@ -11,7 +12,8 @@ In reading order:
 * ``writes``: embedded writes, and the figures of any load.
 * ``plain``: several clients in plain Python, measured as one.
 * ``clients``, ``store``, ``store_size``, ``store_steady``, ``fleet``, ``gateway``, ``gateway_watchers``,
-  ``workers``, ``schedules``, ``replicated``, ``sqlite``, ``embedded``, ``nodes``, ``failover``: one measurement each.
+  ``workers``, ``schedules``, ``replicated``, ``sqlite``, ``embedded``, ``costs``, ``nodes``, ``failover``: one
+  measurement each.
 * ``replicated_size``, ``sqlite_size``: the large states of ``replicated`` and ``sqlite``.
 * ``overview``: ``store`` and ``writes`` in one run and one table.
 * ``monitoring``: what scrapes cost, for ``throughput.py``.

@@ -12,10 +12,12 @@ from pathlib import Path
 import attrs
 
 from .children import BenchmarkFailed, progress
+from .delays import NO_DELAYS, Delays
 from .systems import Cluster, System
 from .tables import Row
 
 WARM_UP_CALLERS, WARM_UP_SECONDS = 16, 0.5
+LONE_WRITES_SECONDS = 0.3
 
 
 @attrs.frozen(kw_only=True)
@@ -38,6 +40,8 @@ class Plan:
     jobs: int = 100_000
     processes: int = 20
     mebibytes: Sequence[int] = (200, 2048)
+    members: int = 3
+    delays: Delays = NO_DELAYS
 
     @property
     def warm_up_seconds(self) -> float:
@@ -82,7 +86,7 @@ async def each_turn(plan: Plan, results: Results, measure: MeasureTurn) -> None:
         await one_round(plan, number, results, measure)
 
 
-async def one_round(plan: Plan, number: int, results: Results, measure: MeasureTurn, *, size: int = 3) -> None:
+async def one_round(plan: Plan, number: int, results: Results, measure: MeasureTurn) -> None:
     """Measure every system once, each on a new cluster. The first round has the number 0."""
     systems = deque(plan.systems)
     systems.rotate(-number)
@@ -90,14 +94,26 @@ async def one_round(plan: Plan, number: int, results: Results, measure: MeasureT
         directory = plan.directory / "turn"
         directory.mkdir()
         try:
-            async with system.start(directory, size) as cluster:
+            async with attrs.evolve(system, delays=plan.delays).start(directory, plan.members) as cluster:
                 leader = await cluster.leader()
+                await _check_delays(plan, cluster, leader)
                 await measure(Turn(system=system, round=number + 1, cluster=cluster, leader=leader, results=results))
         except BenchmarkFailed as failure:
             results.failures.append(f"round {number + 1}, {system.name}: {failure}")
             progress(results.failures[-1])
         finally:
             shutil.rmtree(directory)
+
+
+async def _check_delays(plan: Plan, cluster: Cluster, leader: str) -> None:
+    """A system may sync or connect in a way that is not delayed. Its figures would then be far too good."""
+    if least := plan.delays.least_write_ms:
+        lone = await cluster.load(leader, callers=1, seconds=LONE_WRITES_SECONDS, command_bytes=plan.command_bytes)
+        if lone["p50_ms"] < least:
+            raise BenchmarkFailed(
+                f"a write took {lone['p50_ms']:.1f} ms, less than the delays of {least:g} ms. They reach only "
+                f"fsync, fdatasync, writes with RWF_DSYNC, and connections over IPv4"
+            )
 
 
 async def warm_up(cluster: Cluster, leader: str, *, seconds: float, command_bytes: int) -> None:

@@ -8,6 +8,7 @@ import attrs
 from . import (
     certificates,
     clients,
+    costs,
     crowd,
     embedded,
     failover,
@@ -56,6 +57,8 @@ class Measure:
     """Those among which ``--loads`` chooses."""
     takes_baseline: bool = False
     takes_several_baselines: bool = False
+    takes_cluster_options: bool = False
+    """``--members``, ``--sync-ms`` and ``--round-trip-ms``."""
     rounds: int = 4
     seconds: float = 2.0
     show: Callable[[Sequence[Row], Mapping[str, str]], None] = print_table
@@ -71,6 +74,7 @@ MEASURES = {
         callers=(1, 16, 64, 256, 1024),
         loads=store.LOADS,
         takes_baseline=True,
+        takes_cluster_options=True,
         rounds=3,
         show=overview.show,
     ),
@@ -119,6 +123,17 @@ MEASURES = {
         rounds=11,
         seconds=0.3,
     ),
+    "costs": Measure(
+        summary="syncs and round trips of a call, on slow disks and long links, with goals; ignores --callers",
+        measure=costs.measure,
+        summarise=costs.summarise,
+        columns=costs.COLUMNS,
+        systems=(SUBJECT,),
+        loads=tuple(costs.LOADS),
+        takes_baseline=True,
+        rounds=3,
+        seconds=1.0,
+    ),
     "store": Measure(
         summary="writes, gets, locks, watches and jobs of the store beside etcd; --loads chooses among them",
         measure=store.measure,
@@ -128,6 +143,7 @@ MEASURES = {
         callers=(store.CALLERS,),
         loads=store.LOADS,
         takes_baseline=True,
+        takes_cluster_options=True,
     ),
     "fleet": Measure(
         summary="many connections, plain Python, mirrors and idle clients beside etcd, with goals; ignores --callers",
@@ -137,6 +153,7 @@ MEASURES = {
         systems=(SUBJECT, ETCD),
         loads=fleet.LOADS,
         takes_baseline=True,
+        takes_cluster_options=True,
         rounds=3,
         seconds=1.0,
     ),
@@ -181,6 +198,7 @@ MEASURES = {
         systems=(SUBJECT, ETCD),
         adapt=gateway.with_gateway,
         takes_baseline=True,
+        takes_cluster_options=True,
         callers=(gateway.CALLERS,),
     ),
     "gateway-watchers": Measure(

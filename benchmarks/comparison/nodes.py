@@ -2,6 +2,8 @@
 
 from functools import partial
 
+import attrs
+
 from .interleaving import Plan, Results, Turn, one_round, warm_up
 from .writes import measure_load
 
@@ -35,4 +37,4 @@ async def measure(plan: Plan, results: Results) -> None:
 
     for number in range(plan.rounds):
         for size in SIZES:
-            await one_round(plan, number, results, partial(measure_turn, size=size), size=size)
+            await one_round(attrs.evolve(plan, members=size), number, results, partial(measure_turn, size=size))

@@ -27,6 +27,7 @@ import attrs
 import trio
 
 from .children import Answer, BenchmarkFailed, Child, deadline, output_of, run_child
+from .delays import NO_DELAYS, Delays
 from .machine import held_ports
 
 BENCHMARKS = Path(__file__).resolve().parent.parent
@@ -119,6 +120,7 @@ class System:
     """A file that exists if the system is installed."""
     python: tuple[str, ...] = (sys.executable,)
     """The command that runs its client programs."""
+    delays: Delays = NO_DELAYS
 
     def missing(self) -> str | None:
         """Why this system cannot be measured here, if so."""
@@ -135,11 +137,12 @@ class System:
         """Run a cluster for the length of a block. Its data is in the directory."""
         async with AsyncExitStack() as processes:
             ports = processes.enter_context(held_ports(size))
+            launcher = await processes.enter_async_context(self.delays.launcher(ports, directory))
             members = [f"n{number}=127.0.0.1:{port}" for number, port in enumerate(ports, start=1)]
             servers = {}
             for member in members:
                 name = member.partition("=")[0]
-                command = [*self.program, f"--directory={directory / name}", name, *members]
+                command = [*launcher, *self.program, f"--directory={directory / name}", name, *members]
                 servers[name] = await processes.enter_async_context(run_child(name, command, directory / f"{name}.log"))
             yield Cluster(servers=servers, drivers=servers)
 
@@ -160,11 +163,13 @@ class Driven(System):
         """Run the servers and the client for the length of a block."""
         names = [f"n{number}" for number in range(1, size + 1)]
         async with AsyncExitStack() as processes:
-            addresses = [f"127.0.0.1:{port}" for port in processes.enter_context(held_ports(2 * size))]
+            ports = processes.enter_context(held_ports(2 * size))
+            launcher = await processes.enter_async_context(self.delays.launcher(ports[:size], directory))
+            addresses = [f"127.0.0.1:{port}" for port in ports]
             peers, clients = (dict(zip(names, half, strict=True)) for half in (addresses[:size], addresses[size:]))
             servers = {}
             for name in names:
-                command = [*self.program, *self.options(name, directory / name, peers, clients[name])]
+                command = [*launcher, *self.program, *self.options(name, directory / name, peers, clients[name])]
                 servers[name] = await processes.enter_async_context(run_child(name, command, directory / f"{name}.log"))
             # If this program is killed, the client's input ends, and the client kills the servers.
             pids = ",".join(str(server.process.pid) for server in servers.values())
@@ -229,8 +234,8 @@ SUBJECT = System("trio_raft", _python("throughput_node.py"))
 """All other systems are compared with this one."""
 
 STORE = System(SUBJECT.name, _python("store_node.py"))
-"""Stands for the subject where the store is measured. Its members answer ``leader``, ``usage``, ``count leases``,
-``clients`` and ``snapshot``."""
+"""Stands for the subject where the store is measured. Its members answer ``leader``, ``usage``, ``propose``,
+``count leases``, ``clients`` and ``snapshot``."""
 
 SKELETON = System("skeleton", _python("skeleton.py"), remark="not Raft: the limit of pure Python")
 

@@ -50,7 +50,7 @@ async def measure(plan: Plan, results: Results) -> None:
         for members, peer in PEER_OF.items():
             systems = [each for each in plan.systems if each.name == peer or not isinstance(each, QueuePeer)]
             measure_turn = partial(_measure_turn, plan, members)
-            await one_round(attrs.evolve(plan, systems=systems), number, results, measure_turn, size=members)
+            await one_round(attrs.evolve(plan, systems=systems, members=members), number, results, measure_turn)
 
 
 async def _measure_turn(plan: Plan, members: int, turn: Turn) -> None:

@@ -64,6 +64,8 @@ async def measure_request(
         "seconds": round(done["seconds"], 3),
         "command_bytes": command_bytes,
     }
+    if "mean_ms" in done:
+        figures["mean_ms"] = round(done["mean_ms"], 3)
     if "work_per_second" in done:
         figures["work_per_second"] = round(done["work_per_second"], 1)
     return figures

@@ -15,6 +15,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 
+import attrs
 import compare
 import pytest
 import snapshots
@@ -23,6 +24,7 @@ import throughput
 import trio
 from comparison import (
     clients,
+    costs,
     crowd,
     embedded,
     fleet,
@@ -39,9 +41,10 @@ from comparison import (
     store_steady,
     workers,
 )
+from comparison.delays import Delays
 from comparison.measures import MEASURES
 from comparison.queue_peers import ARQ, PGQUEUER
-from comparison.systems import BASELINE, BENCHMARKS, ETCD, HASHICORP, SKELETON, System
+from comparison.systems import BASELINE, BENCHMARKS, ETCD, HASHICORP, SKELETON, SUBJECT, System
 
 from tests.processes.programs import COMPARE, TIMEOUT_SECONDS, run_program, start_program, wait_until_no_process_names
 from tests.support.disk import SMALL_LOG
@@ -155,11 +158,14 @@ def script(path, commands):
     return path
 
 
+needs_compiler = pytest.mark.skipif(shutil.which("cc") is None, reason="delays need the C compiler cc")
+
+
 def test_every_measurement_has_a_run():
     assert set(MEASURES) == {
         *("clients", "nodes", "failover-silent", "store-size", "store-jobs", "store-steady", "store"),
         *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet", "certificates", "crowd"),
-        *("schedules", "replicated", "sqlite", "embedded"),
+        *("schedules", "replicated", "sqlite", "embedded", "costs"),
     }
 
 
@@ -449,6 +455,41 @@ async def test_beside_baseline(table, tmp_path, name, options, processes):
     assert (row.get("beside") or row["system"], row["goal"]) == (BASELINE, "≥ 0.95")
     assert row["figure"] == pytest.approx(row["ours"] / row["its"])
     assert imports.read_text() == "x" * processes
+
+
+@pytest.mark.soak
+@needs_compiler
+async def test_costs(table):
+    rows = await table("costs")
+    assert [row["what"] for row in rows] == list(costs.GOALS)
+    assert all(row["figure"] > 0 for row in rows)
+
+
+@pytest.mark.slow
+@needs_compiler
+@pytest.mark.parametrize(
+    "system",
+    [pytest.param(SUBJECT, id="trio_raft")]
+    + [pytest.param(peer, id=peer.name, marks=pytest.mark.soak) for peer in (HASHICORP, ETCD)],
+)
+async def test_delays_reach_each_system(system, tmp_path):
+    """Either delay alone is far below their sum."""
+    need(system)
+    (directory := tmp_path / "cluster").mkdir()
+    async with attrs.evolve(system, delays=Delays(sync_ms=15, round_trip_ms=30)).start(directory, 3) as cluster:
+        lone = await cluster.load(await cluster.leader(), callers=1, seconds=0.3, command_bytes=20)
+    assert lone["p50_ms"] >= 45
+    await wait_until_no_process_names(tmp_path)
+
+
+@pytest.mark.soak
+@needs_compiler
+async def test_system_that_escapes_the_delays(measure, tmp_path):
+    answer = json.dumps({"leader": "n1", "p50_ms": 1})
+    program = script(tmp_path / "quick", f"while read -r request; do echo '{answer}'; done")
+    options = ["--systems=hashicorp", f"--hashicorp=quick={program}", "--sync-ms=8"]
+    [failure] = (await measure(compare, "overview", *TINY, *options, status=1))["failures"]
+    assert "a write took 1.0 ms, less than the delays of 8 ms" in failure
 
 
 @pytest.mark.soak

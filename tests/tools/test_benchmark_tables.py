@@ -328,6 +328,8 @@ def test_compare_reads_lists_without_repeats(monkeypatch: pytest.MonkeyPatch) ->
         "--seconds=inf",
         "--command-bytes=7",
         "--baseline=/no/checkout",
+        "--sync-ms=8",
+        "--round-trip-ms=0",
         "--loads=none",
         "--loads=put",
         "--etcd=/no/etcd",
