@@ -12,7 +12,7 @@ from .interleaving import Plan, Results, Turn, each_turn, warm_up
 from .machine import resident_bytes
 from .outside import Outside, etcd_client, python_client
 from .systems import ETCD, EXTRA_SECONDS, SUBJECT, Etcd
-from .tables import Row, at_least, median, spread, yes_or_no
+from .tables import Row, at_least, side_by_side, spread, yes_or_no
 from .writes import measure_load
 
 COLUMNS = {
@@ -214,15 +214,15 @@ def summarise(rows: list[Row]) -> list[Row]:
         ours, theirs = _rates(rows, goal.load, goal.who), _rates(rows, goal.load, goal.beside)
         if not ours and not theirs:
             continue
-        ratios = [rate / theirs[moment] for moment, rate in ours.items() if moment in theirs]
+        figures = side_by_side(ours, theirs)
         table.append(
             {
                 "load": goal.load if goal.who == CLIENT else f"{goal.load}, {goal.who}",
-                "per_second": median([*ours.values()]),
+                "per_second": figures["ours"],
                 "beside": goal.beside,
-                "its_per_second": median([*theirs.values()]),
-                **at_least(goal.least, spread(ratios)),
-                "rounds": len({number for number, _pair in ours or theirs}),
+                "its_per_second": figures["its"],
+                **at_least(goal.least, figures),
+                "rounds": len({row["round"] for row in rows if row["load"] == goal.load}),
             }
         )
     for place in ("server", "client", "both"):
@@ -233,7 +233,7 @@ def summarise(rows: list[Row]) -> list[Row]:
     return table
 
 
-def _rates(rows: Sequence[Row], load: str, who: str) -> dict[tuple[object, object], float]:
+def _rates(rows: Sequence[Row], load: str, who: str) -> dict[object, float]:
     """Calls per second, by round and pair."""
     return {
         (row["round"], row.get("pair")): float(row["writes_per_second"] or 0)

@@ -1,7 +1,7 @@
 """``trio-raft serve --etcd`` beside etcd's own JSON gateway. ``gateway_client.py`` drives both."""
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 import attrs
@@ -85,5 +85,17 @@ def summarise(rows: Sequence[Row]) -> list[Row]:
             BASELINE: at_least(LEAST_OF_BASELINE, side_by_side(ours, rates_of(system=BASELINE))),
         }
         of_load = medians([row for row in rows if row["load"] == load], ("load", "system"))
-        table += [row | verdicts.get(str(row["system"]), {}) for row in of_load]
+        rates = _rates_of_median_rounds(verdicts)
+        for row in of_load:
+            system = str(row["system"])
+            table.append(row | verdicts.get(system, {}) | {"per_second": rates.get(system, row["per_second"])})
     return table
+
+
+def _rates_of_median_rounds(verdicts: Mapping[str, Row]) -> Row:
+    """By system. Our rate has one cell for two ratios, and agrees with that to etcd if both were measured."""
+    rates: Row = {}
+    for peer, verdict in ((BASELINE, verdicts[BASELINE]), (ETCD.name, verdicts[SUBJECT.name])):
+        if verdict["figure"] is not None:
+            rates |= {SUBJECT.name: verdict["ours"], peer: verdict["its"]}
+    return rates

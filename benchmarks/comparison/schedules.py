@@ -264,7 +264,8 @@ def summarise(rows: Sequence[Row]) -> list[Row]:
             continue
         row: Row = {"load": figure.load, "beside": beside if theirs else None}
         row |= side_by_side(ours, {number: value for number, value in theirs.items() if value})
-        row["its"] = median([*theirs.values()])
+        if row["figure"] is None:
+            row["its"] = median([*theirs.values()])
         if figure.limit == 0:
             row["ours"] = max(ours.values())  # A median would hide a failure.
         table.append(with_goal(figure, row))

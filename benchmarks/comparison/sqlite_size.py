@@ -138,8 +138,9 @@ def summarise(rows: Sequence[Row]) -> list[Row]:
                 "what": f"{size:,} MiB, {what}",
                 "beside": f"{sizes[0]:,} MiB" if smallest else None,
                 **side_by_side(ours, {number: value for number, value in smallest.items() if value}),
-                "its": median([*smallest.values()]),
             }
+            if row["figure"] is None:
+                row["its"] = median([*smallest.values()])
             if row["figure"] is not None and (what.endswith(PEAK) or what == f"load: {WRITTEN}"):
                 row |= {"goal": f"≤ {GROWTH_GOAL}", "met": yes_or_no(float(row["figure"]) <= GROWTH_GOAL)}
             table.append(row)

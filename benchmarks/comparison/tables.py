@@ -40,13 +40,16 @@ def by_round(rows: Sequence[Row], figure: str, **labels: object) -> dict[object,
 
 
 def side_by_side(ours: Mapping[object, float], theirs: Mapping[object, float]) -> Row:
-    """The medians of two figures by round, and the spread of their ratios within a round."""
-    return {
-        "ours": median([*ours.values()]),
-        "its": median([*theirs.values()]),
-        **spread([value / theirs[number] for number, value in ours.items() if number in theirs]),
-        "rounds": len(ours or theirs),
-    }
+    """Two figures of the round with the median ratio, so that they agree with it, and the spread of the ratios.
+
+    Of two middle rounds, the one with the lower ratio counts. Without a common round, each figure is its own median.
+    """
+    ratios = {number: value / theirs[number] for number, value in ours.items() if number in theirs}
+    row: Row = {**spread([*ratios.values()]), "rounds": len(ours or theirs)}
+    if not ratios:
+        return {"ours": median([*ours.values()]), "its": median([*theirs.values()]), **row}
+    middle = sorted(ratios, key=lambda number: ratios[number])[(len(ratios) - 1) // 2]
+    return {"ours": ours[middle], "its": theirs[middle], **row, "figure": ratios[middle]}
 
 
 def yes_or_no(met: bool) -> str:

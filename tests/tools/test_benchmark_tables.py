@@ -23,7 +23,14 @@ from comparison import (
 from comparison.measures import MEASURES
 from comparison.queue_peers import ARQ
 from comparison.systems import BASELINE, ETCD, SKELETON, SUBJECT
-from comparison.tables import Row, print_table
+from comparison.tables import Row, print_table, side_by_side
+
+
+@pytest.mark.parametrize("rounds", [3, 4])
+def test_both_figures_agree_with_their_ratio(rounds: int) -> None:
+    ours, theirs = (dict(enumerate(rates[:rounds])) for rates in ((40, 30, 90, 99), (50, 10, 100, 1)))
+    row = side_by_side(ours, theirs)
+    assert (row["ours"], row["its"], row["figure"]) == (90, 100, 0.9)
 
 
 def test_clients_ratio_is_within_a_pair() -> None:
@@ -45,8 +52,8 @@ def test_gateway_verdict_is_on_ratios_within_a_round() -> None:
         for number, rate in enumerate(rates)
     ]
     ours, theirs = gateway.summarise(rows)
-    assert (ours["per_second"], ours["figure"], ours["highest"], ours["met"]) == (200, 0.7, 1, "NO")
-    assert theirs == {"load": "puts", "system": ETCD.name, "per_second": 200, "rounds": 3}
+    assert (ours["per_second"], ours["figure"], ours["highest"], ours["met"]) == (210, 0.7, 1, "NO")
+    assert theirs == {"load": "puts", "system": ETCD.name, "per_second": 300, "rounds": 3}
 
 
 def test_gateway_watchers_may_take_twice_as_long() -> None:
