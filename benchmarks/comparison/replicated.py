@@ -87,16 +87,20 @@ async def measure(plan: Plan, results: Results) -> None:
             await one_round(attrs.evolve(plan, systems=_peers(plan)), number, results, partial(_measure_peer, plan))
         for state in STATES:
             if SUBJECT in plan.systems and state in loads:
-                large = attrs.evolve(plan, systems=[_node(SUBJECT.name, "replicated_size_node.py", state)])
+                ours = _node(SUBJECT.name, "replicated_size_node.py", state)
+                large = attrs.evolve(plan, systems=[ours, *_on_baseline(plan, ours)])
                 await one_round(large, number, results, partial(replicated_size.measure_turn, plan, state))
 
 
 def _beside_methods(plan: Plan) -> System:
     """The class on a baseline's package, or else the hand-written machine."""
-    for system in plan.systems:
-        if system.name == BASELINE:
-            return attrs.evolve(system, program=(*system.python, *METHODS.program[1:]))
-    return HAND_WRITTEN
+    return next(iter(_on_baseline(plan, METHODS)), HAND_WRITTEN)
+
+
+def _on_baseline(plan: Plan, ours: System) -> list[System]:
+    """The same program on the baseline's package, if there is one."""
+    baselines = [system for system in plan.systems if system.name == BASELINE]
+    return [attrs.evolve(system, program=(*system.python, *ours.program[1:])) for system in baselines]
 
 
 def _peers(plan: Plan) -> list[System]:
@@ -164,9 +168,14 @@ def _ratios(rows: Sequence[Row], *, goal: float) -> list[Row]:
 
 def _sizes(rows: Sequence[Row]) -> list[Row]:
     table: list[Row] = []
-    for what in dict.fromkeys(str(row["what"]) for row in rows):
-        figures = spread([*by_round(rows, "value", what=what).values()])
+    own = [row for row in rows if row.get("system") != BASELINE]
+    for what in dict.fromkeys(str(row["what"]) for row in own):
+        ours = by_round(own, "value", what=what)
+        earlier = by_round(rows, "value", what=what, system=BASELINE)
+        figures = spread([*ours.values()])
         if what.endswith(replicated_size.ELECTIONS):
             figures |= {"goal": "0", "met": yes_or_no(not figures["highest"])}
+        elif earlier and all(earlier.values()):
+            figures = {"beside": BASELINE, **side_by_side(ours, earlier)}
         table.append({"what": what, **figures})
     return table
