@@ -79,6 +79,8 @@ def test_plans_of_many_seeds() -> None:
     assert sorted({plan.workload.shape for plan in plans}) == ["lists", "values"]
     for bound in ("max_batch_entries", "pipeline_requests", "pending_bytes", "log_memory_bytes", "apply_batch_entries"):
         assert any(getattr(plan.settings.limits, bound) == 1 for plan in plans), bound
+    slow = [plan.settings for plan in plans if min(plan.settings.link.typical, plan.settings.disk.typical) >= 0.008]
+    assert {settings.limits.pipeline_requests for settings in slow} == {64}
 
 
 def test_faults_each_has_its_strike() -> None:

@@ -91,6 +91,9 @@ INLINE_WRITES_SHARE = 0.5
 JOBS_SHARE = 0.3
 """Share of the seeds that run jobs on the leader."""
 
+SLOW_SECONDS = 0.008
+"""If both a message and a sync take so long, many requests overlap.  These seeds allow the default number of them."""
+
 HEALING_SECONDS: Final = 1000.0
 """Bound for the final check, in virtual seconds.  Each of its waits has a bound of its own."""
 
@@ -250,6 +253,9 @@ def _draw_freely(seed: int) -> Plan:
         inline_writes=divide(seed, "inline writes").random() < INLINE_WRITES_SHARE,
         heals=False,
     )
+    if min(settings.link.typical, settings.disk.typical) >= SLOW_SECONDS:
+        limits = attrs.evolve(settings.limits, pipeline_requests=Limits().pipeline_requests)
+        settings = attrs.evolve(settings, limits=limits)
     return Plan(
         seed=seed,
         seconds=SECONDS,
