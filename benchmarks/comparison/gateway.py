@@ -31,6 +31,8 @@ COLUMNS = {
 
 CALLERS = 16
 """Each has a connection of its own."""
+FILLERS = 128
+"""So many callers write the keys first. Fewer would take long if the links are delayed."""
 CALLS = {"put": "puts", "get": "ranges of 1 key", "page": "ranges of 100 keys"}
 LEAST = 0.8
 """The goal for each ratio to etcd."""
@@ -55,7 +57,7 @@ async def _measure_turn(plan: Plan, turn: Turn) -> None:
     if not isinstance(turn.system, Driven):
         raise BenchmarkFailed(f"only {SUBJECT.name} and {ETCD.name} have a gateway")
     driver = turn.cluster.driver_of(turn.leader)
-    await Outside(turn, driver, plan.command_bytes).call_each("put", callers=CALLERS, count=KEYS)
+    await Outside(turn, driver, plan.command_bytes).call_each("put", callers=FILLERS, count=KEYS)
     follower = next(name for name in turn.cluster.servers if name != turn.leader)
     for role, member in (("leader", turn.leader), ("follower", follower)):
         # The figures of "the leader" are then those of the member that is called.
