@@ -108,6 +108,10 @@ def steps_of(seed, *, short):
         "differential": long_test("tests/etcd/test_differential.py", f"--etcd-seeds {size(100, 1)}"),
         "store-faults": long_test("tests/processes/test_store_torture.py", f"--store-faults {size(50, 2)}"),
         "plain-threads": Program(f"tests.processes.plain_threads --seed {seed} {threads}"),
+        "histories": Program(f"tests.processes.histories --seed {seed} --seconds {size(600, 0)}"),
+        "mixed-histories": Program(
+            f"tests.processes.histories --seed {seed} --seconds {size(600, 0)} --release ef95b71f"
+        ),
         "web-servers": long_test("tests/processes/test_web_servers.py -k quorum", outage),
         "fastapi": long_test("tests/processes/test_fastapi_faults.py", outage),
         "queues": long_test(

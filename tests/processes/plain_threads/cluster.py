@@ -10,14 +10,15 @@ import signal
 import sys
 import time
 from collections import Counter, defaultdict
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
+from itertools import takewhile
 from operator import itemgetter
 
 import trio
 
 from cluster_demo.processes import open_child
 from tests.processes.plain_threads import member
-from tests.processes.plain_threads.network import open_network
+from tests.processes.plain_threads.network import OUTSIDE, open_network
 from tests.processes.programs import ROOT, TIMEOUT_SECONDS
 
 IDS = ("member1", "member2", "member3")
@@ -33,7 +34,7 @@ class Cluster:
 
     def __init__(self, nursery, directory, network, faults, options):
         self.said = defaultdict(list)
-        """By event, oldest first.  Each message also names its ``member`` and its ``process``."""
+        """By event, oldest first.  Each message also has its ``member``, ``process`` and the time it was ``heard``."""
         self.faults = Counter(dict.fromkeys(faults, 0))
         """How often each was injected."""
         self.reads = Counter(dict.fromkeys(member.KINDS_OF_READS, 0))
@@ -43,6 +44,8 @@ class Cluster:
         self._options = options
         self._starts = Counter()
         self._children = {}
+        self._writers = [*IDS]
+        """Those that must write again after each fault."""
         self._changed = trio.lowlevel.ParkingLot()
 
     async def run(self, seconds, random):
@@ -54,7 +57,7 @@ class Cluster:
         while not self.faults.total() or time.monotonic() < end:
             for name in random.sample([*self.faults], len(self.faults)):
                 fault, role = FAULTS[name]
-                leader = max(self.said["elected"], key=itemgetter("term"))["member"]
+                leader = self._leader()
                 victim = leader if role == "leader" else random.choice([each for each in IDS if each != leader])
                 async with fault(self, victim):
                     await self._go_on_without(victim)
@@ -65,6 +68,9 @@ class Cluster:
         for _, channel in self._children.values():
             await channel.send({})
         await self._until(lambda: len(self.said["receipts"]) == len(IDS), "the final receipts")
+
+    def _leader(self):
+        return max(self.said["elected"], key=itemgetter("term"))["member"]
 
     # ------------------------------------------------------------------------------------ faults
 
@@ -85,15 +91,22 @@ class Cluster:
 
     @asynccontextmanager
     async def cut_off(self, victim):
-        """Afterwards, the messages that were held back arrive."""
-        gates = [gate for pair, gate in self._network.gates.items() if victim in pair]
+        with self._closed(lambda *pair: victim in pair and OUTSIDE not in pair):
+            began = time.monotonic()
+            yield
+            assert self._writes_since(began)[victim] == 0, f"{victim} has acknowledged a write while it was cut off"
+
+    @contextmanager
+    def _closed(self, is_closed):
+        """``is_closed`` takes a sender and a receiver.  Afterwards, the messages that were held back arrive."""
+        gates = [gate for pair, gate in self._network.gates.items() if is_closed(*pair)]
         for gate in gates:
             gate.clear()
-        began = time.monotonic()
-        yield
-        assert self._writes_since(began)[victim] == 0, f"{victim} has acknowledged a write while it was cut off"
-        for gate in gates:
-            gate.set()
+        try:
+            yield
+        finally:
+            for gate in gates:
+                gate.set()
 
     @asynccontextmanager
     async def paused_and_cut_off(self, victim):
@@ -114,13 +127,14 @@ class Cluster:
 
         def all_write():
             writes = self._writes_since(began)
-            return all(writes[each] >= WRITES_BETWEEN_FAULTS for each in IDS)
+            return all(writes[each] >= WRITES_BETWEEN_FAULTS for each in self._writers)
 
         await self._until(all_write, "writes of each member")
 
     def _writes_since(self, moment):
         """How many acknowledged writes of each member began after it."""
-        return Counter(each["member"] for each in self.said["acknowledged"] if each["began"] > moment)
+        recent = takewhile(lambda each: each["heard"] > moment, reversed(self.said["acknowledged"]))
+        return Counter(each["member"] for each in recent if each["began"] > moment)
 
     async def _until(self, condition, what):
         with trio.move_on_after(TIMEOUT_SECONDS):
@@ -139,15 +153,19 @@ class Cluster:
         self._starts[node_id] += 1
         self._nursery.start_soon(self._run_child, node_id, f"{node_id}.{self._starts[node_id]}")
 
-    async def _run_child(self, node_id, name):
+    def _program_of(self, node_id, name):
+        """The command and the environment variables of a child."""
         addresses = {"members": self._network.members, "listen": self._network.listen[node_id]}
         options = {"process": name, "directory": str(self._directory), **addresses, **self._options}
         command = [sys.executable, "-m", member.__name__, json.dumps(options)]
-        variables = {**os.environ, "PYTHONPATH": str(ROOT)}
+        return command, {**os.environ, "PYTHONPATH": str(ROOT)}
+
+    async def _run_child(self, node_id, name):
+        command, variables = self._program_of(node_id, name)
         async with open_child(command, log=self._directory / f"{node_id}.log", env=variables) as child:
             self._children[node_id] = child
             async for message in child[1]:
-                self._note({**message, "member": node_id, "process": name})
+                self._note({**message, "member": node_id, "process": name, "heard": time.monotonic()})
             if self._children.get(node_id) is child:
                 self._note({"event": "failed", "process": name, "problem": "it has ended by itself"})
 

@@ -1,0 +1,25 @@
+"""Members and clients of a database read, and write in sessions, through faults: see ``histories``."""
+
+import random
+
+import pytest
+
+from tests.processes.histories.child import STALE_READS
+from tests.processes.histories.cluster import check, run_cluster
+from tests.processes.plain_threads.checks import NOT_LINEARIZABLE
+
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
+PLAN = [("one-way partitions to the leader", None), ("kills of all, with lost replies", None)]
+
+
+async def test_the_history_is_linearizable_and_each_write_is_applied_once(tmp_path):
+    counts = check(await run_cluster(tmp_path, PLAN, random.Random(random.random())))
+    assert [counts[fault] for fault, _ in PLAN] == [1, 1]
+
+
+@pytest.mark.soak
+async def test_the_checks_catch_stale_reads(tmp_path):
+    cluster = await run_cluster(tmp_path, PLAN, random.Random(random.random()), mutant=STALE_READS)
+    with pytest.raises(AssertionError, match=NOT_LINEARIZABLE):
+        check(cluster)
