@@ -19,6 +19,7 @@ from trio_raft._state.approximations import Approximations
 from trio_raft._state.building import Unreadable, build
 from trio_raft._state.declared import Declared
 from trio_raft._state.graph import HEADER, THIRD_HEADER, Damaged, Graph, read_graph
+from trio_raft._state.pieces import Pieces
 from trio_raft._values.classes import are_alike
 from trio_raft._values.hints import Hint
 
@@ -39,7 +40,7 @@ def to_the_end(steps: Generator[Any, None, T]) -> T:
 class Copy:
     """Of all attributes at one moment."""
 
-    pieces: list[bytes]
+    pieces: Pieces
     attributes: dict[str, Any] | None = None
     """Built from the pieces, if that was done beforehand."""
 
@@ -123,22 +124,20 @@ class State:
             return b"".join(to_the_end(self.writing(state, SECOND_FORMAT)))
         return b"".join(to_the_end(self.writing(state)))
 
-    def in_format(self, number: int, pieces: list[bytes]) -> Iterator[bytes]:
+    def in_format(self, number: int, pieces: Pieces) -> Iterator[bytes]:
         """What ``writing`` has returned for it.  The iterator raises TypeError and ValueError if it does not fit."""
         if number == FIRST_FORMAT:
             return self._in_first_format(pieces)
-        first, *others = pieces
-        header = HEADER if number == SECOND_FORMAT else THIRD_HEADER
-        return iter([header + first.removeprefix(HEADER), *others])
+        return pieces.after(HEADER if number == SECOND_FORMAT else THIRD_HEADER)
 
-    def _in_first_format(self, pieces: list[bytes]) -> Iterator[bytes]:
+    def _in_first_format(self, pieces: Pieces) -> Iterator[bytes]:
         state = self.read(pieces)
         defaults = {name for name, value in state.items() if self.attributes[name].is_default(value)}
         yield from first_format.write(self._codecs, state, defaults, size=sum(map(len, pieces)))
 
     def _graph_of(self, state: Mapping[str, Any]) -> Graph:
-        first, *others = to_the_end(self.writing(state, with_types=False))
-        return to_the_end(read_graph([first.removeprefix(HEADER), *others], self.declared.constants.original_of))
+        pieces = to_the_end(self.writing(state, with_types=False))
+        return to_the_end(read_graph(pieces.after(b""), self.declared.constants.original_of))
 
     # ------------------------------------------------------------------------------------ reading
 

@@ -10,7 +10,8 @@ classes exist, and what becomes of stored values when a type changes.
 * ``declared.py``: the types that a class declares, and the classes that a snapshot may name.
 * ``modules.py``: the modules of a class, and those that they import.
 * ``constants.py``: the program's constants, which come back as themselves.
-* ``writing.py``: from objects to bytes, in short steps.
+* ``writing.py``: from objects to frames, in short steps, while commands wait.
+* ``pieces.py``: from frames to bytes, while commands go on.
 * ``columns.py``: reads the attributes of many objects at once.
 * ``paths.py``: where a value lies that cannot be saved.
 * ``approximations.py``: notices about values that do not come back exactly.

@@ -27,7 +27,8 @@ from typing import NamedTuple
 from trio_raft._state.blanks import Blanks
 from trio_raft._state.declared import Declared
 from trio_raft._state.fingerprints import Fingerprints, hash_of
-from trio_raft._state.graph import HEADER, Block, Column, Form, read_graph
+from trio_raft._state.graph import Block, Column, Form, read_graph
+from trio_raft._state.pieces import Pieces
 from trio_raft._state.sums import PRIME, Sum, Summary, Sums, TooManyPaths
 from trio_raft._state.topology import ENDLESS, View, heights_in
 from trio_raft._state.type_sorts import sort_parts
@@ -47,9 +48,9 @@ _Level = defaultdict[tuple[Sum, Block], dict[int, _Weight]]
 """Objects whose weights are complete at the same time: by their sum and block, and then by row."""
 
 
-def parts_of(pieces: list[bytes], declared: Declared, rules: Rules) -> Generator[None, None, tuple[Parts, str]]:
+def parts_of(pieces: Pieces, declared: Declared, rules: Rules) -> Generator[None, None, tuple[Parts, str]]:
     """Of what ``write`` has returned.  Also returns a hash of the names that occur.  Yields now and then."""
-    graph = yield from read_graph([pieces[0].removeprefix(HEADER), *pieces[1:]])
+    graph = yield from read_graph(pieces.after(b""))
     yield from graph.index()
     view = View(graph, declared)
     heights = yield from heights_in(view)

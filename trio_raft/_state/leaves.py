@@ -17,6 +17,7 @@ from typing import Any, cast
 import attrs
 import msgpack
 
+from trio_raft._state import zones
 from trio_raft._state.graph import Form
 from trio_raft._values.library import library_shape
 from trio_raft._values.plain import Budget, has_plain_values
@@ -124,6 +125,11 @@ LEAVES: dict[type, Leaf] = {
     ),
 }
 
+_CLOCKS = {datetime.datetime, datetime.time}
+
+_SETTLED = {*_AS_TEXT, complex, range, Fraction, uuid.UUID, datetime.date, datetime.timedelta}
+"""Their values cannot change, and all can be saved."""
+
 _PLAIN_OF: dict[Any, Callable[[Any], Any]] = {
     str: str.__str__,
     bytes: lambda value: bytes.__getitem__(value, slice(None)),
@@ -145,6 +151,11 @@ def leaf_of(kind: Any) -> Leaf | None:
         if issubclass(kind, base) and kind is not bool:
             return Leaf(to_plain, _from(base, lambda plain: base.__new__(kind, plain)))  # noqa: B023
     return None
+
+
+def can_wait(kind: type, values: list[Any]) -> bool:
+    """Is ``to_plain`` sure to succeed for these leaves, and to give the same at any later time?"""
+    return kind in _SETTLED or (kind in _CLOCKS and zones.are_standard(values))
 
 
 def _members(kind: Any) -> Leaf:

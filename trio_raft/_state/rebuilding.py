@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 from trio_raft._state import paths
 from trio_raft._state.building import build
 from trio_raft._state.declared import Declared, Root
-from trio_raft._state.graph import HEADER, PLAIN, read_graph
+from trio_raft._state.graph import PLAIN, read_graph
 from trio_raft._state.layouts import Layout
+from trio_raft._state.pieces import Pieces
 from trio_raft._values.classes import are_alike, type_of
 
 MOST_SEARCHED = 2000
@@ -26,7 +27,7 @@ TRIED_TOGETHER = 100
 SMALL_COPY = 1 << 16
 """Bytes of those records.  With more they may share much, so all others are copied at once."""
 
-Write = Callable[[dict[str, Any]], Generator[None, None, list[bytes]]]
+Write = Callable[[dict[str, Any]], Generator[None, None, Pieces]]
 """Takes the attributes of a state."""
 
 
@@ -106,7 +107,7 @@ class Rebuilding:
         while some := records[done : done + count]:
             done += len(some)
             pieces = yield from write({self._any_attribute(): some})
-            graph = yield from read_graph([pieces[0].removeprefix(HEADER), *pieces[1:]])
+            graph = yield from read_graph(pieces.after(b""))
             copies: list[Any] = [None] * len(some)
             with suppress(ValueError):  # A constructor has failed.
                 [copies] = build(graph, self._declared).values()

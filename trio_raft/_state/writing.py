@@ -1,6 +1,6 @@
-"""From objects to bytes (``graph.py``), breadth first.  An object gets its number where it is first met.
+"""From objects to frames (``pieces.py``), breadth first.  An object gets its number where it is first met.
 
-House rule: the state must not change between the steps.  What they return shares nothing with it.
+House rule: the state must not change between the steps.  What they return shares nothing mutable with it.
 """
 
 from collections import defaultdict, deque
@@ -10,12 +10,13 @@ from itertools import chain, islice, repeat
 from operator import is_, length_hint
 from typing import Any
 
-from trio_raft._state import paths, zones
+from trio_raft._state import leaves, paths, zones
 from trio_raft._state.approximations import FOREIGN_ZONE, GENERIC_MODEL, MUTABLE_GLOBAL, Approximations, Loss
 from trio_raft._state.columns import uniform_columns, without_dicts
 from trio_raft._state.declared import FACTORY, Declared, Root
-from trio_raft._state.graph import BLOCK, CHUNK, HEADER, KIND, LONG_TEXT, MORE, PLAIN, TYPES, Kind, new_packer
+from trio_raft._state.graph import BLOCK, CHUNK, KIND, LONG_TEXT, MORE, PLAIN, TYPES, Kind
 from trio_raft._state.layouts import Content, Layout
+from trio_raft._state.pieces import Frame, Pieces
 from trio_raft._state.rebuilding import Rebuilding
 from trio_raft._values.classes import are_alike, is_model, type_of
 
@@ -31,7 +32,7 @@ LARGE = 2 * CHUNK
 LEAF_BYTES = 1 << 20
 """Of long texts in one block, unless one is longer."""
 
-Steps = Generator[None, None, list[bytes]]
+Steps = Generator[None, None, Pieces]
 """A small state has only one."""
 
 _TEXTS = {str, bytes}
@@ -61,7 +62,7 @@ def write(
         copier = _Writer(declared, rebuilding, _root_with(attributes), is_third_format=is_third_format)
         return copier.run(with_types=False)
 
-    def write_what_can_be() -> Generator[None, None, tuple[list[bytes], _Writer]]:
+    def write_what_can_be() -> Generator[None, None, tuple[Pieces, _Writer]]:
         while True:
             writer = _Writer(declared, rebuilding, root, is_third_format=is_third_format)
             try:
@@ -108,14 +109,13 @@ class _Writer:
         """By id, for each MiB of memory.  Growing one table of millions would stall the event loop."""
         self._classes: dict[type, tuple[str, Layout]] = {}
         self._kinds: dict[Kind, int] = {}
-        self._packer = new_packer()
-        self._frames: list[bytes] = [HEADER]
-        self._pieces: list[bytes] = []
+        self._frames: list[Frame] = []
+        self._pieces: list[list[Frame]] = []
         self._work = 0
 
     def run(self, *, with_types: bool) -> Steps:
         if with_types:
-            self._emit([TYPES, self._declared.terms])
+            self._emit(Frame([TYPES, self._declared.terms]))
         while self._waiting:
             batch = _popped(self._waiting, CHUNK)
             numbers = list(range(len(self._written), len(self._written) + len(batch)))
@@ -129,7 +129,7 @@ class _Writer:
         while len(self._written) > CHUNK:
             _popped(self._written, 10 * CHUNK)
             yield
-        return self._pieces
+        return Pieces(self._pieces)
 
     def _write_class(self, cls: type, numbers: list[int], objects: list[Any]) -> Generator[None, None, None]:
         constants = self._constants
@@ -208,7 +208,7 @@ class _Writer:
     ) -> Generator[None, None, None]:
         if kind not in self._kinds:
             self._kinds[kind] = len(self._kinds)
-            self._emit([KIND, *(kind if kind.constant else kind[:-1])])
+            self._emit(Frame([KIND, *(kind if kind.constant else kind[:-1])]))
         defaults = layout.defaults
         at_default = [
             name in defaults and _are_all(column, defaults[name])
@@ -217,20 +217,24 @@ class _Writer:
         self._work += len(numbers) * (2 + len(fields))
         lengths: list[int] = []
         chunks: Iterator[list[Any]] = iter(())
-        if layout.leaf is not None:
-            chunks = iter([[[self._plain_values(layout, objects), b""]]])
-        elif layout.content is not None:
+        if layout.leaf is None and layout.content is not None:
             lengths = list(map(layout.content.base.__len__, objects))
             chunks = self._chunks(layout.content, objects, sum(lengths))
-        columns = [*map(self._column, fields)]
-        self._emit([BLOCK, self._kinds[kind], numbers, lengths, at_default, columns, next(chunks, list[Any]())])
+        parts = [BLOCK, self._kinds[kind], numbers, lengths, at_default, [*map(self._column, fields)]]
+        if layout.leaf is None:
+            self._emit(Frame([*parts, next(chunks, list[Any]())]))
+        elif leaves.can_wait(layout.cls, objects):
+            self._work += 3 * len(objects)  # It bounds the piece.
+            self._emit(Frame(parts, layout.leaf.to_plain, objects))
+        else:
+            self._emit(Frame([*parts, [[self._plain_values(layout, objects), b""]]]))
         while True:
             if self._work >= STEP:
                 self._end_piece()
                 yield
             if (chunk := next(chunks, None)) is None:
                 return
-            self._emit([MORE, chunk])
+            self._emit(Frame([MORE, chunk]))
 
     def _plain_values(self, layout: Layout, objects: list[Any]) -> list[Any]:
         to_plain = layout.leaf.to_plain if layout.leaf else str
@@ -278,13 +282,13 @@ class _Writer:
         self._count = count
         return [values, mask, *marks]
 
-    def _emit(self, frame: list[Any]) -> None:
+    def _emit(self, frame: Frame) -> None:
         self._work += FRAME_STEPS
-        self._frames.append(self._packer.pack(self._packer.pack(frame)))
+        self._frames.append(frame)
 
     def _end_piece(self) -> None:
-        self._pieces.append(b"".join(self._frames))
-        self._frames.clear()
+        self._pieces.append(self._frames)
+        self._frames = []
         self._work = 0
 
 

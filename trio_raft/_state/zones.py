@@ -13,10 +13,16 @@ _ZONE = attrgetter("tzinfo")
 _ALWAYS_EXACT = {type(None), datetime.timezone}
 
 
+def are_standard(values: list[Any]) -> bool:
+    """Has each of these datetimes or times no zone, a ``timezone``, or a ``ZoneInfo`` with a key?"""
+    zones = list(map(_ZONE, values))
+    if _ALWAYS_EXACT.issuperset(map(type, zones)):
+        return True
+    return all(type(zone) in _ALWAYS_EXACT or (type(zone) is zoneinfo.ZoneInfo and zone.key) for zone in zones)
+
+
 def with_foreign_zones(values: list[Any]) -> list[Any]:
     """Of these datetimes, one for each zone that a restore would replace by one with other rules or another class."""
-    if _ALWAYS_EXACT.issuperset(map(type, map(_ZONE, values))):
-        return []
     by_zone = dict(zip(map(id, map(_ZONE, values)), values, strict=True))
     return [each for each in by_zone.values() if not _is_kept(each)]
 
