@@ -253,6 +253,11 @@ class Sessions:
             and sequence not in session.outcomes
         )
 
+    def is_unacknowledged(self, index: int, term: int, sequence: int) -> bool:
+        """May the client of this session still ask for the outcome under this number?"""
+        session = self._sessions.get(index)
+        return session is not None and session.term == term and sequence > session.acknowledged_through
+
     def owner_of(self, command_id: CommandId) -> str:
         """Empty if the session is not known, or is not that of a limited client."""
         session = self._sessions.get(command_id.session_index)

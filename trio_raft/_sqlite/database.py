@@ -71,6 +71,8 @@ class Database:
         """The migrations as the file has recorded them, once a node has it.  Any thread may read this."""
         self.check_rejection: Callable[[Committed[Any], Exception], object] = lambda _entry, _rejection: None
         """A node's.  It may raise another error."""
+        self.carried_outcomes = b""
+        """As a node has found them in the file.  Any thread may read this."""
         self.has_warned_of_probe = False
         """Of a write in ``next_expiry``."""
         self.switch_warnings: list[str] = []
@@ -157,6 +159,7 @@ class Database:
         writer = self.writer
         with reporting_faults(path):
             self._take_file(claim)
+            self.carried_outcomes = own_tables.outcomes_in(writer.db)
         self._note_scripts()
         done = self.scripts_run
         try:

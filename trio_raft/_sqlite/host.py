@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from trio_raft._server.core.machine_thread import MachineThread
     from trio_raft._server.core.server import Server
     from trio_raft._server.core.trust import Refusal
-    from trio_raft._server.machine.host import ExtraTask, Propose, SqlNode, SqlRequest, Steps
+    from trio_raft._server.machine.host import BeforeCommit, ExtraTask, Propose, SqlNode, SqlRequest, Steps
     from trio_raft._server.machine.stored_data import Claim, StoredData
     from trio_raft._sqlite.caller_reads import DatabaseCallerReads
     from trio_raft._sqlite.machine import ReplicatedSQLite
@@ -174,6 +174,15 @@ class DatabaseHost(ClassHost):
 
     def reach(self, index: LogIndex) -> None:
         self._machine._raft_open().writer.reach(index)
+
+    def carry_outcomes(self, before_commit: "BeforeCommit") -> None:
+        self._machine._raft_open().writer.before_commit = before_commit
+
+    def carries_outcomes(self) -> bool:
+        return self._machine._raft_open().writer.carries_outcomes
+
+    def carried_outcomes(self) -> bytes:
+        return self._machine._raft_open().carried_outcomes
 
     def note_applied(self) -> None:
         due = self._snapshot_due

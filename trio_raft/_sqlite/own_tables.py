@@ -5,7 +5,8 @@ each migration that has run, it has the number, the script, and whether foreign 
 
 A switch brings each later format (``_calls/versions.py``), so all members have the same.  From the second on, a script
 has line feeds and no byte order marks, and the row has the column ``time``: the log time of the last method that was
-not rolled back.
+not rolled back.  From the third on, it has ``outcomes``: packed notes (``_server/machine/machine_notes.py``).  Each
+method empties that column, and each commit fills it, so it takes no page from a command.
 
 House rule: a file that is refused is left as it is.
 """
@@ -13,7 +14,7 @@ House rule: a file that is refused is left as it is.
 import sqlite3
 from typing import NamedTuple
 
-from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT
+from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
 from trio_raft._errors import ConfigurationError, IncompatibleVersion
 from trio_raft._server.machine.stored_data import Owner
 from trio_raft._sqlite.connection import Connection, code_of
@@ -36,8 +37,10 @@ STORE_INDEX = f"replace into _trio_raft (id, {_COLUMNS}) values (0, ?, ?, ?, ?, 
 """Before a method.  No update: this must reset ``last_insert_rowid()``, which would tell whether the member has
 restarted."""
 
-STORE_INDEX_AND_TIME = "replace into _trio_raft values (0, ?, ?, ?, ?, ?, ?, ?)"
+STORE_INDEX_AND_TIME = f"replace into _trio_raft (id, {_COLUMNS}, time) values (0, ?, ?, ?, ?, ?, ?, ?)"
 """The same from the second format on."""
+
+STORE_OUTCOMES = "update _trio_raft set outcomes = ?"
 
 STORE_LABEL = f"update _trio_raft set ({_COLUMNS}) = (?, ?, ?, ?, ?, ?)"
 
@@ -99,20 +102,35 @@ def create_tables(db: Connection) -> None:
     db.run("commit")
 
 
-def add_time(db: Connection) -> None:
-    """Unless the column is there.  Raises sqlite3.Error."""
-    if not _has_time(db):
-        db.run("alter table _trio_raft add column time")
+def add_columns(db: Connection) -> None:
+    """Those of its format that it lacks.  Raises sqlite3.Error."""
+    for name, first_format in (("time", SECOND_FORMAT), ("outcomes", THIRD_FORMAT)):
+        if db.format >= first_format and not has_column(db, name):
+            db.run(f"alter table _trio_raft add column {name}")
 
 
 def time_of_state(db: Connection) -> float:
     """The log time of the last method that was not rolled back.  Raises sqlite3.Error."""
-    [(time,)] = db.run("select time from _trio_raft") if _has_time(db) else [(None,)]
+    [(time,)] = db.run("select time from _trio_raft") if has_column(db, "time") else [(None,)]
     return float(time or 0)
 
 
-def _has_time(db: Connection) -> bool:
-    return bool(db.run("select 1 from pragma_table_info('_trio_raft') where name = 'time'"))
+def outcomes_in(db: Connection) -> bytes:
+    """Raises sqlite3.Error."""
+    [(outcomes,)] = db.run("select outcomes from _trio_raft") if has_column(db, "outcomes") else [(None,)]
+    return bytes(outcomes or b"")
+
+
+def has_column(db: Connection, name: str) -> bool:
+    """Raises sqlite3.Error."""
+    return bool(db.run("select 1 from pragma_table_info('_trio_raft') where name = ?", [name]))
+
+
+def drop_outcomes(copy: sqlite3.Connection) -> None:
+    """From a copy, because they are one member's.  Raises sqlite3.Error."""
+    if any(name == "outcomes" for _, name, *_ in copy.execute("pragma table_info(_trio_raft)").fetchall()):
+        copy.execute("pragma secure_delete = fast")
+        copy.execute(STORE_OUTCOMES, [None])
 
 
 def require_owner(db: Connection, label: Label, owner: Owner) -> None:

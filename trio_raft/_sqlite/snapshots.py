@@ -1,6 +1,7 @@
 """A snapshot is one line of JSON, with ``NAME``, the format and the migrations that have run; then a copy of the file.
 
-The line is ``[[NAME, format], scripts]``.  A restore replaces the row of ``_trio_raft``, except for ``time``.
+The line is ``[[NAME, format], scripts]``.  A restore replaces the row of ``_trio_raft``, except for ``time``.  Neither
+a snapshot nor a restored file has ``outcomes``.
 
 Both directions go through a temporary file beside the database.  So they take little memory, and queries go on.  The
 database itself must not be read as a plain file: closing that would release SQLite's locks.  The copy is SQLite's
@@ -28,7 +29,7 @@ from trio_raft._sqlite.compaction import without_journal
 from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.integrity import DamagedDatabase, passes
 from trio_raft._sqlite.migrations import scripts_in
-from trio_raft._sqlite.own_tables import PAGE_BYTES, READ_INDEX, STORE_LABEL, TABLES, Label
+from trio_raft._sqlite.own_tables import PAGE_BYTES, READ_INDEX, STORE_LABEL, TABLES, Label, drop_outcomes
 from trio_raft._sqlite.readers import Pin
 
 NAME = "trio_raft.ReplicatedSQLite"
@@ -76,6 +77,8 @@ def chunks_of(pin: Pin, shared: Pin | None) -> Iterator[bytes]:
                 if shared is None or not _try_compacting(shared, pin.applied, copy, size):
                     _copy_all_pages(pin.db, copy)
                 pin.require_current()
+            with closing(without_journal(copy)) as db:
+                drop_outcomes(db)
         except sqlite3.Error as error:
             raise with_log_text(host_error(error, path)) from error
         file = copy.open("r+b")
@@ -152,6 +155,7 @@ def restore(db: Connection, file: Iterable[bytes], label: Label) -> None:
             output.writelines(file)
         with closing(without_journal(copy)) as source:
             source.execute(STORE_LABEL, label)
+            drop_outcomes(source)
             _copy(source, db)
 
 

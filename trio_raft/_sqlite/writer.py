@@ -24,7 +24,8 @@ from pathlib import Path
 from typing import Any, NoReturn, TypeVar, cast
 
 from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, ReplayDiffers, StorageError
-from trio_raft._sqlite import full_disks, migrations, outdated_indexes, unwritable
+from trio_raft._server.machine.host import CARRIED_BYTES, BeforeCommit
+from trio_raft._sqlite import compaction, full_disks, migrations, outdated_indexes, unwritable
 from trio_raft._sqlite.connection import code_of, extended_code_of, host_error, is_callers_mistake
 from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
 from trio_raft._sqlite.functions import Draws
@@ -34,8 +35,10 @@ from trio_raft._sqlite.own_tables import (
     STORE_INDEX,
     STORE_INDEX_AND_TIME,
     STORE_LABEL,
+    STORE_OUTCOMES,
     Label,
-    add_time,
+    add_columns,
+    has_column,
     time_of_state,
 )
 from trio_raft._sqlite.owned_file import OwnedFile
@@ -78,8 +81,14 @@ class Writer:
         """The index that the file has.  Any thread may read this."""
         self._applied = label.applied
         """The index that it will have after the commit."""
-        self._has_time = False
-        """Is it certain that the label has that column?"""
+        self._columns_format = 0
+        """The label certainly has the columns of this format."""
+        self.carries_outcomes = False
+        """Has it that column?"""
+        self.before_commit: BeforeCommit | None = None
+        """A node's."""
+        self._returned: tuple[int, object] = 0, None
+        """The index and the result of the last command that has returned."""
         self._is_in_batch = False
         self._repeats: list[tuple[Committed[Any], Callable[[], object]]] = []
         """The commands of the open transaction, each with a function that calls it again."""
@@ -201,6 +210,7 @@ class Writer:
             finally:
                 self._finish_method()
             self._note_change(entry.index)
+            self._returned = entry.index, result
             self._keep_method(entry.index)
         except BaseException as error:
             self._undo_after(error)
@@ -282,10 +292,11 @@ class Writer:
         self.label = label
         self.committed = label.applied
         self._applied = label.applied
-        self._has_time = False
+        self._columns_format = 0
         self.db.format = label.format
         self.db.note_schema_changed()
         with reporting_faults(self.db.path):
+            self.carries_outcomes = has_column(self.db, "outcomes")
             migrations.enforce_stored_setting(self.db)
 
     # ------------------------------------------------------------------------------------ one method
@@ -298,11 +309,12 @@ class Writer:
             raise
 
     def _begin_method(self, entry: Committed[Any], purpose: str) -> None:
-        if self.db.has_second_format and not self._has_time:
+        if self.db.has_second_format and self._columns_format < self.db.format:
             self.commit()
             with reporting_faults(self.db.path):
-                add_time(self.db)
-            self._has_time = True
+                add_columns(self.db)
+                self.carries_outcomes = has_column(self.db, "outcomes")
+            self._columns_format = self.db.format
         if self.db.needs_reload:
             self._reload()
         self.begin()
@@ -459,6 +471,7 @@ class Writer:
 
     def _commit(self, index: int) -> None:
         """Raises sqlite3.Error, too."""
+        self._store_outcomes()
         with nullcontext() if self.file is None else self.file.committing(index):
             self.db.run("commit")
         self._repeats = []
@@ -467,6 +480,15 @@ class Writer:
         if self.file is not None:
             with reporting_faults(self.db.path):
                 self.file.note_committed()
+
+    def _store_outcomes(self) -> None:
+        """Raises sqlite3.Error, too."""
+        if self.before_commit is None or not self.carries_outcomes:
+            return
+        outcomes = self.before_commit(*self._returned)
+        if len(outcomes) > CARRIED_BYTES and compaction.has_page_limit(self.db):
+            outcomes = outcomes[:CARRIED_BYTES]  # Further pages could reach the limit on this member alone.
+        self.db.run(STORE_OUTCOMES, [outcomes or None])
 
     def _require_index(self, stored: int) -> None:
         """An error that nobody has reported may have rolled a transaction back, or another program has written."""

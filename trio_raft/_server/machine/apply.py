@@ -140,6 +140,10 @@ class Applier(Generic[CommandT, ResultT]):
             result_type(machine),
             has_old_readers=lambda: not server.features.is_upgraded,
         )
+        self._running: tuple[int, tuple[int, int, int]] = 0, (0, 0, 0)
+        """The index and the key of the last command in a session, while its outcome is not carried yet."""
+        if notes is not None:
+            host.carry_outcomes(partial(self._before_commit, notes))
         has_expiry = hooks_of(machine).expiry
         self._expiry = Expiry(host, self._history, notes) if has_expiry else None
         self._replay = replay
@@ -612,6 +616,8 @@ class Applier(Generic[CommandT, ResultT]):
         """False if the entry is a switch of the version, which the task must prepare first."""
         version = switch_in(record)
         if version:
+            if self._notes is not None and format_in(record) > self._server.versions.format:
+                self._notes.end_batch()  # The commit of the earlier format carries no outcomes.
             self._switches.take_format(format_in(record), index, term, self._seconds)
         if version <= self._switches.version:
             self._host.check_record(record)
@@ -755,6 +761,7 @@ class Applier(Generic[CommandT, ResultT]):
             value: Any = data if self._decode is None else self._decode(data)
             result = None
             of_none = self._outcomes.of_none
+            self._running = index, command_id[:3]
             try:
                 result = self._apply(
                     Committed(index, term, value, self._seconds, self._switches.version, self._host.seed)
@@ -765,10 +772,24 @@ class Applier(Generic[CommandT, ResultT]):
                 outcome = of_none if of_none and result is None else self._outcomes.encode(result)
             sessions.keep(command_id, data, outcome)
             if self._notes is not None:
-                self._notes.note_outcome(command_id, outcome)
+                self._note_outcome(self._notes, command_id, outcome)
             if outcome is of_none or is_result(outcome):
                 return result
         return self._result_of(outcome) if wanted else None
+
+    def _note_outcome(self, notes: MachineNotes, command_id: tuple[int, int, int, int], outcome: bytes) -> None:
+        self._running = 0, (0, 0, 0)
+        if self._host.carries_outcomes():
+            notes.carry_outcome(command_id[:3], outcome)
+        else:
+            notes.note_outcome(command_id, outcome)
+
+    def _before_commit(self, notes: MachineNotes, index: int, result: Any) -> bytes:
+        """A command may be committed before ``apply`` returns: for a deferred foreign key, or with an expiry."""
+        running, key = self._running
+        if 0 < running == index:
+            notes.carry_outcome(key, self._outcomes.encode(result))
+        return notes.before_commit()
 
     def _apply_and_collect(self, outcomes: list[bytes]) -> Callable[[Committed[CommandT]], ResultT]:
         """A function like ``_apply_in_session`` for the commands of a series.  It appends each outcome to the list."""

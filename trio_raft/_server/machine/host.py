@@ -45,6 +45,12 @@ T = TypeVar("T")
 
 LAST_VERSION = (1 << 63) - 1
 
+CARRIED_BYTES = 1800
+"""Of the outcomes in a transaction.  Even beside the longest ids, they fit into the page of a database's index."""
+
+BeforeCommit = Callable[[int, Any], bytes]
+"""Gets the index and the result of the last command that has returned.  Returns the outcomes to be carried."""
+
 ExtraTask = tuple[str, Callable[[], Awaitable[None]]]
 """The name and the function of a task that only some nodes have."""
 
@@ -170,6 +176,17 @@ class MachineHost:
 
     def reach(self, index: LogIndex) -> None:
         """In such a batch: the state is that of this entry.  Raises StorageError."""
+
+    def carry_outcomes(self, before_commit: BeforeCommit) -> None:
+        """Call this function before each commit, while ``carries_outcomes``.  See ``machine_notes.py``."""
+
+    def carries_outcomes(self) -> bool:
+        """Does each commit of the machine keep the outcomes of sessions?  Runs where the machine is called."""
+        return False
+
+    def carried_outcomes(self) -> bytes:
+        """Those of the last commit before the start.  For any thread."""
+        return b""
 
     def note_applied(self) -> None:
         """``last_applied`` has risen."""

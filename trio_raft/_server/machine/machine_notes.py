@@ -3,6 +3,9 @@
 **Outcomes.**  A restart rebuilds the table of sessions from the log, but does not call the machine for entries that it
 has stored.  So each outcome is noted right after ``apply``, and is durable before a caller gets it.
 
+That sync is saved if the machine's transactions *carry* the outcomes that the notes lack, so that one is lost only
+together with its command.  Only when they outgrow ``CARRIED_BYTES`` do they move to the notes, before the commit.
+
 **Expiries.**  ``expire`` may change the stored state without storing an index, and a rejected command stores none
 either.  Applied again to the state after the expiry, that command might succeed.  So each expiry is noted durably
 *before* the call, with the last command that changed ``next_expiry``.  If a machine has stored that command, and its
@@ -17,11 +20,14 @@ House rule: notes are written where the machine is called, like the machine's ow
 
 from contextlib import suppress
 
+import msgpack
+
 from trio_raft._calls.session_table import NO_RESULT
 from trio_raft._errors import StorageError, StorageFull, is_about_descriptors
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.history import MOST_EXPIRIES, ExpiryArguments, ExpiryPlace, MachineHistory
+from trio_raft._server.machine.host import CARRIED_BYTES
 from trio_raft._types.entry import LogIndex
 
 SPARE_BYTES = 1 << 20
@@ -39,6 +45,8 @@ class MachineNotes:
         self._history = history
         self._outcomes: dict[tuple[int, int, int], bytes] = {}
         """From before the start, by session and number, until the table of sessions is rebuilt."""
+        self._carried: dict[tuple[int, int, int], bytes] = {}
+        """The packed notes of the outcomes that each commit must keep."""
         self._expiries: dict[ExpiryPlace, tuple[ExpiryArguments, LogIndex]] = {}
         """Each with the last command that had changed ``next_expiry``."""
         self._noted_through = LogIndex(0)
@@ -67,6 +75,9 @@ class MachineNotes:
             else:
                 history.expiries_after = max(history.expiries_after, key)
                 history.expiries_through = max(history.expiries_through, value)
+        for _, key, outcome in _unpacked(self._server.host.carried_outcomes()):
+            self._outcomes[key] = outcome
+            self.carry_outcome(key, outcome)
         self._noted_through = history.expiries_through
         self.applied_index = applied_index
         self.stored_through, affected_by = self._reached(applied_index, next_expiry)
@@ -118,6 +129,25 @@ class MachineNotes:
         with suppress(StorageFull):
             self._write((_OUTCOME, command_id[:3], outcome), sync=False)
 
+    def carry_outcome(self, key: tuple[int, int, int], outcome: bytes) -> None:
+        """In place of ``note_outcome``, if the host ``carries_outcomes``."""
+        self._carried[key] = msgpack.packb((_OUTCOME, key, outcome))
+
+    def before_commit(self) -> bytes:
+        """What the transaction must carry.  More than ``CARRIED_BYTES`` only if the notes have no room."""
+        if self._carries_too_much():
+            self._carried = {key: note for key, note in self._carried.items() if self._is_needed(key)}
+        if self._carries_too_much():
+            with suppress(StorageFull):
+                self._write(sync=True)
+        return b"".join(self._carried.values())
+
+    def _carries_too_much(self) -> bool:
+        return sum(map(len, self._carried.values())) > CARRIED_BYTES
+
+    def _is_needed(self, key: tuple[int, int, int]) -> bool:
+        return key in self._outcomes or self._server.sessions.is_unacknowledged(*key)
+
     def note_expiry(self, place: ExpiryPlace, arguments: ExpiryArguments, changed_at: LogIndex) -> None:
         """``expire`` is about to be called.  Raises StorageFull; then it must not be."""
         self._write((_EXPIRY, place, (arguments, changed_at)), sync=True)
@@ -140,6 +170,8 @@ class MachineNotes:
         return _RANGE, self._history.expiries_after, self._noted_through
 
     def _write(self, *notes: object, sync: bool) -> None:
+        if sync:
+            notes = (*_unpacked(b"".join(self._carried.values())), *notes)
         may_append, self._may_append = self._may_append, False
         try:
             if may_append:
@@ -151,6 +183,8 @@ class MachineNotes:
             raise
         self._may_append = True
         self._is_synced |= sync
+        if sync:
+            self._carried.clear()
 
     def _still_needed(self) -> list[object]:
         outcomes = self._outcomes | {
@@ -163,3 +197,10 @@ class MachineNotes:
             *((_EXPIRY, *item) for item in self._expiries.items()),
             self._range(),
         ]
+
+
+def _unpacked(carried: bytes) -> list[tuple[int, tuple[int, int, int], bytes]]:
+    """The last note may be cut off, and is then left out."""
+    unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=0)
+    unpacker.feed(carried)
+    return list(unpacker)
