@@ -179,7 +179,7 @@ def main(package, **options):
     logger = logging.getLogger("trio_raft")
     logger.setLevel(logging.INFO)
     logger.addHandler(Reporter())
-    logger.addHandler(logging.StreamHandler())
+    logging.basicConfig(format="%(asctime)s %(message)s")
     trio.run(lambda: (member if "listen" in options else client)(**options))
 
 
