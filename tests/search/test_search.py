@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.rules.mutants import READ_MUTANTS
 from tests.search.__main__ import main
 from tests.search.search import LONG, QUICK, STATES, Counterexample, search
 from tests.search.steps import Bounds
@@ -112,7 +113,8 @@ def test_mutant_is_found(mutant, name, problem):
 )
 def test_stale_read_is_found(mutant, bounds):
     """The others elect a leader and commit, while the old one still answers a member without a round (Q4)."""
-    with MUTANTS[mutant].applied(), pytest.raises(Counterexample, match=r"n1 would give n\d a stale read index"):
+    known = {**MUTANTS, **READ_MUTANTS}
+    with known[mutant].applied(), pytest.raises(Counterexample, match=r"n1 would give n\d a stale read index"):
         search(bounds)
 
 

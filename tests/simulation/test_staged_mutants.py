@@ -9,6 +9,7 @@ import trio
 
 from tests.rules import test_append_entries, test_reads
 from tests.rules.building import N1, N2, N3, N4, THREE
+from tests.rules.mutants import READ_MUTANTS
 from tests.simulation.simulated import Counter
 from tests.storage import test_log_store_damage, test_snapshot_store
 from tests.support.extent import seeds
@@ -37,7 +38,7 @@ def catches(request):
         if request.param == "real":
             yield
         else:
-            with MUTANTS[name].applied(), pytest.raises(AssertionError, match=message):
+            with {**MUTANTS, **READ_MUTANTS}[name].applied(), pytest.raises(AssertionError, match=message):
                 yield
 
     return block

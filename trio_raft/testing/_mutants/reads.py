@@ -46,7 +46,7 @@ def keep_acknowledged_rounds(original: Any, self: Server, term: Term) -> None:
     vars(self)["_earlier_reads"] = rounds
 
 
-def _with_voters(state: State, *voters: ServerId) -> State:
+def with_voters(state: State, *voters: ServerId) -> State:
     """A copy in whose configuration only these vote."""
     return attrs.evolve(state, configuration=Configuration(tuple(sorted(voters))))
 
@@ -55,7 +55,7 @@ def _with_voters(state: State, *voters: ServerId) -> State:
 def count_learner(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
     """among three voters, the request of any member confirms its read, also that of a learner"""
     if asker.id in state.configuration.learners and len(state.configuration.voters) == 3:
-        state = _with_voters(state, state.node_id, asker.id)
+        state = with_voters(state, state.node_id, asker.id)
     return original(state, asker, progress)
 
 
@@ -63,34 +63,8 @@ def count_learner(original: Any, state: State, asker: Asker, progress: Progress)
 def count_any_voter(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
     """the request of a voter confirms its read, however many voters there are"""
     if state.configuration.is_voter(asker.id):
-        state = _with_voters(state, state.node_id, asker.id)
+        state = with_voters(state, state.node_id, asker.id)
     return original(state, asker, progress)
-
-
-@wraps("new-voters-confirm-read", "Q4", reads, "is_confirmed_by")
-def count_only_new_voters(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
-    """in a joint configuration, a request confirms its read if it makes a majority of the new voters"""
-    if state.configuration.old_voters:
-        state = _with_voters(state, *state.configuration.voters)
-    return original(state, asker, progress)
-
-
-@wraps("any-term-confirms-read", "Q4", reads, "is_confirmed_by")
-def ignore_term_of_asker(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
-    """a request confirms its read in whichever term it was made"""
-    return original(state, asker._replace(term=state.current_term), progress)
-
-
-@wraps("lost-data-confirms-read", "Q4", reads, "is_confirmed_by")
-def count_asker_that_lost_data(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
-    """a request confirms its read although the leader knows that its sender has lost data"""
-    return original(state, asker, attrs.evolve(progress, lost_data=False))
-
-
-@wraps("term-stated-after-lost-data", "Q4", reads, "term_to_state")
-def state_term_after_lost_data(original: Any, state: State, **_: bool) -> Term:
-    """a member that knows that it has lost data still states its term when it asks for a read index"""
-    return original(state, may_vote=True)
 
 
 @replaces(

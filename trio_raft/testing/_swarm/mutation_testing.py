@@ -51,7 +51,6 @@ FOCUSED: Mapping[str, Overrides] = {
     "unconfirmed-read": _only("isolate leader", "pause"),
     "learner-confirms-own-read": _only("add learner"),
     "two-of-five-confirm-read": Overrides(size=5, seconds=2.0, faults=()),
-    "new-voters-confirm-read": _only("change members"),
     "wiped-member-accepted": _only("wiped disk"),
     "conflicting-log-kept": _only("left behind"),
     "installed-before-durable": _only("left behind", "slow snapshots"),
