@@ -17,6 +17,7 @@ from tests.support.scenario import running_scenario
 from trio_raft._server.core.confirmations import MOST_ROUNDS, READ_GAP
 from trio_raft._server.core.server import Server
 from trio_raft._server.reads.confirming import PATIENCE
+from trio_raft._server.requests import client_queries
 from trio_raft._transport.handshake import FEATURES
 from trio_raft._types.messages import Feature
 from trio_raft.events import ContactLost
@@ -45,9 +46,13 @@ async def reading(size, way):
     async with running_scenario(size, machine=Store) as cluster:
         leader = await cluster.elected()
         assert cluster.settings.timeouts.heartbeat_interval == INTERVAL
-        async with client_of(cluster, leader.node_id) as client:
+        follower = cluster.nodes[cluster.others(leader)[0]]
+        member = follower if way == "follower's client" else leader
+        async with client_of(cluster, member.node_id) as client:
+            if member is follower:
+                cluster.partition(["client"], [leader.node_id])  # Or the client would move there.
             await client.propose(b"first")
-            reader = {"client": client, "leader": leader, "follower": cluster.nodes[cluster.others(leader)[0]]}[way]
+            reader = {"client": client, "follower's client": client, "leader": leader, "follower": follower}[way]
 
             async def read():
                 began = trio.current_time()
@@ -56,6 +61,7 @@ async def reading(size, way):
 
             await read()
             await trio.sleep(1)
+            assert member._server.clients == 1
             yield cluster, leader, read
 
 
@@ -160,11 +166,48 @@ async def move_apart(cluster, leader, round_trip):
     await trio.sleep(0.5)
 
 
-@pytest.mark.parametrize(("way", "size", "round_trips"), [("leader", 3, 1), ("follower", 3, 1), ("follower", 5, 2)])
+@pytest.mark.parametrize(
+    ("way", "size", "round_trips"),
+    [("leader", 3, 1), ("follower", 3, 1), ("follower", 5, 2), ("client", 3, 1), ("follower's client", 3, 1)],
+)
 async def test_reads_do_not_wait_for_earlier_ones(autojump_clock, way, size, round_trips):
     async with reading(size, way) as (cluster, leader, read):
         await move_apart(cluster, leader, 0.01)
         assert max(await overlapping(read, 20, 2 * READ_GAP)) < 0.01 * round_trips + 0.001
+
+
+@pytest.mark.parametrize("way", ["leader", "follower", "client", "follower's client"])
+async def test_a_read_right_after_another_leaves_with_its_answer(autojump_clock, way):
+    async with reading(3, way) as (cluster, leader, read):
+        await move_apart(cluster, leader, 0.01)
+        assert max(await overlapping(read, 2, READ_GAP / 2)) < 0.021
+
+
+@pytest.mark.parametrize("way", ["leader", "client"])
+async def test_a_read_right_after_another_needs_no_answer_to_that(autojump_clock, answered, way):
+    async with reading(3, way) as (cluster, leader, read):
+        await move_apart(cluster, leader, 0.004)
+        answered.clear()
+        await read()
+        [asked] = [name for kind, name in answered if kind == "confirm"]
+        cluster.pause(asked)
+        assert max(await overlapping(read, 2, READ_GAP / 2)) < 2 * PATIENCE * INTERVAL + 0.005
+
+
+@pytest.mark.parametrize("way", ["client", "follower's client"])
+async def test_the_queries_of_a_client_share_one_wait_for_a_leader(autojump_clock, monkeypatch, way):
+    """Each has a read index of its own under way when the leadership ends."""
+    waits = []
+
+    async def wait_until_current(server, original=client_queries.wait_until_current):
+        waits.append(server.node_id)
+        await original(server)
+
+    async with reading(3, way) as (cluster, leader, read):
+        monkeypatch.setattr(client_queries, "wait_until_current", wait_until_current)
+        cluster.partition([leader.node_id], cluster.others(leader))
+        await overlapping(read, 10, 2 * READ_GAP)
+        assert len(waits) == 1
 
 
 async def test_reads_in_quick_succession_share_rounds(autojump_clock, answered):

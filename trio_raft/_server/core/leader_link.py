@@ -296,9 +296,10 @@ class LeaderLink:
 
     async def read_index(self) -> LogIndex:
         """The leader's answer to ``ReadIndex``.  Reads that come together share a request.  Raises as ``ask``."""
-        return LogIndex(cast("int", await self._join_read().wait()))
+        return LogIndex(cast("int", await self.join_read().wait()))
 
-    def _join_read(self) -> Ticket[Result]:
+    def join_read(self) -> Ticket[Result]:
+        """The ticket of the next request for reads.  Raises NotLeader."""
         if self.retired.is_set():
             raise self._not_leader()
         if self._next_read is None:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 import attrs
 import trio
 
+from trio_raft._errors import NotLeader
 from trio_raft._rules.reads import Asker
 from trio_raft._server.core.confirmations import WaitingRead
 from trio_raft._server.core.leadership import Leadership
@@ -51,27 +52,40 @@ class BegunReads:
     _server: Server
     _leadership: Leadership
     _round: int
-    _index: LogIndex = LogIndex(0)
-    count: int = 0
+    _index: LogIndex
 
-    def join(self) -> None:
-        """Add a read that has just arrived, unless the round has left (Q4)."""
-        if self._server.leadership is self._leadership and self._leadership.reads.next_unsent == self._round:
-            self._index, self.count = self._server.state.commit_index, self.count + 1
+    def join(self) -> bool:
+        """Add a read that has just arrived.  False if the round has left (Q4)."""
+        if self._server.leadership is not self._leadership or self._leadership.reads.next_unsent != self._round:
+            return False
+        self._index = self._server.state.commit_index
+        return True
 
     @property
     def are_applied(self) -> bool:
-        """After ``go_on``: may they be answered from the present state?"""
-        server = self._server
-        may_serve = not server.closed and server.trust.may.serve
-        return may_serve and server.leadership is self._leadership and server.state.last_applied >= self._index
-
-    async def confirm_applied(self) -> None:
-        """As the function of this name, for the reads that have joined."""
+        """May they be answered from the present state?"""
         server, leadership = self._server, self._leadership
-        _require_same(server, leadership)
-        while not _is_confirmed(server, leadership, self._round) or server.state.last_applied < self._index:
-            await _park(server, leadership)
+        may_serve = not server.closed and server.trust.may.serve and server.leadership is leadership
+        is_confirmed = leadership.confirmations.confirmed >= self._round
+        return may_serve and is_confirmed and server.state.last_applied >= self._index
+
+    async def wait(self) -> bool:
+        """Wait until they may be answered.  False if the leadership ends first, and the next leader must be asked.
+
+        Raises NotLeader instead if this server does not forward, and NoLeader if it is fenced.
+        """
+        server, leadership = self._server, self._leadership
+        server.trust.require_serving()
+        try:
+            _require_same(server, leadership)
+            await _wait_for_round(server, leadership, self._round)
+            while server.state.last_applied < self._index:
+                await _park(server, leadership)
+        except NotLeader:
+            if not server.config.forwarding:
+                raise
+            return False
+        return True
 
 
 def begin_reads(server: Server, go_on: Callable[[], object]) -> BegunReads | None:
@@ -84,7 +98,7 @@ def begin_reads(server: Server, go_on: Callable[[], object]) -> BegunReads | Non
         return None
     number = join_round(leadership)
     leadership.confirmations.waiting.append(WaitingRead(number, go_on))
-    return BegunReads(server, leadership, number)
+    return BegunReads(server, leadership, number, server.state.commit_index)
 
 
 async def confirm_leadership(server: Server) -> None:
@@ -123,8 +137,12 @@ async def _confirm_round(server: Server, leadership: Leadership) -> None:
             if server.leadership is leadership:
                 send_round(server, leadership)
         _require_same(server, leadership)
-    if confirmations.confirmed < number:
-        await confirmations.lot_of(number).park()
+    await _wait_for_round(server, leadership, number)
+
+
+async def _wait_for_round(server: Server, leadership: Leadership, number: int) -> None:
+    if leadership.confirmations.confirmed < number:
+        await leadership.confirmations.lot_of(number).park()
         _require_same(server, leadership)
 
 

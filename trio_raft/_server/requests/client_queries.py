@@ -1,10 +1,14 @@
 """Answering the queries of a client, also those that wait (``core/waiters.py``).
 
+A query joins a round, or a request to the leader, as it arrives.  So it does not wait for the round trips of earlier
+ones, although one task answers them all, in order.
+
 A query that *stays open* is a mirror's.  After each answer the member asks the next question itself, so a change costs
 no request.  Mirrors of one prefix ask the same, so they share the work.
 """
 
 import math
+from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from itertools import islice
@@ -27,7 +31,7 @@ from trio_raft._server.core.waiters import Waiter
 from trio_raft._server.reads.read_index import BegunReads, begin_reads
 from trio_raft._server.requests.bounds import Bounds
 from trio_raft._server.requests.client_connection import NOT_HERE, NOWHERE, Connection
-from trio_raft._server.requests.forwarding import wait_until_current
+from trio_raft._server.requests.forwarding import AskedReads, ask_for_reads, wait_until_current
 from trio_raft._transport.frames import BATCH_ITEM_BYTES, CLIENT_BATCH_BYTES, MAX_CLIENT_BATCH
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import (
@@ -69,6 +73,19 @@ class ClientQuery:
     """Set once the client knows that it waits."""
     problem: Exception | None = None
     """Why this member cannot answer it."""
+
+
+@attrs.frozen(eq=False)
+class _Group:
+    """New queries that share a read index."""
+
+    begun: BegunReads | AskedReads | None
+    """None if no leader could be asked when the first one arrived."""
+    queries: list[ClientQuery]
+
+    def join(self) -> bool:
+        """Can the read index still cover a query that has just arrived?"""
+        return self.begun is None or self.begun.join()
 
 
 @attrs.frozen
@@ -127,10 +144,8 @@ class Queries:
         self._bounds = bounds
         self._shared = shared
         self._quick_bytes = math.inf if self._codec.is_identity else QUICK_BYTES
-        self._new: list[ClientQuery] = []
+        self._new = deque[_Group]()
         self._new_lot = trio.lowlevel.ParkingLot()
-        self._begun: BegunReads | None = None
-        """The round of the first of ``_new``, if that began before the task woke."""
         self._waiting: dict[int, ClientQuery] = {}
         """By number, until they are answered or cancelled."""
         self._waiting_bytes = self._topics = 0
@@ -146,28 +161,28 @@ class Queries:
         return len(self._waiting)
 
     def take(self, number: int, data: bytes, stays_open: bool = False) -> None:
-        self._new.append(ClientQuery(number, data, stays_open))
-        if self._begun is None and self._new_lot:
-            self._begun = begin_reads(self._server, self._go_on)
-            if self._begun is None:
-                self._new_lot.unpark_all()
-        if self._begun is not None:
-            self._begun.join()
+        query = ClientQuery(number, data, stays_open)
+        if self._new and self._new[-1].join():
+            self._new[-1].queries.append(query)
+        elif begun := begin_reads(self._server, self._go_on):
+            self._new.append(_Group(begun, [query]))
+        else:
+            self._new.append(_Group(ask_for_reads(self._server), [query]))
+            self._new_lot.unpark_all()
 
     def _go_on(self) -> None:
-        """The wait for ``_begun`` is over.  A lone, small query is answered in this step; all others by the task."""
-        server = self._server
-        begun = self._begun
-        queries = self._new
+        """The wait for a round is over.  A lone, small query is answered in this step; all others by the task."""
+        if self._new_lot and len(self._new) == 1 and self._may_answer_now(self._new[0]):
+            self._answer_now(self._new.pop().queries[0])
+        else:
+            self._new_lot.unpark_all()
+
+    def _may_answer_now(self, group: _Group) -> bool:
+        begun, queries = group.begun, group.queries
         is_lone = len(queries) == 1 and len(queries[0].data) <= self._quick_bytes
         # A number that waits already ends the connection, which only its own task may do.
         may_reply = is_lone and queries[0].number not in self._waiting and not self._connection.is_sending
-        if may_reply and begun is not None and begun.are_applied and server.machine_thread is None:
-            self._begun = None
-            self._new = []
-            self._answer_now(queries[0])
-        else:
-            self._new_lot.unpark_all()
+        return may_reply and isinstance(begun, BegunReads) and begun.are_applied and self._server.machine_thread is None
 
     def _answer_now(self, query: ClientQuery) -> None:
         server = self._server
@@ -189,7 +204,8 @@ class Queries:
 
     def abandon(self) -> None:
         """The connection has ended."""
-        self._new = []
+        for group in self._new:
+            group.queries.clear()
         for number in list(self._waiting):
             self.cancel(number)
 
@@ -197,21 +213,34 @@ class Queries:
         while True:
             while not self._new:
                 await self._new_lot.park()
-            # Those that come later need a later read index (Q4).
-            begun = self._begun
-            self._begun = None
-            count = len(self._new) if begun is None else begun.count
-            queries = self._new[:count]
-            self._new = self._new[count:]
-            try:
-                await wait_until_current(self._server, begun)
-            except NOT_HERE as error:
-                for query in queries:
-                    query.problem = error
+            queries = await self._next_current()
             while queries:
                 del queries[: await self._answer_some(queries[:MAX_CLIENT_BATCH])]
                 if queries or self._new:
                     await trio.lowlevel.checkpoint()
+
+    async def _next_current(self) -> list[ClientQuery]:
+        """Wait until the oldest new queries can be answered or refused, and take them.
+
+        If their read index fails, all new ones share what follows.  Otherwise each group would add its own timeout.
+        """
+        begun = self._new[0].begun
+        queries: list[ClientQuery] = []
+        try:
+            if begun is not None and await begun.wait():
+                return self._new.popleft().queries
+            queries = self._take_all_new()  # Those that come later need a later read index (Q4).
+            await wait_until_current(self._server)
+        except NOT_HERE as error:
+            queries = queries or self._take_all_new()
+            for query in queries:
+                query.problem = error
+        return queries
+
+    def _take_all_new(self) -> list[ClientQuery]:
+        queries = [query for group in self._new for query in group.queries]
+        self._new.clear()
+        return queries
 
     async def answer_woken(self) -> None:
         """They need no new read index: this server's state only moves forward."""

@@ -18,8 +18,9 @@ House rule: after every await, look again who leads.
 import itertools
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
+import attrs
 import trio
 
 from trio_raft._calls.leader_calls import (
@@ -52,7 +53,7 @@ from trio_raft._server.core.peers import dial_peer
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import why_no_leader
 from trio_raft._server.elections.transfer import CLOSING_SHARE
-from trio_raft._server.reads.read_index import BegunReads, confirm_applied, confirm_leadership, confirm_read_index
+from trio_raft._server.reads.read_index import confirm_applied, confirm_leadership, confirm_read_index
 from trio_raft._server.requests.leader_service import carry_out
 from trio_raft._server.snapshots.sending import FRESH_SECONDS
 from trio_raft._transport.backoff import Backoff
@@ -233,18 +234,16 @@ async def verify_leader(server: Server) -> ServerId:
     return await _until_answered(server, ask)
 
 
-async def wait_until_current(server: Server, begun: BegunReads | None = None) -> None:
+async def wait_until_current(server: Server) -> None:
     """Return once the state machine of this server reflects every write that completed before this call.
-
-    With ``begun``, only the writes before those reads count.
 
     Raises the errors of ``find_leader``, and NotLeader if this server applies nothing for long.  Raises NoLeader if it
     is fenced.
     """
     server.trust.require_serving()
-    if begun is not None or server.leadership is not None:
+    if server.leadership is not None:
         try:
-            await (confirm_applied(server) if begun is None else begun.confirm_applied())
+            await confirm_applied(server)
         except NotLeader:
             if not server.config.forwarding:
                 raise
@@ -261,6 +260,37 @@ async def wait_until_current(server: Server, begun: BegunReads | None = None) ->
     while (found := await _until_answered(server, ask)) is not None:
         if await _is_applied(server, *found):
             return
+
+
+@attrs.frozen(eq=False)
+class AskedReads:
+    """Reads that join a request to the leader as they arrive.  A leader has ``BegunReads`` instead."""
+
+    _server: Server
+    _link: LeaderLink
+    _ticket: Ticket[Result]
+
+    def join(self) -> bool:
+        """Add a read that has just arrived.  False if the request has left (Q4)."""
+        return not self._link.retired.is_set() and self._link.join_read() is self._ticket
+
+    async def wait(self) -> bool:
+        """Wait until they may be answered.  False if the next leader must be asked.  Raises as ``_is_applied``."""
+        self._server.trust.require_serving()
+        try:
+            index = LogIndex(cast("int", await self._ticket.wait()))
+        except NotLeader:
+            return False
+        return await _is_applied(self._server, self._link, index)
+
+
+def ask_for_reads(server: Server) -> AskedReads | None:
+    """Join the next request to the leader without a task; None if there is no connection to it."""
+    link = server.links.current
+    if link is None or link.retired.is_set():
+        return None
+    server.note_read()
+    return AskedReads(server, link, link.join_read())
 
 
 async def _is_applied(server: Server, link: LeaderLink, index: LogIndex) -> bool:

@@ -33,6 +33,7 @@ def answer_without_read_index() -> list[Patch]:
 
     return [
         replaced(client_queries, "begin_reads", join_no_round),
+        replaced(client_queries, "ask_for_reads", join_no_round),
         replaced(client_queries, "wait_until_current", never_wait),
     ]
 

@@ -44,7 +44,7 @@ async def never_wait(_server: Server, _link: LeaderLink, _index: LogIndex) -> bo
     "earlier-read-index",
     "Q4",
     LeaderLink,
-    "_join_read",
+    "join_read",
     also_caught_by={LINEARIZABLE: "the read misses a write that was acknowledged meanwhile"},
 )
 def use_last_answer(original: Any, self: LeaderLink) -> Ticket[Any]:
