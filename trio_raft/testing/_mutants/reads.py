@@ -56,7 +56,7 @@ def count_learner(original: Any, state: State, asker: Asker, progress: Progress)
     """among three voters, the request of any member confirms its read, also that of a learner"""
     if asker.id in state.configuration.learners and len(state.configuration.voters) == 3:
         state = with_voters(state, state.node_id, asker.id)
-    return original(state, asker, progress)
+    return bool(original(state, asker, progress))
 
 
 @wraps("two-of-five-confirm-read", "Q4", reads, "is_confirmed_by")
@@ -64,7 +64,7 @@ def count_any_voter(original: Any, state: State, asker: Asker, progress: Progres
     """the request of a voter confirms its read, however many voters there are"""
     if state.configuration.is_voter(asker.id):
         state = with_voters(state, state.node_id, asker.id)
-    return original(state, asker, progress)
+    return bool(original(state, asker, progress))
 
 
 @replaces(
