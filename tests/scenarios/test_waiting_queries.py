@@ -184,13 +184,13 @@ async def test_restore_wakes_all(autojump_clock):
         behind = cluster.nodes[cluster.others(leader)[0]]
 
         async def read():
-            assert await behind.read(lambda board: board.query(b"a"), consistency="stale") == 31
+            assert await behind.read(lambda board: board.query(b"a"), consistency="stale") == 101
 
         with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
                 cluster.partition([behind.node_id], cluster.others(behind))
                 nursery.start_soon(read)
-                for command in (*[b"b"] * 30, b"a"):
+                for command in (*[b"b"] * 100, b"a"):  # More than the requests in flight, which arrive later.
                     await leader.propose(command)
                 await trio.sleep(3)
                 await leader.snapshot()
