@@ -4,6 +4,7 @@ import argparse
 import dataclasses
 import gc
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -133,7 +134,7 @@ class Writer:
                 # The time runs from when the write was due, because a blocked event loop also delays its start.
                 due = time.perf_counter() + WRITE_INTERVAL_SECONDS
                 await trio.sleep(WRITE_INTERVAL_SECONDS)
-                await session.propose(self._state.add(f"{0:08d}"))
+                await write(session, self._state.add(f"{0:08d}"))
                 self._longest = max(self._longest, time.perf_counter() - due)
                 self._written.set()
 
@@ -195,7 +196,15 @@ async def fill(node: trio_raft.Node[Any], state: State, keys: int) -> None:
     """Create the entries. The session goes on through an election."""
     async with node.session() as session:
         for start in range(0, keys, KEYS_PER_COMMAND):
-            await session.propose(state.fill(start, min(keys, start + KEYS_PER_COMMAND)))
+            await write(session, state.fill(start, min(keys, start + KEYS_PER_COMMAND)))
+
+
+async def write(session: trio_raft.Session[Any, Any], command: object) -> None:
+    """Wait for a leader however long that takes: a long election is a result. The parent's timeouts end the wait."""
+    while True:
+        with suppress(trio_raft.NoLeader):  # The command was not appended.
+            await session.propose(command)
+            return
 
 
 def main() -> None:

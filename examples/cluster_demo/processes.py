@@ -80,5 +80,7 @@ def channel_to_parent() -> Channel:
 
 def last_line(log: Path) -> str:
     """The last line of a child's log, which usually says why the child ended."""
-    lines = log.read_text(errors="replace").strip().splitlines() if log.exists() else []
-    return lines[-1] if lines else "it left no message"
+    lines = log.read_text(errors="replace").splitlines() if log.exists() else []
+    # The traceback of an exception group is drawn in a frame, whose last lines say nothing.
+    texts = [line.lstrip(" |") for line in lines if line.strip(" |+-")]
+    return texts[-1] if texts else "it left no message"
