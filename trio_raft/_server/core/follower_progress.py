@@ -10,6 +10,7 @@ import trio
 
 from trio_raft._rules.progress import NEVER, Progress
 from trio_raft._rules.window import Window
+from trio_raft._server.core.distance import Distance
 from trio_raft._settings.config import Config
 from trio_raft._transport.frames import EncodedMessage
 from trio_raft._types.entry import LogIndex
@@ -132,6 +133,8 @@ class Follower:
     """How much of the log may be in flight."""
     snapshot_window: Window
     """How much of a snapshot may be in flight."""
+    distance: Distance
+    """According to the heartbeats."""
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     """Holds all tasks for this follower.  Cancelled when it is no member any more."""
     is_member: bool = True
@@ -305,7 +308,8 @@ def new_follower(
     chunks = CHUNKS_IN_FLIGHT * min(config.snapshots.chunk_bytes, limits.max_frame_body)
     progress = Progress(next_index=next_index, last_contact=now, last_append_contact=now)
     progress.earlier_match_index = acknowledged
-    return Follower(member, incarnation, progress, Window(limits.pipeline_bytes, patience), Window(chunks, patience))
+    windows = Window(limits.pipeline_bytes, patience), Window(chunks, patience)
+    return Follower(member, incarnation, progress, *windows, Distance(config.timeouts.heartbeat_interval))
 
 
 def _smooth(average: float | None, newest: float) -> float:

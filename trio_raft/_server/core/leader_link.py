@@ -20,6 +20,7 @@ Those *return*, and go to the next leader before any new command of this server 
 House rule: everything here is synchronous, except the waits of callers.
 """
 
+import math
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from operator import attrgetter
@@ -34,6 +35,7 @@ from trio_raft._calls.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, Waiti
 from trio_raft._errors import LeadershipLost, NotLeader, OutcomeUnknown, ProtocolError
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._server.core.confirmations import READ_GAP
+from trio_raft._server.core.distance import Distance
 from trio_raft._server.core.features import MemberFeatures
 from trio_raft._server.core.member_limits import too_large_for
 from trio_raft._server.core.pace import Pace
@@ -90,6 +92,7 @@ class LeaderLink:
         awaits_snapshot: Callable[[], bool] = lambda: False,
         read_call: Callable[[], LeaderCall] = ReadIndex,
         now: Callable[[], float] = lambda: 0.0,
+        distance: Distance | None = None,
     ) -> None:
         """``max_frame_body``: that of the leader; by default, this server's.  ``check`` may refuse a command.
 
@@ -99,6 +102,7 @@ class LeaderLink:
         """
         self._read_call = read_call
         self._now = now
+        self._distance = distance or Distance(math.inf)
         self._check = check
         self._awaits_snapshot = awaits_snapshot
         self._max_frame_body = max_frame_body or limits.max_frame_body
@@ -138,11 +142,10 @@ class LeaderLink:
         """Their frames that have not left yet."""
         self._last_call = 0
         self._calls_allowed = trio.CapacityLimiter(MOST_CALLS)
-        self._read: Ticket[Result] | None = None
-        """The reads that share the request under way that is not counted in ``_calls_allowed``."""
-        self._further_reads: set[Ticket[Result]] = set()
-        """Those of each other request under way.  It has borrowed from ``_calls_allowed``."""
-        self._read_left_at = 0.0
+        self._reads: dict[Ticket[Result], float] = {}
+        """The reads that share each request under way, and when it left.  Oldest first."""
+        self._free_read: Ticket[Result] | None = None
+        """The one of them that has not borrowed from ``_calls_allowed``."""
         self._next_read: Ticket[Result] | None = None
         """The reads that came since: the leader confirms its leadership only for those that it knows (Q4)."""
 
@@ -313,26 +316,31 @@ class LeaderLink:
 
     def _may_send_read(self) -> bool:
         """No timer watches ``READ_GAP``: each new read and each answer looks."""
-        if self._read is None:
+        if not self._reads:
             return True
-        has_room = self._calls_allowed.available_tokens > CALLS_KEPT_FROM_READS
-        return has_room and self._now() >= self._read_left_at + READ_GAP
+        now, left_at = self._now(), self._reads.values()
+        if self._distance.is_late(now - next(iter(left_at))):
+            return False
+        if self._free_read is None:
+            return True
+        return self._calls_allowed.available_tokens > CALLS_KEPT_FROM_READS and now >= max(left_at) + READ_GAP
 
     def _send_read(self, ticket: Ticket[Result]) -> None:
-        if self._read is None:
-            self._read = ticket
+        if self._free_read is None:
+            self._free_read = ticket
         else:
             self._calls_allowed.acquire_on_behalf_of_nowait(ticket)
-            self._further_reads.add(ticket)
+        self._reads[ticket] = self._now()
         self._next_read = None
-        self._read_left_at = self._now()
         self._begin_call(encode_call(self._read_call()), ticket)
 
     def _end_read(self, ticket: Ticket[Result]) -> None:
-        if ticket is self._read:
-            self._read = None
-        elif ticket in self._further_reads:
-            self._further_reads.remove(ticket)
+        if ticket not in self._reads:
+            return
+        self._distance.note_round_trip(self._now() - self._reads.pop(ticket))
+        if ticket is self._free_read:
+            self._free_read = None
+        else:
             self._calls_allowed.release_on_behalf_of(ticket)
 
     async def ask(self, call: LeaderCall) -> Result:

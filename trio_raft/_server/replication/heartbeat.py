@@ -119,6 +119,8 @@ class HeartbeatTask:
             return
         leadership = self._leadership
         if round_number and self._is_member():
+            if self._waiting is not None and self._is_late():
+                self._offer(None)
             note_acknowledged(self._server, leadership, self._follower.id, round_number)
         else:
             self._offer(None)
@@ -169,7 +171,8 @@ class HeartbeatTask:
         self._follower.retry_at = reply.retry_at
         self._compare_outcomes(reply)
         note_request(server, self._follower, reply.asks_for_snapshot)
-        self._offer(link if reply.ready and link.can_confirm and self._is_member() else None)
+        can_confirm = reply.ready and link.can_confirm and self._is_member()
+        self._offer(link if can_confirm and not self._is_late() else None)
         if reply.ready:
             self._note_contact(request, reply, sent_at)
             self._follower.answered_at = lease_begins
@@ -187,9 +190,12 @@ class HeartbeatTask:
 
     async def _wait_for_answer(self, link: HeartbeatLink, request: Heartbeat, sent_at: float) -> HeartbeatReply:
         self._sent_at = sent_at
+        was_idle = not link.asked and not self._progress.in_flight
         try:
             with trio.CancelScope() as self._waiting:
-                return await link.request(request)
+                reply = await link.request(request)
+                self._follower.distance.note_round_trip(self._clock.now() - sent_at, was_idle=was_idle)
+                return reply
         finally:
             self._waiting = None
         raise unanswered(self._follower.id, round(self._clock.now() - sent_at, 2))
@@ -220,6 +226,10 @@ class HeartbeatTask:
         self._follower.note_contact(sent_at, silence=self._timeouts.heartbeat_timeout)
         if self._is_member():
             note_acknowledged(self._server, self._leadership, self._follower.id, request.round)
+
+    def _is_late(self) -> bool:
+        """Is the reply to the last heartbeat late?  Then no ``Confirm`` may queue up in front of the next one."""
+        return self._follower.distance.is_late(self._clock.now() - self._sent_at)
 
     def _is_member(self) -> bool:
         """False for a server that was removed, and is only told so."""

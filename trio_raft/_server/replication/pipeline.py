@@ -10,6 +10,7 @@ import trio
 
 from trio_raft._rules.append_entries import ReadFromStore, ReplyOutcome
 from trio_raft._rules.progress import InFlight, Mode
+from trio_raft._rules.window import REQUESTS
 from trio_raft._runtime.environment import draw_interval, sleep_past_pause
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
@@ -141,8 +142,10 @@ class Pipeline:
         )
 
     def _has_room(self) -> bool:
-        limits = self._limits
-        return self._progress.window_open(requests=limits.pipeline_requests, size=self._follower.log_window.size)
+        follower, in_flight = self._follower, self._progress.in_flight
+        if len(in_flight) >= REQUESTS and follower.distance.is_late(self._clock.now() - in_flight[0].sent_at):
+            return False
+        return self._progress.window_open(requests=self._limits.pipeline_requests, size=follower.log_window.size)
 
     async def _flush(self) -> None:
         await self._channel.flush()

@@ -47,6 +47,7 @@ from trio_raft._errors import (
 from trio_raft._log_text import log_text
 from trio_raft._rules import reads
 from trio_raft._rules.state import Role
+from trio_raft._server.core.distance import Distance
 from trio_raft._server.core.leader_link import ForwardedTicket, LeaderLink
 from trio_raft._server.core.pace import PERIOD_OF_LINK, Pace
 from trio_raft._server.core.peers import dial_peer
@@ -360,6 +361,7 @@ def _new_link(server: Server, leader: ServerId, channel: Channel) -> LeaderLink:
         partial(_awaits_snapshot, server, clock.now() + 2 * FRESH_SECONDS),
         partial(_read_in_term, server) if channel.peer_features & Feature.READS_IN_TERM else ReadIndex,
         clock.now,
+        Distance(server.config.timeouts.heartbeat_interval),
     )
 
 

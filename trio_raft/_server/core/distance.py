@@ -1,0 +1,25 @@
+"""A distance is the shortest round trip to a peer.  A reply that takes much longer has waited in a queue.
+
+Many small requests in flight hide the distance.  But on a thin link their headers queue up in front of the heartbeats,
+and the leader would lose its quorum.  So while a reply is late, calls share few requests.
+"""
+
+import attrs
+
+
+@attrs.define(eq=False)
+class Distance:
+    """To one peer.  All times are in seconds."""
+
+    _tolerance: float
+    """The time that a request may spend in queues."""
+    _shortest: float | None = attrs.field(init=False, default=None)
+
+    def note_round_trip(self, seconds: float, *, was_idle: bool = False) -> None:
+        """If the link ``was_idle``, the request met no queue, so a longer round trip shows a longer route."""
+        if was_idle or self._shortest is None or seconds < self._shortest:
+            self._shortest = seconds
+
+    def is_late(self, waited: float) -> bool:
+        """Has a request waited longer for its reply than the distance explains?"""
+        return waited > (self._shortest or 0.0) + self._tolerance
