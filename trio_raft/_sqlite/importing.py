@@ -25,7 +25,7 @@ from trio_raft._sqlite.database import IN_MEMORY
 from trio_raft._sqlite.host import DatabaseHost
 from trio_raft._sqlite.integrity import passes
 from trio_raft._sqlite.machine import ReplicatedSQLite
-from trio_raft._sqlite.own_tables import NO_NODE, PAGE_BYTES, STORE_LABEL, Label, read_label
+from trio_raft._sqlite.own_tables import NO_NODE, PAGE_BYTES, STORE_LABEL, Label, drop_outcomes, read_label
 from trio_raft._sqlite.refused_sql import OWN_PREFIX
 from trio_raft._sqlite.schema import schema_rows, stored_columns
 from trio_raft._storage.files import ReportProgress
@@ -135,6 +135,8 @@ def _adopt_own_file(
         raise RecoveryRefused(f"{source} does not fit the class: {error}") from None
     _require_intact(db, source, progress)
     db.run(STORE_LABEL, Label(LATEST_FORMAT, 0, None, None, None, None))
+    with db.trusted():
+        drop_outcomes(db)
 
 
 # ------------------------------------------------------------------------------------ the class

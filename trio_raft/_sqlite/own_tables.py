@@ -12,6 +12,7 @@ House rule: a file that is refused is left as it is.
 """
 
 import sqlite3
+from contextlib import closing
 from typing import NamedTuple
 
 from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
@@ -42,9 +43,14 @@ STORE_INDEX_AND_TIME = f"replace into _trio_raft (id, {_COLUMNS}, time) values (
 
 STORE_OUTCOMES = "update _trio_raft set outcomes = ?"
 
+OUTCOME_BYTES = 1800
+"""So many fit into the row's page, even beside the longest ids."""
+
 STORE_LABEL = f"update _trio_raft set ({_COLUMNS}) = (?, ?, ?, ?, ?, ?)"
 
 READ_INDEX = "select applied from _trio_raft"
+
+_FIND_COLUMN = "select 1 from pragma_table_info('_trio_raft') where name = ?"
 
 
 class Label(NamedTuple):
@@ -121,16 +127,22 @@ def outcomes_in(db: Connection) -> bytes:
     return bytes(outcomes or b"")
 
 
+def longest_outcomes(db: Connection) -> int:
+    """In bytes.  The program may have lowered SQLite's limit, which counts the whole row."""
+    return max(0, db.getlimit(sqlite3.SQLITE_LIMIT_LENGTH) - PAGE_BYTES)
+
+
 def has_column(db: Connection, name: str) -> bool:
     """Raises sqlite3.Error."""
-    return bool(db.run("select 1 from pragma_table_info('_trio_raft') where name = ?", [name]))
+    return bool(db.run(_FIND_COLUMN, [name]))
 
 
 def drop_outcomes(copy: sqlite3.Connection) -> None:
     """From a copy, because they are one member's.  Raises sqlite3.Error."""
-    if any(name == "outcomes" for _, name, *_ in copy.execute("pragma table_info(_trio_raft)").fetchall()):
-        copy.execute("pragma secure_delete = fast")
-        copy.execute(STORE_OUTCOMES, [None])
+    with closing(sqlite3.Cursor(copy)) as cursor:  # It has no ``row_factory`` of the program.
+        if cursor.execute(_FIND_COLUMN, ["outcomes"]).fetchall():
+            cursor.execute("pragma secure_delete = on")
+            cursor.execute(STORE_OUTCOMES, [None])
 
 
 def require_owner(db: Connection, label: Label, owner: Owner) -> None:

@@ -24,13 +24,14 @@ from pathlib import Path
 from typing import Any, NoReturn, TypeVar, cast
 
 from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, ReplayDiffers, StorageError
-from trio_raft._server.machine.host import CARRIED_BYTES, BeforeCommit
+from trio_raft._server.machine.host import BeforeCommit
 from trio_raft._sqlite import compaction, full_disks, migrations, outdated_indexes, unwritable
 from trio_raft._sqlite.connection import code_of, extended_code_of, host_error, is_callers_mistake
 from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
 from trio_raft._sqlite.functions import Draws
 from trio_raft._sqlite.integrity import passes
 from trio_raft._sqlite.own_tables import (
+    OUTCOME_BYTES,
     READ_INDEX,
     STORE_INDEX,
     STORE_INDEX_AND_TIME,
@@ -39,6 +40,7 @@ from trio_raft._sqlite.own_tables import (
     Label,
     add_columns,
     has_column,
+    longest_outcomes,
     time_of_state,
 )
 from trio_raft._sqlite.owned_file import OwnedFile
@@ -485,10 +487,12 @@ class Writer:
         """Raises sqlite3.Error, too."""
         if self.before_commit is None or not self.carries_outcomes:
             return
-        outcomes = self.before_commit(*self._returned)
-        if len(outcomes) > CARRIED_BYTES and compaction.has_page_limit(self.db):
-            outcomes = outcomes[:CARRIED_BYTES]  # Further pages could reach the limit on this member alone.
-        self.db.run(STORE_OUTCOMES, [outcomes or None])
+        longest = longest_outcomes(self.db)
+        room = min(longest, OUTCOME_BYTES)
+        outcomes = self.before_commit(*self._returned, room)
+        if len(outcomes) > room and compaction.has_page_limit(self.db):
+            longest = room  # Further pages could reach the limit on this member alone.
+        self.db.run(STORE_OUTCOMES, [outcomes[:longest] or None])
 
     def _require_index(self, stored: int) -> None:
         """An error that nobody has reported may have rolled a transaction back, or another program has written."""

@@ -784,12 +784,12 @@ class Applier(Generic[CommandT, ResultT]):
         else:
             notes.note_outcome(command_id, outcome)
 
-    def _before_commit(self, notes: MachineNotes, index: int, result: Any) -> bytes:
+    def _before_commit(self, notes: MachineNotes, index: int, result: Any, room: int) -> bytes:
         """A command may be committed before ``apply`` returns: for a deferred foreign key, or with an expiry."""
         running, key = self._running
         if 0 < running == index:
             notes.carry_outcome(key, self._outcomes.encode(result))
-        return notes.before_commit()
+        return notes.before_commit(room)
 
     def _apply_and_collect(self, outcomes: list[bytes]) -> Callable[[Committed[CommandT]], ResultT]:
         """A function like ``_apply_in_session`` for the commands of a series.  It appends each outcome to the list."""

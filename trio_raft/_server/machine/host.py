@@ -45,11 +45,9 @@ T = TypeVar("T")
 
 LAST_VERSION = (1 << 63) - 1
 
-CARRIED_BYTES = 1800
-"""Of the outcomes in a transaction.  Even beside the longest ids, they fit into the page of a database's index."""
-
-BeforeCommit = Callable[[int, Any], bytes]
-"""Gets the index and the result of the last command that has returned.  Returns the outcomes to be carried."""
+BeforeCommit = Callable[[int, Any, int], bytes]
+"""Gets the index and the result of the last command that has returned, and the bytes of room for outcomes.  Returns
+those to be carried."""
 
 ExtraTask = tuple[str, Callable[[], Awaitable[None]]]
 """The name and the function of a task that only some nodes have."""

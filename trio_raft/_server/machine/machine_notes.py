@@ -4,7 +4,7 @@
 has stored.  So each outcome is noted right after ``apply``, and is durable before a caller gets it.
 
 That sync is saved if the machine's transactions *carry* the outcomes that the notes lack, so that one is lost only
-together with its command.  Only when they outgrow ``CARRIED_BYTES`` do they move to the notes, before the commit.
+together with its command.  Only when they outgrow their room there do they move to the notes, before the commit.
 
 **Expiries.**  ``expire`` may change the stored state without storing an index, and a rejected command stores none
 either.  Applied again to the state after the expiry, that command might succeed.  So each expiry is noted durably
@@ -27,7 +27,6 @@ from trio_raft._errors import StorageError, StorageFull, is_about_descriptors
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.history import MOST_EXPIRIES, ExpiryArguments, ExpiryPlace, MachineHistory
-from trio_raft._server.machine.host import CARRIED_BYTES
 from trio_raft._types.entry import LogIndex
 
 SPARE_BYTES = 1 << 20
@@ -133,17 +132,17 @@ class MachineNotes:
         """In place of ``note_outcome``, if the host ``carries_outcomes``."""
         self._carried[key] = msgpack.packb((_OUTCOME, key, outcome))
 
-    def before_commit(self) -> bytes:
-        """What the transaction must carry.  More than ``CARRIED_BYTES`` only if the notes have no room."""
-        if self._carries_too_much():
+    def before_commit(self, room: int) -> bytes:
+        """What the transaction must carry.  More than ``room`` bytes only if the disk of the notes is full."""
+        if self._carried_bytes() > room:
             self._carried = {key: note for key, note in self._carried.items() if self._is_needed(key)}
-        if self._carries_too_much():
+        if self._carried_bytes() > room:
             with suppress(StorageFull):
                 self._write(sync=True)
         return b"".join(self._carried.values())
 
-    def _carries_too_much(self) -> bool:
-        return sum(map(len, self._carried.values())) > CARRIED_BYTES
+    def _carried_bytes(self) -> int:
+        return sum(map(len, self._carried.values()))
 
     def _is_needed(self, key: tuple[int, int, int]) -> bool:
         return key in self._outcomes or self._server.sessions.is_unacknowledged(*key)
