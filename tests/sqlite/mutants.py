@@ -12,6 +12,7 @@ import trio
 from trio_raft import _node
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.tenancy import Tenancy
+from trio_raft._server.machine.apply import Applier
 from trio_raft._server.machine.tenant import Tenant
 from trio_raft._server.services import Services
 from trio_raft._sqlite.database import Database
@@ -34,6 +35,17 @@ def keep_index(undo, writer):
 @replaces("lost-transaction-unnoticed", "S8", Writer, "_require_index")
 def accept_any_index(*_):
     """the writer goes on after an error that has rolled back its transaction"""
+
+
+@replaces("outcomes-not-committed", "S8", Writer, "_store_outcomes")
+def store_nothing(_):
+    """a commit lacks the outcomes that the notes lack"""
+
+
+@replaces("running-outcome-not-committed", "S8", Applier, "_before_commit")
+def carry_earlier_ones(_applier, notes, _index, _result, room):
+    """a commit in mid-batch lacks the outcome of its own command"""
+    return notes.before_commit(room)
 
 
 # ------------------------------------------------------------------------------------ one owner at a time

@@ -1,57 +1,121 @@
 """The result of a command in a session is as durable as its rows, without a sync of its own."""
 
+import sqlite3
+
 import pytest
-import trio
 
-import trio_raft
-from trio_raft._server.machine.machine_notes import MachineNotes
-from trio_raft.testing import SimulationFailed, run, running_cluster
-from trio_raft.testing._faults.interception import intercepted
+from tests.sqlite.machines import plain_rows
+from tests.sqlite.power_cuts import BATCHES, LONG, Orders, after_each_write, run_batch
+from tests.sqlite.test_exactly_once import kill
+from trio_raft import StorageFull
+from trio_raft._server.core.features import FORMAT_FEATURES
+from trio_raft._server.core.notes import Notes
 
-
-class Orders(trio_raft.ReplicatedSQLite):
-    migrations = [
-        "pragma foreign_keys = on;",
-        "create table t (id integer primary key, up references t deferrable initially deferred)",
-    ]
-
-    @trio_raft.command
-    def add(self, size: int) -> str:
-        return "x" * size + str(self.db.execute("insert into t default values").lastrowid)
+__all__ = ["kill"]
 
 
-async def repeat_after_power_cut(size):
-    """The files are those right after the command's commit, which its deferred key brings about in mid-batch."""
-    async with running_cluster(Orders, size=1, seed=0) as cluster:
-        node = await cluster.wait_leader()
-        member = cluster.members["n1"]
-        images = []
+@pytest.mark.slow
+@pytest.mark.parametrize("batch", BATCHES)
+def test_each_outcome_survives_a_power_cut_at_any_point_and_a_second_one(batch):
+    assert run_batch(batch, seed=0) > 2
 
-        def commit_and_copy(commit, index):
-            commit(index)
-            member.disk.finish_calls()  # A thread's syncs otherwise count only when its call ends.
-            images.append((member.storage.directory.image(), member.disk.after_power_cut(lambda _: False)))
 
-        async with node.session() as session:
+class Later(Orders):
+    migrations = [*Orders.migrations, "alter table orders add column note"]
+
+
+@pytest.mark.slow
+async def test_a_result_survives_a_kill_at_any_point_of_an_upgrade(one_node, path, kill, monkeypatch, tmp_path_factory):
+    """The second start brings the third format and a migration."""
+    images = []
+
+    def copy():
+        kill.image = tmp_path_factory.mktemp("killed")
+        kill.take_now()
+        images.append(kill.image)
+
+    with monkeypatch.context() as older:
+        older.delitem(FORMAT_FEATURES, 3)
+        async with one_node(Orders(path)) as node, node.session() as session:
             key = await session.new_key()
-            with intercepted(node.machine._raft_database.writer, "_commit", commit_and_copy):
-                first = await session.propose(Orders.add(size), key=key)
-        await cluster.crash("n1")
-        files, member.disk = images[0]
-        member.storage.directory.go_back(files)
-        await cluster.start("n1")
-        async with (await cluster.wait_leader()).session() as session:
-            with trio.fail_after(60):
-                return first, await session.propose(Orders.add(size), key=key)
+            first = await session.propose(Orders.add(), key=key)
+    assert plain_rows(path, "select format from _trio_raft") == [(2,)]
+    with after_each_write(copy):
+        async with one_node(Later(path)) as node:
+            await node.barrier()
+    assert len(images) > 2
+    for kill.image in images:
+        kill.go_back()
+        async with one_node(Later(path)) as node, node.session() as session:
+            assert await session.propose(Orders.add(), key=key) == first
+        assert plain_rows(path, "select format, count(note is null) from _trio_raft, orders") == [(3, 1)]
 
 
-@pytest.mark.parametrize("size", [0, 5000])
-def test_a_result_survives_a_power_cut_after_a_commit_in_mid_batch(size):
-    assert run(repeat_after_power_cut, size, seed=0) == ("x" * size + "1",) * 2
+async def propose_again_after_restart(one_node, machine, path, command):
+    async with one_node(machine(path)) as node, node.session() as session:
+        key = await session.new_key()
+        first = await session.propose(command, key=key)
+    async with one_node(machine(path)) as node, node.session() as session:
+        assert await session.propose(command, key=key) == first
 
 
-def test_a_commit_that_carries_nothing_loses_the_result(monkeypatch):
-    monkeypatch.setattr(MachineNotes, "before_commit", lambda _: b"")
-    with pytest.raises((trio_raft.SessionExpired, ExceptionGroup, SimulationFailed)) as caught:
-        run(repeat_after_power_cut, 0, seed=0)
-    assert "the result is lost" in repr(caught.value)
+@pytest.mark.parametrize("limit", [1000, 5000])
+async def test_outcomes_keep_to_the_programs_limit_of_length(one_node, path, limit):
+    class Limited(Orders):
+        def connection_opened(self, db):
+            db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
+
+    await propose_again_after_restart(one_node, Limited, path, Limited.add(1500))
+
+
+@pytest.fixture
+def full_notes(monkeypatch):
+    """The notes of the machine have no room, but its database has."""
+    write = Notes._write
+
+    def refuse(notes, data, **options):
+        if notes._name == "machine":
+            raise StorageFull(notes._directory, len(data))
+        return write(notes, data, **options)
+
+    monkeypatch.setattr(Notes, "_write", refuse)
+
+
+async def test_the_column_keeps_a_long_result_while_the_notes_have_no_room(one_node, path, full_notes):
+    await propose_again_after_restart(one_node, Orders, path, Orders.add(LONG))
+
+
+async def test_outcomes_take_no_page_of_a_database_with_a_limit(one_node, path, full_notes):
+    """Or this member alone would reject a command."""
+
+    class Limited(Orders):
+        def connection_opened(self, db):
+            db.execute("pragma max_page_count = 30")
+
+    async with one_node(Limited(path)) as node, node.session() as session:
+        await node.propose(Limited.add())
+        before = plain_rows(path, "pragma page_count")
+        await session.propose(Limited.add(LONG))
+        assert plain_rows(path, "pragma page_count") == before
+
+
+async def test_a_lost_database_gets_its_outcomes_from_the_snapshot_and_the_log(one_node, path):
+    results = {}
+    async with one_node(Orders(path)) as node, node.session() as session:
+        for _ in range(2):
+            await node.snapshot()
+            key = await session.new_key()
+            results[key] = await session.propose(Orders.add(), key=key)
+    path.unlink()
+    for _ in range(2):
+        async with one_node(Orders(path)) as node, node.session() as session:
+            assert {key: await session.propose(Orders.add(), key=key) for key in results} == results
+
+
+async def test_a_snapshot_has_no_outcomes_in_its_database(one_node, path):
+    async with one_node(Orders(path)) as node, node.session() as session:
+        result = await session.propose(Orders.add(50), key=await session.new_key())
+        snapshot = await node._server.machine_thread.run("snapshot", lambda: b"".join(node.machine.snapshot()))
+    [(outcomes,)] = plain_rows(path, "select outcomes from _trio_raft")
+    assert result.encode() in outcomes
+    assert result.encode() not in snapshot

@@ -7,6 +7,7 @@ from tests.replicated.readers import MISSED_RECEIPTS
 from tests.simulation import takeovers
 from tests.sqlite.faults import only_with, run_seed, with_lost_transaction
 from tests.sqlite.mutants import STORAGE_MUTANTS
+from tests.sqlite.power_cuts import run_batch
 from tests.support.extent import seeds
 from trio_raft._sqlite import writer
 from trio_raft.testing import SimulationFailed
@@ -21,11 +22,14 @@ APPLIED_AGAIN = "Committed and durable commands are applied, each once and in or
 OTHER_INDEX = r"it has the state of entry \d+, but this node has applied entry"
 REBUILT = "A plain restart keeps the file"
 OTHER_STATE = "The same commands lead to the same state"
+LOST_RESULT = "other outcomes: .*the result is lost"
 LOST_TABLES = "(?s)A command has the same result on every member.*no such table"
 
 CATCHING_SEEDS = {
     "index-outside-savepoint": (without_readers, 24, OTHER_INDEX),
     "lost-transaction-unnoticed": (with_lost_transaction, 0, "Your invariant each_transfer_once"),
+    "outcomes-not-committed": (partial(run_batch, "rollbacks"), 0, LOST_RESULT),
+    "running-outcome-not-committed": (partial(run_batch, "deferred keys"), 0, LOST_RESULT),
     "index-before-lock": (takeovers.run_seed, 6, APPLIED_AGAIN),
     "snapshots-before-lock": (takeovers.run_seed, 9, r"opening of \S+\.snapshot failed: No such file"),
     "abandoned-call-unlocked": (takeovers.run_seed, 3, APPLIED_AGAIN),

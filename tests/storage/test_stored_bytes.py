@@ -150,6 +150,13 @@ def write_machine_notes(notes):
     machine.note_expiry((6, False), (5, 1, 7.5), 4)
 
 
+def carried_outcomes():
+    machine = MachineNotes(None, None, MachineHistory())
+    machine.carry_outcome((2, 1, 3), b"result")
+    machine.carry_outcome((2, 1, 4), b"next")
+    return machine.before_commit(100)
+
+
 def write_told(notes, members):
     async def keep():
         members.note("n1", 7)
@@ -186,6 +193,7 @@ LAYOUTS = {
     ).header(),
     "changes.notes": lambda: notes_after(write_history),
     "machine.notes": lambda: notes_after(write_machine_notes),
+    "outcomes of a database": carried_outcomes,
     "features.notes": lambda: notes_after(write_told, MemberFeatures("n1")),
     "limits.notes": lambda: notes_after(write_told, MemberLimits()),
     "vocabulary": lambda: msgpack.packb(Vocabulary.of(Write | Pay).terms),
