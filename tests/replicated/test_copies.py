@@ -12,6 +12,7 @@ from tests.support.status import problem, until_status
 from trio_raft import command
 from trio_raft._classes.host import ClassHost
 from trio_raft._cli.cluster.output import verification_lines
+from trio_raft._server.machine import hashing
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings
 
@@ -186,6 +187,38 @@ async def test_close_timeout_ends_the_copy_for_the_closing_snapshot(raft_cluster
         assert trio.current_time() - began < 2
         assert "closes without a snapshot" in caplog.text
         assert await (await cluster.wait_leader()).propose(Shelf.add()) == 2
+
+
+async def test_a_close_begins_no_snapshot_whose_encoding_would_end_too_late(raft_cluster, slow, caplog):
+    settings = ClusterSettings(size=1, timeouts=trio_raft.Timeouts(close_timeout=1.0))
+    async with raft_cluster(Shelf, settings) as cluster:
+        node = await begin(cluster)
+        slow.next_takes(0.3, *cluster.machines.values())
+        await node.verify()
+        await cluster.deploy(Shelf, node.node_id, orderly=True)
+        assert "closes without a snapshot" in caplog.text
+
+
+async def test_hashing_pauses_while_commands_wait_for_a_copy(raft_cluster, slow, monkeypatch):
+    copies_beside = []
+    begun = trio.Event()
+    hash_in_steps = hashing._steps
+
+    def watched(*arguments):
+        begun.set()
+        for _ in range(200):
+            copies_beside.append(slow.running)
+            yield
+        return (yield from hash_in_steps(*arguments))
+
+    async with raft_cluster(Shelf, size=1) as cluster, trio.open_nursery() as nursery:
+        node = await begin(cluster)
+        monkeypatch.setattr(hashing, "_steps", watched)
+        nursery.start_soon(node.verify)
+        await begun.wait()
+        slow.next_takes(0.5, *cluster.machines.values())
+        await node.snapshot()
+    assert set(copies_beside) == {0}
 
 
 async def test_a_cancelled_snapshot_lets_commands_go_on(raft_cluster, slow):

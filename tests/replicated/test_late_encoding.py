@@ -1,6 +1,7 @@
 """A copy is encoded after commands have gone on, and still has the state of its moment."""
 
 import random
+import sys
 from collections import deque
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 
 import trio_raft
+from tests.replicated.graphs import assert_same_graph, restored
 from trio_raft._classes.snapshots import to_the_end
 from trio_raft._server.machine.host import host_of
 from trio_raft._values.digest_parts import parts_of
@@ -36,6 +38,9 @@ class Table(trio_raft.Replicated):
             data.append(1)
             shared.append(key)
             self.rows[key] = Row(row.price + 1, row.at + timedelta(1), row.parts)
+
+
+ZERO = Decimal("0.00")
 
 
 class Zone(tzinfo):
@@ -81,3 +86,27 @@ def test_a_foreign_zone_is_read_during_the_copy():
     assert expected == b"".join(pieces)
     with pytest.raises(ValueError, match=r"Table\.rows\[0\] cannot be saved.*no offset"):
         table.snapshot()
+
+
+@pytest.mark.parametrize("number", [2, 3])
+def test_leaves_that_were_put_off_stay_shared(number):
+    """Each is met in a column of its own class, in one with None, and in a mixed one."""
+    prices = [Decimal(n) for n in range(3000)]
+    table = Table()
+    table.rows = {0: list(range(5000)), 1: ([*prices, ZERO],), 2: [[[None, *prices]]], 3: [[[[[], *prices, 1]]]]}
+    object.__setattr__(table, "_raft_format", number)
+    replica = restored(table)
+    assert_same_graph(table, replica)
+    [alone], [[with_none]], [[[mixed]]] = (replica.rows[key] for key in (1, 2, 3))
+    assert [*map(id, alone[:-1])] == [*map(id, with_none[1:])] == [*map(id, mixed[1:-1])]
+    assert (alone[-1] is ZERO) == (number == 3)
+
+
+def test_a_copy_that_nobody_reads_is_freed_in_steps():
+    table = Table()
+    table.rows[0] = ["a text"] * 400_000
+    before = sys.getrefcount(table.rows[0][0])
+    steps = host_of(table).in_steps(lambda: None)
+    held = [sys.getrefcount(table.rows[0][0]) - before for _ in steps]
+    assert max(held) > 390_000
+    assert max(earlier - later for earlier, later in zip(held, [*held[1:], 0], strict=True)) < 100_000

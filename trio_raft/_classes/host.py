@@ -47,6 +47,7 @@ class ClassHost(MachineHost):
     """Of a ``Replicated``."""
 
     has_formats = True
+    snapshot_cost = 4  # The copy is encoded while it is written.
 
     def __init__(
         self,
@@ -136,7 +137,11 @@ class ClassHost(MachineHost):
 
     def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
         """The steps copy the state, and ``capture`` finds that copy."""
-        return self._with_copy((yield from self._copy()), capture)
+        copy = yield from self._copy()
+        captured = self._with_copy(copy, capture)
+        if isinstance(copy, Copy) and not copy.is_taken:
+            yield from copy.pieces.freeing
+        return captured
 
     def digest_in_steps(self, capture: Callable[[], T]) -> Steps[T]:
         """The program's own ``state_digest`` is first tried without a copy.  It needs one only if it calls ours."""
@@ -148,7 +153,7 @@ class ClassHost(MachineHost):
         if not was_raised:
             return captured
         copy = yield from self._copy()
-        if isinstance(copy, Copy) and len(copy.pieces) > 1:
+        if isinstance(copy, Copy) and copy.pieces.is_large:
             yield partial(self._build, copy)
         return self._with_copy(copy, capture)
 

@@ -235,7 +235,9 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
             raise self._raft_copied
         declaration: Declaration = self.__raft_declaration__
         steps = declaration.state.writing(vars(self), self._raft_format or LATEST_FORMAT)
-        return self._raft_copied or Copy(to_the_end(steps))
+        copy = self._raft_copied or Copy(to_the_end(steps))
+        copy.is_taken = True
+        return copy
 
     def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
         """``ResultCodec.prepare`` for a command.  What this raises counts as raised by the method."""

@@ -43,6 +43,8 @@ class Copy:
     pieces: Pieces
     attributes: dict[str, Any] | None = None
     """Built from the pieces, if that was done beforehand."""
+    is_taken: bool = False
+    """Has the machine asked for it?  Not if a node only looks for a value that cannot be saved."""
 
 
 class Attribute:

@@ -95,8 +95,9 @@ class Guard:
         server = self._server
         is_late = True
         try:
-            # Only a capture in steps can be interrupted, and writing takes about as long again.
-            if server.environment.clock.now() + 2 * server.digests.capture_seconds < until:
+            # Only a capture in steps can be interrupted.
+            seconds = server.host.snapshot_cost * server.digests.capture_seconds
+            if server.environment.clock.now() + seconds < until:
                 await closing.take(index, self._history)
                 is_late = False
         finally:

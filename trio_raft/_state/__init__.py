@@ -11,6 +11,7 @@ classes exist, and what becomes of stored values when a type changes.
 * ``modules.py``: the modules of a class, and those that they import.
 * ``constants.py``: the program's constants, which come back as themselves.
 * ``writing.py``: from objects to frames, in short steps, while commands wait.
+* ``numbering.py``: gives each object its number.
 * ``pieces.py``: from frames to bytes, while commands go on.
 * ``columns.py``: reads the attributes of many objects at once.
 * ``paths.py``: where a value lies that cannot be saved.

@@ -196,10 +196,13 @@ class Graph:
 
 
 def new_packer() -> msgpack.Packer:
-    return msgpack.Packer(default=_long_integer, unicode_errors="surrogatepass")
+    return msgpack.Packer(default=_packable, unicode_errors="surrogatepass")
 
 
-def _long_integer(value: int) -> object:
+def _packable(value: int | range) -> object:
+    """A long integer, or the numbers of a block."""
+    if isinstance(value, range):
+        return list(value)
     return cast("Any", msgpack).ExtType(0, value.to_bytes(value.bit_length() // 8 + 1, signed=True))
 
 

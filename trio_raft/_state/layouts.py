@@ -94,6 +94,11 @@ class Layout:
     def is_sealed(self) -> bool:
         return self.leaf is None and issubclass(self.cls, tuple | frozenset)
 
+    @cached_property
+    def length_of(self) -> Callable[[Any], int]:
+        """Of a collection.  ``len`` is quicker, but would call the method of a subclass."""
+        return len if self.content is None or self.cls is self.content.base else self.content.base.__len__
+
     def attributes(self, value: object) -> dict[str, Any]:
         """Without caches."""
         found: dict[str, Any] = {}

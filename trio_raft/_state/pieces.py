@@ -1,50 +1,44 @@
-"""The copy of a state is a list of frames (``graph.py``), which become bytes only when they are read.
+"""The copy of a state is a sequence of frames (``graph.py``), which become bytes only when they are read.
 
 So commands wait for the copy, but not for its encoding.
 
 House rule: a frame shares only immutable values with the state, and encoding it cannot fail.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Iterator
+from itertools import count
+from typing import Any
 
 from trio_raft._state.graph import HEADER, new_packer
 
-
-class Frame(NamedTuple):
-    parts: list[Any]
-    to_plain: Callable[[Any], Any] | None = None
-    """If there is one, the parts lack the content: that is what it makes of the leaves."""
-    leaves: Sequence[Any] = ()
-
-    def whole(self) -> list[Any]:
-        if self.to_plain is None:
-            return self.parts
-        return [*self.parts, [[list(map(self.to_plain, self.leaves)), b""]]]
+Frame = list[Any]
 
 
 class Pieces:
-    """The bytes of a copy.  Each piece takes a few milliseconds to encode.  Any thread may iterate, and repeatedly."""
+    """The bytes of a copy.  Each piece takes a few milliseconds to encode.
 
-    def __init__(self, frames: Sequence[list[Frame]]) -> None:
-        """``frames``: those of each piece."""
-        self._pieces: list[list[Frame] | bytes] = list(frames)
+    They can be read repeatedly, by one thread at a time.
+    """
 
-    def __len__(self) -> int:
-        return len(self._pieces)
+    def __init__(self, frames: Iterator[list[Frame]], freeing: Iterator[None], *, is_large: bool) -> None:
+        """``frames``: those of each piece.  ``freeing``: steps that drop what these have not yielded yet."""
+        self._frames = frames
+        self._encoded: list[bytes] = []
+        self.freeing = freeing
+        """For a copy that nobody will read.  To drop millions of values at once would stall the event loop."""
+        self.is_large = is_large
+        """Has it more than one piece?"""
 
     def __iter__(self) -> Iterator[bytes]:
         return self.after(HEADER)
 
     def after(self, header: bytes) -> Iterator[bytes]:
         """The first piece begins with this header."""
-        yield header + self._encoded(0)
-        yield from map(self._encoded, range(1, len(self)))
-
-    def _encoded(self, position: int) -> bytes:
-        piece = self._pieces[position]
-        if not isinstance(piece, bytes):
-            pack = new_packer().pack
-            piece = b"".join([pack(pack(frame.whole())) for frame in piece])
-            self._pieces[position] = piece
-        return piece
+        for position in count():
+            if position == len(self._encoded):
+                frames = next(self._frames, None)
+                if frames is None:
+                    return
+                pack = new_packer().pack
+                self._encoded.append(b"".join([pack(pack(frame)) for frame in frames]))
+            yield self._encoded[position] if position else header + self._encoded[0]

@@ -1,21 +1,26 @@
 """From objects to frames (``pieces.py``), breadth first.  An object gets its number where it is first met.
 
+Commands wait for the steps of ``write``.  So from its second step on, it puts off the leaves that cannot change or
+fail, such as decimals.  Those get their numbers and blocks while the pieces are read.
+
 House rule: the state must not change between the steps.  What they return shares nothing mutable with it.
 """
 
-from collections import defaultdict, deque
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections import deque
+from collections.abc import Callable, Generator, Iterator, Mapping, MutableSequence, Sequence
 from functools import partial
-from itertools import chain, islice, repeat
+from itertools import chain, compress, islice, repeat
 from operator import is_, length_hint
-from typing import Any
+from types import NoneType
+from typing import Any, NamedTuple
 
 from trio_raft._state import leaves, paths, zones
 from trio_raft._state.approximations import FOREIGN_ZONE, GENERIC_MODEL, MUTABLE_GLOBAL, Approximations, Loss
 from trio_raft._state.columns import uniform_columns, without_dicts
 from trio_raft._state.declared import FACTORY, Declared, Root
-from trio_raft._state.graph import BLOCK, CHUNK, KIND, LONG_TEXT, MORE, PLAIN, TYPES, Kind
+from trio_raft._state.graph import BLOCK, CHUNK, KIND, LONG_TEXT, MORE, PLAIN, TYPES, Form, Kind
 from trio_raft._state.layouts import Content, Layout
+from trio_raft._state.numbering import Numbering
 from trio_raft._state.pieces import Frame, Pieces
 from trio_raft._state.rebuilding import Rebuilding
 from trio_raft._values.classes import are_alike, is_model, type_of
@@ -32,11 +37,22 @@ LARGE = 2 * CHUNK
 LEAF_BYTES = 1 << 20
 """Of long texts in one block, unless one is longer."""
 
+FREED_TOGETHER = 20
+"""Batches or pieces."""
+
 Steps = Generator[None, None, Pieces]
 """A small state has only one."""
 
 _TEXTS = {str, bytes}
 _COLLECTIONS = (list, tuple, set, frozenset, dict)
+
+
+class _Step(NamedTuple):
+    """What was written between two pauses.  It becomes one piece."""
+
+    frames: list[Frame]
+    columns: list[list[Any]]
+    """Those in the frames that still have leaves in place of their numbers."""
 
 
 class _Unsaveable(Exception):
@@ -69,6 +85,7 @@ def write(
                 return (yield from writer.run(with_types=with_types)), writer
             except _Unsaveable as found:
                 value, reason = found.value, found.reason
+            yield from writer.free()
             path = yield from paths.path_to(declared, root, value, rebuilding.leaves_out)
             if not rebuilding.learn_from(path):
                 raise paths.unsaveable(declared, path, value, reason)
@@ -100,39 +117,81 @@ class _Writer:
         self._rebuilding = rebuilding
         self.incomplete: list[Any] = []
         """Records with an attribute that was left out."""
-        self._count = 1
-        """Of the objects that have numbers."""
-        self._waiting = deque[Any]([root])
-        self._written = deque[Any]()
-        """It keeps their ids from being used again.  No list, because growing one of millions would stall."""
-        self._numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
-        """By id, for each MiB of memory.  Growing one table of millions would stall the event loop."""
+        self._numbering = Numbering(root)
+        self._written: list[list[Any]] = []
+        """In batches.  It keeps their ids from being used again."""
         self._classes: dict[type, tuple[str, Layout]] = {}
         self._kinds: dict[Kind, int] = {}
-        self._frames: list[Frame] = []
-        self._pieces: list[list[Frame]] = []
+        self._step = _Step([], [])
+        self._steps = deque[_Step]()
+        """Those that have ended, and are not read yet."""
+        self._later = deque[tuple[type, Sequence[int], list[Any]]]()
+        """Leaves that have numbers, but no blocks yet."""
+        self._puts_off = False
         self._work = 0
+
+    def __del__(self) -> None:
+        """A node drops an unfinished copy in a thread.  Between these steps, the event loop gets the GIL."""
+        for _ in self.free():
+            pass
 
     def run(self, *, with_types: bool) -> Steps:
         if with_types:
-            self._emit(Frame([TYPES, self._declared.terms]))
-        while self._waiting:
-            batch = _popped(self._waiting, CHUNK)
-            numbers = list(range(len(self._written), len(self._written) + len(batch)))
-            self._written += batch
+            self._emit([TYPES, self._declared.terms])
+        for _ in self._write_waiting():
+            self._puts_off = True
+            yield
+        self._end_step()
+        self._puts_off = False
+        yield from _emptying(self._written)
+        return Pieces(self._finished(), self.free(), is_large=len(self._steps) > 1)
+
+    def _finished(self) -> Iterator[list[Frame]]:
+        """The frames of each piece.  The state may change meanwhile, so this meets only leaves that can wait."""
+        while self._steps:
+            step = self._steps.popleft()
+            for column in step.columns:
+                self._number(column)
+            yield step.frames
+        for _ in self._write_leaves():
+            yield self._steps.popleft().frames
+        if self._step.frames:
+            yield self._step.frames
+        for _ in self.free():
+            yield []
+
+    def _write_leaves(self) -> Iterator[None]:
+        while self._later:
+            yield from self._write_class(*self._later.popleft())
+        yield from self._write_waiting()
+
+    def free(self) -> Iterator[None]:
+        """In steps, if there is much."""
+        yield from _emptying(self._steps)
+        yield from _emptying(self._later)
+        yield from _emptying(self._written)
+        while len(self._numbering.waiting) > CHUNK:
+            self._numbering.take(10 * CHUNK)
+            yield
+        pages = self._numbering.pages
+        while len(pages) > CHUNK:
+            for _ in range(CHUNK):
+                pages.popitem()
+            yield
+
+    def _write_waiting(self) -> Iterator[None]:
+        while self._numbering.waiting:
+            numbers, batch = self._numbering.take(CHUNK)
+            self._written.append(batch)
             for cls, rows in _grouped(list(map(type, batch))).items():
                 yield from self._write_class(cls, _picked(numbers, rows), _picked(batch, rows))
-        self._end_piece()
-        while self._count > CHUNK and self._numbers:
-            if len(self._numbers.popitem()[1]) > CHUNK or not len(self._numbers) % 16:
-                yield
-        while len(self._written) > CHUNK:
-            _popped(self._written, 10 * CHUNK)
-            yield
-        return Pieces(self._pieces)
 
-    def _write_class(self, cls: type, numbers: list[int], objects: list[Any]) -> Generator[None, None, None]:
+    def _write_class(self, cls: type, numbers: Sequence[int], objects: list[Any]) -> Generator[None, None, None]:
         constants = self._constants
+        if self._can_put_off(cls, objects):
+            self._later.append((cls, numbers, objects))
+            yield from self._pause_if_due()
+            return
         if cls in constants.classes and not constants.mutable.keys().isdisjoint(map(id, objects)):
             self.approximate.setdefault(MUTABLE_GLOBAL, next(each for each in objects if id(each) in constants.mutable))
         if not (self._is_third_format and cls in constants.classes and constants.are_among(objects)):
@@ -142,7 +201,7 @@ class _Writer:
             yield from self._write_objects(cls, _picked(numbers, rows), _picked(objects, rows), name)
 
     def _write_objects(
-        self, cls: type, numbers: list[int], objects: list[Any], constant: str
+        self, cls: type, numbers: Sequence[int], objects: list[Any], constant: str
     ) -> Generator[None, None, None]:
         label, layout = self._classes.get(cls) or self._meet(cls, objects[0])
         declared_names = (*layout.fields, *(layout.private_names if self._is_third_format else ()))
@@ -157,6 +216,14 @@ class _Writer:
                 kind = Kind(label, layout.form, names, declared_names, rebuilt, constant)
                 some = _picked(objects[part], rows)
                 yield from self._write_block(kind, layout, _picked(numbers[part], rows), some, fields)
+
+    def _can_put_off(self, cls: type, objects: list[Any]) -> bool:
+        if not (self._puts_off and leaves.can_wait(cls, objects)):
+            return False
+        if cls not in self._classes:
+            self._meet(cls, objects[0])  # It may raise, and later nothing must.
+        self._work += FRAME_STEPS + len(objects)
+        return True
 
     def _meet(self, cls: type, example: object) -> tuple[str, Layout]:
         declared = self._declared
@@ -177,10 +244,10 @@ class _Writer:
 
     def _by_attributes(
         self, layout: Layout, objects: list[Any]
-    ) -> Iterator[tuple[tuple[str, ...], tuple[str, ...], "range | list[int]", list[list[Any]]]]:
+    ) -> Iterator[tuple[tuple[str, ...], tuple[str, ...], Sequence[int], list[list[Any]]]]:
         """For those with the same attributes: their names, those to rebuild, the rows, and the columns."""
         is_doubtful = self._rebuilding.concerns(layout)
-        columns = without_dicts(layout, objects) if not is_doubtful and self._count > LARGE else None
+        columns = without_dicts(layout, objects) if not is_doubtful and self._numbering.count > LARGE else None
         if columns is None and not is_doubtful:
             columns = uniform_columns(layout, objects)
         if columns is not None:
@@ -204,11 +271,11 @@ class _Writer:
     # ------------------------------------------------------------------------------------ frames
 
     def _write_block(
-        self, kind: Kind, layout: Layout, numbers: list[int], objects: list[Any], fields: list[list[Any]]
+        self, kind: Kind, layout: Layout, numbers: Sequence[int], objects: list[Any], fields: list[list[Any]]
     ) -> Generator[None, None, None]:
         if kind not in self._kinds:
             self._kinds[kind] = len(self._kinds)
-            self._emit(Frame([KIND, *(kind if kind.constant else kind[:-1])]))
+            self._emit([KIND, *(kind if kind.constant else kind[:-1])])
         defaults = layout.defaults
         at_default = [
             name in defaults and _are_all(column, defaults[name])
@@ -217,24 +284,17 @@ class _Writer:
         self._work += len(numbers) * (2 + len(fields))
         lengths: list[int] = []
         chunks: Iterator[list[Any]] = iter(())
-        if layout.leaf is None and layout.content is not None:
-            lengths = list(map(layout.content.base.__len__, objects))
-            chunks = self._chunks(layout.content, objects, sum(lengths))
-        parts = [BLOCK, self._kinds[kind], numbers, lengths, at_default, [*map(self._column, fields)]]
-        if layout.leaf is None:
-            self._emit(Frame([*parts, next(chunks, list[Any]())]))
-        elif leaves.can_wait(layout.cls, objects):
-            self._work += 3 * len(objects)  # It bounds the piece.
-            self._emit(Frame(parts, layout.leaf.to_plain, objects))
-        else:
-            self._emit(Frame([*parts, [[self._plain_values(layout, objects), b""]]]))
-        while True:
-            if self._work >= STEP:
-                self._end_piece()
-                yield
-            if (chunk := next(chunks, None)) is None:
-                return
-            self._emit(Frame([MORE, chunk]))
+        if layout.leaf is not None:
+            chunks = iter([[[self._plain_values(layout, objects), b""]]])
+        elif layout.content is not None:
+            lengths = list(map(layout.length_of, objects))
+            chunks = self._chunks(layout, layout.content, objects, sum(lengths))
+        columns = [*map(self._column, fields)]
+        self._emit([BLOCK, self._kinds[kind], numbers, lengths, at_default, columns, next(chunks, list[Any]())])
+        yield from self._pause_if_due()
+        for chunk in chunks:
+            self._emit([MORE, chunk])
+            yield from self._pause_if_due()
 
     def _plain_values(self, layout: Layout, objects: list[Any]) -> list[Any]:
         to_plain = layout.leaf.to_plain if layout.leaf else str
@@ -251,9 +311,11 @@ class _Writer:
         self._work += 3 * len(values) + sum(map(length_hint, values)) // LONG_TEXT
         return values
 
-    def _chunks(self, content: Content, objects: list[Any], count: int) -> Iterator[list[Any]]:
+    def _chunks(self, layout: Layout, content: Content, objects: list[Any], count: int) -> Iterator[list[Any]]:
         """At least one."""
         streams = [chain.from_iterable(map(column, objects)) for column in content.columns]
+        if layout.cls is content.base and layout.form is Form.ITEMS:
+            streams = [chain.from_iterable(objects)]  # It is quicker, and no subclass has a say.
         for start in range(0, count or 1, CHUNK):
             columns = [list(islice(stream, CHUNK)) for stream in streams]
             if any(len(column) != min(CHUNK, count - start) for column in columns):
@@ -265,30 +327,46 @@ class _Writer:
         self._work += len(values)
         kinds = set(map(type, values))
         marks = self._constants.marks(values, kinds) if self._is_third_format else []
+        column = [values, b"", *marks]
         if kinds <= PLAIN and not _has_long_texts(values, kinds):
-            return [values, b"", *marks]
-        mask = bytearray(len(values))
-        waiting = self._waiting
-        numbers = self._numbers
-        count = self._count
-        for place, value in enumerate(values):
-            if type(value) not in PLAIN or length_hint(value) > LONG_TEXT:
-                identity = id(value)
-                number = values[place] = numbers[identity >> 20].setdefault(identity, count)
-                mask[place] = 1
-                if number == count:
-                    waiting.append(value)
-                    count += 1
-        self._count = count
-        return [values, mask, *marks]
+            return column
+        if self._can_put_off_all(values, kinds):
+            self._step.columns.append(column)
+        else:
+            self._number(column)
+        return column
+
+    def _can_put_off_all(self, values: list[Any], kinds: set[type]) -> bool:
+        """Are these leaves of one class that can wait, and perhaps None?"""
+        cls, *others = kinds - {NoneType}
+        if others:
+            return False
+        return self._can_put_off(cls, [each for each in values if each is not None] if NoneType in kinds else values)
+
+    def _number(self, column: list[Any]) -> None:
+        """Replace its objects by their numbers, and set its mask."""
+        values = column[0]
+        if PLAIN.isdisjoint(map(type, values)):
+            column[:2] = self._numbering.numbers_of(values), b"\1" * len(values)
+            return
+        mask = bytes([type(each) not in PLAIN or length_hint(each) > LONG_TEXT for each in values])
+        numbers = self._numbering.numbers_of(list(compress(values, mask)))
+        for place, number in zip(compress(range(len(values)), mask), numbers, strict=True):
+            values[place] = number
+        column[1] = mask
 
     def _emit(self, frame: Frame) -> None:
         self._work += FRAME_STEPS
-        self._frames.append(frame)
+        self._step.frames.append(frame)
 
-    def _end_piece(self) -> None:
-        self._pieces.append(self._frames)
-        self._frames = []
+    def _pause_if_due(self) -> Iterator[None]:
+        if self._work >= STEP:
+            self._end_step()
+            yield
+
+    def _end_step(self) -> None:
+        self._steps.append(self._step)
+        self._step = _Step([], [])
         self._work = 0
 
 
@@ -300,19 +378,23 @@ def _has_long_texts(values: list[Any], kinds: set[type]) -> bool:
     return not kinds.isdisjoint(_TEXTS) and max(map(len if kinds <= _TEXTS else length_hint, values)) > LONG_TEXT
 
 
-def _picked(values: list[Any], rows: "range | list[int]") -> list[Any]:
+def _picked(values: Sequence[Any], rows: Sequence[int]) -> Any:
     """The rows ascend, and mostly are all."""
     return values if len(rows) == len(values) else [values[row] for row in rows]
 
 
-def _popped(queue: deque[Any], most: int) -> list[Any]:
-    return list(map(type(queue).popleft, repeat(queue, min(most, len(queue)))))
+def _emptying(batches: MutableSequence[Any]) -> Iterator[None]:
+    """Drop them in steps, if they are many."""
+    while batches:
+        batches.pop()
+        if batches and not len(batches) % FREED_TOGETHER:
+            yield
 
 
-def _grouped(keys: list[Any]) -> dict[Any, list[int]]:
+def _grouped(keys: list[Any]) -> Mapping[Any, Sequence[int]]:
     """The positions of equal keys."""
     if keys.count(keys[0]) == len(keys):
-        return {keys[0]: list(range(len(keys)))}
+        return {keys[0]: range(len(keys))}
     groups: dict[Any, list[int]] = {}
     for position, key in enumerate(keys):
         groups.setdefault(key, []).append(position)

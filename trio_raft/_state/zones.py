@@ -23,6 +23,8 @@ def are_standard(values: list[Any]) -> bool:
 
 def with_foreign_zones(values: list[Any]) -> list[Any]:
     """Of these datetimes, one for each zone that a restore would replace by one with other rules or another class."""
+    if are_standard(values):
+        return []
     by_zone = dict(zip(map(id, map(_ZONE, values)), values, strict=True))
     return [each for each in by_zone.values() if not _is_kept(each)]
 

@@ -654,10 +654,13 @@ class Applier(Generic[CommandT, ResultT]):
         digests = self._server.digests
         async with machines_turn(self._server):
             await capture.finish()
+        displaced = list(digests.captured)
         self._keep_capture(digests.copying_at, capture)
         self._at_mark = None
         digests.copying_at = LogIndex(0)
         digests.lot.unpark_all()
+        if displaced:  # To drop a large copy would stall the event loop.
+            await self._server.environment.run_blocking(Worker.RESTORE, displaced.clear)
 
     def _keep_capture(self, index: LogIndex, capture: Capture[object]) -> None:
         digests = self._server.digests

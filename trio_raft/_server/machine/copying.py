@@ -7,7 +7,7 @@ House rule: a capture of one step has no checkpoint on the event loop, and holds
 """
 
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from typing import Generic, TypeVar
 
 import trio
@@ -85,11 +85,19 @@ class Capture(Generic[T]):
             while not self.is_done:
                 await trio.lowlevel.checkpoint()
                 await self._advance()
+        except trio.Cancelled:
+            server.snapshots.io.abandon(self)
+            raise
         finally:
             server.copies.running -= 1
             server.copies.delayed_through = server.applicable_index
             server.apply_lot.unpark_all()
             server.change_lot.unpark_all()
+
+    def abort(self) -> None:
+        """Drop what a cancelled capture has copied.  Runs in a thread, because that may take long."""
+        with suppress(ValueError):  # The machine's thread is still in a step.
+            self._steps.close()
 
     async def _advance(self) -> None:
         server = self._server

@@ -56,6 +56,8 @@ async def hash_state(server: Server, state: object, *, share: float = HASHING_SH
         seconds += took
         if outcome is None:
             await environment.clock.sleep(took * (1 / share - 1))
+            while server.copies.running:  # Commands wait for that copy, so it gets all the time.
+                await server.change_lot.park()
     server.digests.seconds = seconds
     return outcome
 

@@ -325,6 +325,9 @@ class MachineHost:
         """``in_steps`` for a digest, which may need no copy.  ``capture`` never raises, and may be called twice."""
         return self.in_steps(capture)
 
+    snapshot_cost = 2
+    """A whole snapshot takes about so many times as long as its capture."""
+
     finds_unsaveable = False
     """Does ``in_steps`` find every value that would make a snapshot fail?"""
 

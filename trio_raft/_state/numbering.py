@@ -1,0 +1,52 @@
+"""Each object of a copy gets a number where it is first met, so that it is stored once.
+
+The numbers lie in *pages* that mirror the memory: an object's address gives its place.  A dict by id would be slower,
+take several times the memory, and stall the event loop whenever it grows.
+
+House rule: the caller keeps the objects alive until it has met the last, because an address may be used again.
+"""
+
+from array import array
+from collections import defaultdict, deque
+from itertools import repeat
+from typing import Any
+
+_PLACE_BITS = object.__basicsize__.bit_length() - 1
+"""A place stands for the bytes of the smallest object, so no two objects have the same."""
+
+_EMPTY_PAGE = array("I", [0]) * 1024
+
+
+class Numbering:
+    """Object 0 has no place, because nothing refers to it."""
+
+    def __init__(self, root: object) -> None:
+        self.count = 1
+        """Of the objects that have numbers."""
+        self.waiting = deque[Any]([root])
+        """Those that nobody has taken yet, by their numbers."""
+        self.pages = defaultdict[int, "array[int]"](_EMPTY_PAGE.__copy__)
+
+    def numbers_of(self, objects: list[Any]) -> list[int]:
+        numbers: list[int] = []
+        pages = self.pages
+        waiting = self.waiting
+        count = self.count
+        for each in objects:
+            address = id(each) >> _PLACE_BITS
+            page = pages[address >> 10]
+            place = address & 1023
+            number = page[place]
+            if not number:
+                number = page[place] = count
+                waiting.append(each)
+                count += 1
+            numbers.append(number)
+        self.count = count
+        return numbers
+
+    def take(self, most: int) -> tuple[range, list[Any]]:
+        """The next objects that wait, and their numbers."""
+        first = self.count - len(self.waiting)
+        objects = list(map(deque[Any].popleft, repeat(self.waiting, min(most, len(self.waiting)))))
+        return range(first, first + len(objects)), objects
