@@ -59,6 +59,14 @@ async def propose_again_after_restart(one_node, machine, path, command):
         assert await session.propose(command, key=key) == first
 
 
+async def test_a_query_cannot_read_the_results_of_other_callers(one_node, path):
+    sql = "select outcomes from _trio_raft"
+    async with one_node(Orders(path)) as node, node.session() as session:
+        await session.propose(Orders.add())
+        assert await node.read(lambda orders: [tuple(row) for row in orders.db.execute(sql)]) == [(None,)]
+        assert plain_rows(path, sql) != [(None,)]
+
+
 @pytest.mark.parametrize("limit", [1000, 5000])
 async def test_outcomes_keep_to_the_programs_limit_of_length(one_node, path, limit):
     class Limited(Orders):

@@ -379,10 +379,12 @@ class Connection(sqlite3.Connection):
         if schema == "temp" and first == "sqlite_master":  # As for ``create table temp.x``.
             first = "sqlite_temp_master"
         refusal = self._judge(action, (first or "").lower(), (second or "").lower())
-        if not refusal:
-            return sqlite3.SQLITE_OK
-        self._refusal = refusal
-        return sqlite3.SQLITE_DENY
+        if refusal:
+            self._refusal = refusal
+            return sqlite3.SQLITE_DENY
+        if action == sqlite3.SQLITE_READ and (first, second) == ("_trio_raft", "outcomes"):
+            return sqlite3.SQLITE_IGNORE  # It reads as null, because these results belong to other callers.
+        return sqlite3.SQLITE_OK
 
     def _judge(self, action: int, first: str, second: str) -> str:
         """See ``refused_sql.py``."""
