@@ -110,3 +110,23 @@ def test_a_copy_that_nobody_reads_is_freed_in_steps():
     held = [sys.getrefcount(table.rows[0][0]) - before for _ in steps]
     assert max(held) > 390_000
     assert max(earlier - later for earlier, later in zip(held, [*held[1:], 0], strict=True)) < 100_000
+
+
+def steps_of_a_check(value):
+    table = Table()
+    table.rows[0] = value
+    return len(list(host_of(table).in_steps(lambda: None)))
+
+
+def test_a_small_but_deep_state_is_copied_without_a_pause():
+    chain = []
+    for _ in range(100):
+        chain = [chain]
+    assert steps_of_a_check(chain) == 0
+
+
+def test_the_steps_of_a_copy_do_not_depend_on_addresses():
+    """Or a simulation would not repeat.  Each of the sparse objects has a page of its own."""
+    dense = [bytearray(1) for _ in range(1500)]
+    sparse = [bytearray(1) for _ in range(450_000)][::300]
+    assert steps_of_a_check(dense) == steps_of_a_check(sparse)

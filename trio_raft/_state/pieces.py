@@ -15,7 +15,7 @@ Frame = list[Any]
 
 
 class Pieces:
-    """The bytes of a copy.  Each piece takes a few milliseconds to encode.
+    """The bytes of a copy.  Each piece takes a few milliseconds to encode, and some are empty.
 
     They can be read repeatedly, by one thread at a time.
     """

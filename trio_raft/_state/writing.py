@@ -7,7 +7,7 @@ House rule: the state must not change between the steps.  What they return share
 """
 
 from collections import deque
-from collections.abc import Callable, Generator, Iterator, Mapping, MutableSequence, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, compress, islice, repeat
 from operator import is_, length_hint
@@ -37,8 +37,8 @@ LARGE = 2 * CHUNK
 LEAF_BYTES = 1 << 20
 """Of long texts in one block, unless one is longer."""
 
-FREED_TOGETHER = 20
-"""Batches or pieces."""
+FREED_STEPS = 20
+"""What so many steps have written is freed in one."""
 
 Steps = Generator[None, None, Pieces]
 """A small state has only one."""
@@ -47,12 +47,21 @@ _TEXTS = {str, bytes}
 _COLLECTIONS = (list, tuple, set, frozenset, dict)
 
 
+class _Leaves(NamedTuple):
+    """Some of one class that have numbers, but no blocks yet."""
+
+    cls: type
+    numbers: Sequence[int]
+    objects: list[Any]
+
+
 class _Step(NamedTuple):
     """What was written between two pauses.  It becomes one piece."""
 
     frames: list[Frame]
     columns: list[list[Any]]
     """Those in the frames that still have leaves in place of their numbers."""
+    leaves: list[_Leaves]
 
 
 class _Unsaveable(Exception):
@@ -118,15 +127,13 @@ class _Writer:
         self.incomplete: list[Any] = []
         """Records with an attribute that was left out."""
         self._numbering = Numbering(root)
-        self._written: list[list[Any]] = []
-        """In batches.  It keeps their ids from being used again."""
         self._classes: dict[type, tuple[str, Layout]] = {}
         self._kinds: dict[Kind, int] = {}
-        self._step = _Step([], [])
+        self._step = _Step([], [], [])
         self._steps = deque[_Step]()
         """Those that have ended, and are not read yet."""
-        self._later = deque[tuple[type, Sequence[int], list[Any]]]()
-        """Leaves that have numbers, but no blocks yet."""
+        self._later = deque[list[_Leaves]]()
+        """Those of each step that was read."""
         self._puts_off = False
         self._work = 0
 
@@ -143,7 +150,7 @@ class _Writer:
             yield
         self._end_step()
         self._puts_off = False
-        yield from _emptying(self._written)
+        yield from self._numbering.release()
         return Pieces(self._finished(), self.free(), is_large=len(self._steps) > 1)
 
     def _finished(self) -> Iterator[list[Frame]]:
@@ -152,6 +159,7 @@ class _Writer:
             step = self._steps.popleft()
             for column in step.columns:
                 self._number(column)
+            self._later.append(step.leaves)
             yield step.frames
         for _ in self._write_leaves():
             yield self._steps.popleft().frames
@@ -162,34 +170,26 @@ class _Writer:
 
     def _write_leaves(self) -> Iterator[None]:
         while self._later:
-            yield from self._write_class(*self._later.popleft())
+            for some in self._later.popleft():
+                yield from self._write_class(*some)
         yield from self._write_waiting()
 
     def free(self) -> Iterator[None]:
         """In steps, if there is much."""
         yield from _emptying(self._steps)
         yield from _emptying(self._later)
-        yield from _emptying(self._written)
-        while len(self._numbering.waiting) > CHUNK:
-            self._numbering.take(10 * CHUNK)
-            yield
-        pages = self._numbering.pages
-        while len(pages) > CHUNK:
-            for _ in range(CHUNK):
-                pages.popitem()
-            yield
+        yield from self._numbering.free()
 
     def _write_waiting(self) -> Iterator[None]:
         while self._numbering.waiting:
             numbers, batch = self._numbering.take(CHUNK)
-            self._written.append(batch)
             for cls, rows in _grouped(list(map(type, batch))).items():
                 yield from self._write_class(cls, _picked(numbers, rows), _picked(batch, rows))
 
     def _write_class(self, cls: type, numbers: Sequence[int], objects: list[Any]) -> Generator[None, None, None]:
         constants = self._constants
         if self._can_put_off(cls, objects):
-            self._later.append((cls, numbers, objects))
+            self._step.leaves.append(_Leaves(cls, numbers, objects))
             yield from self._pause_if_due()
             return
         if cls in constants.classes and not constants.mutable.keys().isdisjoint(map(id, objects)):
@@ -366,7 +366,7 @@ class _Writer:
 
     def _end_step(self) -> None:
         self._steps.append(self._step)
-        self._step = _Step([], [])
+        self._step = _Step([], [], [])
         self._work = 0
 
 
@@ -383,11 +383,11 @@ def _picked(values: Sequence[Any], rows: Sequence[int]) -> Any:
     return values if len(rows) == len(values) else [values[row] for row in rows]
 
 
-def _emptying(batches: MutableSequence[Any]) -> Iterator[None]:
-    """Drop them in steps, if they are many."""
-    while batches:
-        batches.pop()
-        if batches and not len(batches) % FREED_TOGETHER:
+def _emptying(steps: deque[Any]) -> Iterator[None]:
+    """Drop what they have written, with pauses if they are many."""
+    while steps:
+        steps.pop()
+        if steps and not len(steps) % FREED_STEPS:
             yield
 
 
