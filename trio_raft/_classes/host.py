@@ -47,7 +47,7 @@ class ClassHost(MachineHost):
     """Of a ``Replicated``."""
 
     has_formats = True
-    snapshot_cost = 4  # The copy is encoded while it is written.
+    snapshot_cost = 3  # The copy is encoded while it is written.
 
     def __init__(
         self,
