@@ -110,6 +110,7 @@ async def test_outcomes_take_no_page_of_a_database_with_a_limit(one_node, path, 
 async def test_a_lost_database_gets_its_outcomes_from_the_snapshot_and_the_log(one_node, path):
     results = {}
     async with one_node(Orders(path)) as node, node.session() as session:
+        await node.barrier()
         for _ in range(2):
             await node.snapshot()
             key = await session.new_key()
