@@ -1,10 +1,13 @@
 """A migration that fails at its switch is a failed deploy, and no outage."""
 
+import sqlite3
+
 import pytest
 import trio
 
 import trio_raft
 from tests.sqlite.machines import Sql, with_migrations
+from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft.testing import ClusterSettings
 
 USERS = "create table users (email); insert into users values ('ada')"
@@ -249,3 +252,22 @@ async def test_a_passing_fault_of_the_leader_fails_no_deploy(one_node, path):
         await node.barrier()
     async with one_node(Unlucky(path)) as node:
         assert await node.query(Sql.rows("select domain from users")) == [("example.org",)]
+
+
+@pytest.mark.parametrize("statement", ["from temp.sqlite_master", "insert into _trio_raft_migrations"])
+async def test_a_passing_disk_error_around_a_script_fails_no_deploy(one_node, path, monkeypatch, statement):
+    error = sqlite3.OperationalError("disk I/O error")
+    error.sqlite_errorcode = sqlite3.SQLITE_IOERR
+    faults, run = [error], WriteConnection.run
+
+    def run_unluckily(db, sql, *parameters):
+        if faults and db.is_migrating and db.path == path and statement in sql:
+            raise faults.pop()
+        return run(db, sql, *parameters)
+
+    async with one_node(OLD(path)) as node:
+        await node.barrier()
+    monkeypatch.setattr(WriteConnection, "run", run_unluckily)
+    async with one_node(Mended(path)) as node:
+        assert await node.query(Sql.rows("select domain from users")) == [("example.org",)]
+    assert faults == []

@@ -129,6 +129,8 @@ class Switch:
             if db.failure is error.__cause__:
                 db.failure = error  # The method ends with that, and only this one names the script.
             raise
+        except sqlite3.Error as error:
+            db.fail(error)  # It is from one of our statements around a script, and may be a fault of this host.
 
     def _end(self) -> None:
         """The keys held before the last call of the hook.  A logged switch of an earlier format may break them."""
