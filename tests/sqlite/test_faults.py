@@ -36,15 +36,15 @@ CATCHING_SEEDS = {
     "late-call-runs": (takeovers.run_seed, 3, APPLIED_AGAIN),
     "abandoned-machine-stays-open": (without_readers, 12, "is in use: another node has opened"),
     "node-closed-after-release": (takeovers.run_seed, 3, APPLIED_AGAIN),
-    "lost-wal-trusted": (without_readers, 24, OTHER_STATE),
-    "old-file-trusted": (without_readers, 20, r"one of the first \d+ migrations of \w+ was edited"),
+    "lost-wal-trusted": (only_with("lost wal"), 0, OTHER_STATE),
+    "old-file-trusted": (only_with("old file"), 1, r"one of the first \d+ migrations of \w+ was edited"),
     "checkpoint-before-note": (without_readers, 2, REBUILT),
     "checkpoints-by-sqlite": (without_readers, 2, REBUILT),
     "always-rebuilt": (without_readers, 35, REBUILT),
     "failed-commit-noted": (without_readers, 26, REBUILT),
-    "replaced-file-unnoticed": (only_with("replaced file"), 2, OTHER_STATE),
-    "replaced-file-read": (without_readers, 34, LOST_TABLES),
-    "overwritten-file-unnoticed": (only_with("replaced file"), 4, LOST_TABLES),
+    "replaced-file-unnoticed": (only_with("replaced file"), 7, OTHER_STATE),
+    "replaced-file-read": (only_with("replaced file"), 0, LOST_TABLES),
+    "overwritten-file-unnoticed": (only_with("replaced file"), 5, LOST_TABLES),
 }
 """For each mutant: the run, a seed that catches it, and a pattern for the violation."""
 
