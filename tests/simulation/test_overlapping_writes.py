@@ -9,7 +9,9 @@ from trio_raft.testing import SIMULATION_LIMITS, ClusterSettings, Latency, run, 
 
 ROUND_TRIP = 0.04
 
-DISTANT = ClusterSettings(link=Latency(ROUND_TRIP / 2), max_clients=1, heals=False)
+LIMITS = attrs.evolve(SIMULATION_LIMITS, pipeline_requests=trio_raft.Limits().pipeline_requests)
+
+DISTANT = ClusterSettings(link=Latency(ROUND_TRIP / 2), limits=LIMITS, max_clients=1, heals=False)
 
 
 class Sink(trio_raft.StateMachine[bytes, None]):
@@ -52,7 +54,7 @@ def test_write_beside_others_takes_as_long_as_a_lone_one(way, round_trips):
 @pytest.mark.parametrize(("size", "requests"), [(1, 64), (2000, 8)])
 def test_slow_disk_fills_the_window_and_breaks_no_connection(size, requests):
     """Small requests end at ``pipeline_requests``, and large ones at ``pipeline_bytes``.  None is sent twice (R10)."""
-    settings = attrs.evolve(DISTANT, limits=attrs.evolve(SIMULATION_LIMITS, pipeline_bytes=16_000))
+    settings = attrs.evolve(DISTANT, limits=attrs.evolve(LIMITS, pipeline_bytes=16_000))
 
     async def main():
         async with running_cluster(Sink, settings) as cluster:

@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from tests.simulation.test_overlapping_writes import Sink, durations
+from tests.simulation.test_overlapping_writes import LIMITS, Sink, durations
 from trio_raft.testing import ClusterSettings, Latency, run, running_cluster
 
-SETTINGS = ClusterSettings(link=Latency(0.001), heals=False)
+SETTINGS = ClusterSettings(link=Latency(0.001), limits=LIMITS, heals=False)
 
 
 @pytest.mark.parametrize(

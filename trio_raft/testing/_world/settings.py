@@ -11,10 +11,12 @@ SIMULATION_LIMITS = Limits(
     max_command_bytes=16 * KIBIBYTE,
     max_batch_bytes=16 * KIBIBYTE,
     max_frame_body=64 * KIBIBYTE,
+    pipeline_requests=4,
     journal_batch_bytes=16 * KIBIBYTE,
     segment_bytes=256 * KIBIBYTE,
 )
-"""Small files, because the simulated disk keeps track of every sector, and each node prepares files in advance."""
+"""Small files, because the simulated disk keeps track of every sector, and each node prepares files in advance.
+Few requests in flight, so that a member that is cut off soon needs a snapshot."""
 
 SIMULATION_SNAPSHOTS = Snapshots(threshold_entries=5, trailing_entries=2, keep=1, chunk_bytes=4 * KIBIBYTE)
 """A snapshot every few commands, so that even a short test restores some.  Chunks fit into any frame."""
