@@ -16,6 +16,7 @@ async def run_and_check(directory, faults, machine, *, inline_writes=False, muta
     return checks.check(await run_cluster(directory, 0, random.Random(random.random()), faults, **options))
 
 
+@pytest.mark.alone  # A member must install each snapshot before the others have written the next.
 @pytest.mark.parametrize(
     ("machine", "inline_writes", "faults"),
     [
