@@ -26,7 +26,7 @@ Reading order: this module, ``ground_truth``, ``observed_server``, the modules w
 """
 
 import inspect
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
 from typing import Any
 
@@ -110,6 +110,8 @@ class Invariants:
         now = now or TrioClock().now
         self.trace = trace or Trace(now=now)
         """The log of the simulation."""
+        self.requested_voters: list[Sequence[str]] = []
+        """The voters of each change that a leader was asked for, and may not have appended yet."""
         self._violations = ViolationRecorder(seed, self.trace, now=now)
         self._shared = SharedState(
             GroundTruth(self._violations),

@@ -8,6 +8,7 @@ House rule: no change may bring voters of whom a majority has lost its disk.
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import trio
@@ -75,8 +76,8 @@ async def remove_member(nemesis: Nemesis) -> None:
 
     async def remove(node: Node[Any], configuration: Configuration) -> None:
         rest = [voter for voter in configuration.voters if voter != victim]
-        if _keeps_majority(nemesis, rest):
-            await node.remove_member(victim, expected_index=configuration.index)
+        request = partial(node.remove_member, victim, expected_index=configuration.index)
+        await _request_if_safe(nemesis, rest, request)
 
     if len(nemesis.cluster.configuration.voters) > 1:
         nemesis.record("remove member", victim)
@@ -94,8 +95,8 @@ async def replace_member(nemesis: Nemesis) -> None:
 
     async def replace(node: Node[Any], configuration: Configuration) -> None:
         voters = [voter for voter in configuration.voters if voter != old]
-        if _keeps_majority(nemesis, [*voters, new]):
-            await node.replace_member(old, new, f"{new}:1", expected_index=configuration.index)
+        request = partial(node.replace_member, old, new, f"{new}:1", expected_index=configuration.index)
+        await _request_if_safe(nemesis, [*voters, new], request)
 
     nemesis.record("replace member", f"{old} by {new}")
     await _change(nemesis, f"replace {old} by {new}", replace)
@@ -110,8 +111,10 @@ async def change_members(nemesis: Nemesis) -> None:
     wanted = sorted(nemesis.sample(running, nemesis.random.randint(1, min(len(running), 5))))
 
     async def change(node: Node[Any], configuration: Configuration) -> None:
-        if _keeps_majority(nemesis, wanted):
-            await node.change_members({each: f"{each}:1" for each in wanted}, expected_index=configuration.index)
+        request = partial(
+            node.change_members, {each: f"{each}:1" for each in wanted}, expected_index=configuration.index
+        )
+        await _request_if_safe(nemesis, wanted, request)
 
     nemesis.record("change members", f"to {', '.join(wanted)}")
     await _change(nemesis, f"change to {', '.join(wanted)}", change)
@@ -167,8 +170,8 @@ async def demote_voter(nemesis: Nemesis) -> None:
         return
 
     async def demote(node: Node[Any], configuration: Configuration) -> None:
-        if _keeps_majority(nemesis, [voter for voter in configuration.voters if voter != victim]):
-            await node.add_member(victim, f"{victim}:1", voter=False, expected_index=configuration.index)
+        request = partial(node.add_member, victim, f"{victim}:1", voter=False, expected_index=configuration.index)
+        await _request_if_safe(nemesis, [voter for voter in configuration.voters if voter != victim], request)
 
     nemesis.record("demote voter", victim)
     await _change(nemesis, f"demote {victim}", demote)
@@ -188,8 +191,8 @@ async def removal_after_crash(nemesis: Nemesis) -> None:
     healthy = nemesis.random.choice([voter for voter in before.voters if voter not in down])
 
     async def remove(node: Node[Any], configuration: Configuration) -> None:
-        if _keeps_majority(nemesis, [voter for voter in configuration.voters if voter != healthy]):
-            await node.remove_member(healthy, expected_index=configuration.index)
+        request = partial(node.remove_member, healthy, expected_index=configuration.index)
+        await _request_if_safe(nemesis, [voter for voter in configuration.voters if voter != healthy], request)
 
     with nemesis.reserve(*down):
         nemesis.record("removal after crash", f"{healthy}, after {', '.join(down)}")
@@ -220,8 +223,8 @@ async def reused_address(nemesis: Nemesis) -> None:
 
     async def replace(node: Node[Any], configuration: Configuration) -> None:
         try:
-            if _keeps_majority(nemesis, [new, *(voter for voter in configuration.voters if voter != old)]):
-                await node.replace_member(old, new, address, expected_index=configuration.index)
+            request = partial(node.replace_member, old, new, address, expected_index=configuration.index)
+            await _request_if_safe(nemesis, [new, *(voter for voter in configuration.voters if voter != old)], request)
         except MembershipRefused as error:
             if f"is the address of {old}" in error.reason:
                 check = "An address can be reused (M6)"
@@ -265,11 +268,18 @@ async def _start_server(nemesis: Nemesis) -> str | None:
     return again
 
 
-def _keeps_majority(nemesis: Nemesis, voters: Sequence[str]) -> bool:
-    """Whether a majority of these would have their disks."""
+async def _request_if_safe(nemesis: Nemesis, voters: Sequence[str], request: Callable[[], Awaitable[None]]) -> None:
+    """Request a change to these voters, if a majority of them have their disks.  Meanwhile no fault takes those."""
     nemesis.cluster.note_returned()
     intact = [voter for voter in voters if not nemesis.member(voter).disk_damage]
-    return 2 * len(intact) > len(voters)
+    if 2 * len(intact) <= len(voters):
+        return
+    requested = nemesis.cluster.invariants.requested_voters
+    requested.append(voters)
+    try:
+        await request()
+    finally:
+        requested.remove(voters)
 
 
 async def _change(nemesis: Nemesis, what: str, change: Change) -> None:
