@@ -127,7 +127,7 @@ def test_ctrl_c_in_a_transition() -> None:
         steps.append("not interrupted")
 
     with pytest.raises(KeyboardInterrupt):
-        trio.run(main)
+        trio.run(main, clock=MockClock(autojump_threshold=0))
     interrupted(steps)
     assert (servers[0].state.current_term, servers[0].vote_position) == (5, 1)
 
@@ -145,7 +145,7 @@ def test_ctrl_c_while_a_heartbeat_is_answered() -> None:
         await settle()
 
     with pytest.raises(KeyboardInterrupt):
-        trio.run(main)
+        trio.run(main, clock=MockClock(autojump_threshold=0))
     interrupted(steps)
 
 
@@ -181,7 +181,7 @@ def test_ctrl_c_when_a_write_becomes_durable() -> None:
         await settle()
 
     with pytest.raises(KeyboardInterrupt):
-        trio.run(main)
+        trio.run(main, clock=MockClock(autojump_threshold=0))
     interrupted(steps)
 
 
@@ -202,7 +202,7 @@ def test_ctrl_c_in_an_apply() -> None:
         await settle()
 
     with pytest.raises(KeyboardInterrupt):
-        trio.run(main)
+        trio.run(main, clock=MockClock(autojump_threshold=0))
     interrupted(steps)
 
 
