@@ -40,6 +40,7 @@ The calls on a node (``help(trio_raft.Node)`` describes each)::
     async with node.session() as session  session.propose(command): applied exactly once, even if the leader fails
     await node.read(function)             function(machine), linearizable; consistency="stale" reads this node's state
     await node.query(query)               the answer to a query, linearizable; waits while it raises NotYet
+    node.subscribe(query, *topics)        async with: the answer, then each message that commands publish after it
     await node.wait_leader()              wait until a leader is known; returns its id
     await node.wait_applied(index)        wait until this node has applied the entry at an index
     await node.wait_for(predicate)        wait until predicate(node) is true
@@ -88,7 +89,9 @@ from trio_raft._version import VERSION as _VERSION
 
 if TYPE_CHECKING or not _startup.is_deferred:
     from trio_raft._calls.command_key import CommandKey
+    from trio_raft._calls.published import Message, State
     from trio_raft._calls.session import Session
+    from trio_raft._calls.subscription import Subscription
     from trio_raft._calls.tickets import Ticket
     from trio_raft._classes.machine import Replicated
     from trio_raft._classes.methods import command, query
@@ -231,6 +234,7 @@ __all__ = [
     "MembershipRefused",
     "MemoryLogStore",
     "MemorySnapshotStore",
+    "Message",
     "MethodFailed",
     "NetworkSlow",
     "NoLeader",
@@ -276,6 +280,7 @@ __all__ = [
     "SnapshotTaken",
     "SnapshotUnavailable",
     "Snapshots",
+    "State",
     "StateMachine",
     "StateMachineError",
     "StateRestored",
@@ -283,6 +288,7 @@ __all__ = [
     "StorageError",
     "StorageFull",
     "StoredSnapshot",
+    "Subscription",
     "SyncClient",
     "TCPTransport",
     "TLS",

@@ -173,7 +173,7 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
 
         Only True permits it; otherwise the client gets ``trio_raft.PermissionDenied``.  So a machine without this
         method refuses limited clients.  It is not called for other clients, nor for the commands of a client that may
-        only read, which are always refused.
+        only read, which are always refused.  For a subscriber, ``call`` is its query, and then each topic, as a str.
 
         It runs where the client is connected, before a command is in the log, and must be fast.  Decide by the
         arguments alone: the state may be behind, or in use by another thread.  If the decision needs the state, put the

@@ -25,6 +25,15 @@ class MachineKind:
     def _raft_host(self) -> Any:
         """A new ``MachineHost`` for this machine; None for the usual one."""
 
+    @classmethod
+    def _raft_message_codec(cls) -> Any:
+        """The ``MessageCodec`` of what it publishes.  Raises TypeError."""
+        raise TypeError("only a trio_raft.Replicated or ReplicatedSQLite has subscribers. For the store, use watch")
+
+    @staticmethod
+    def _raft_pin_of(view: Any) -> tuple[int, int] | None:
+        """For what a read gets beside the commands: its stored index, and a moment before it was pinned.  Else None."""
+
 
 def kind_of(machine: object) -> type[MachineKind]:
     """The class of such a machine, or ``MachineKind`` for any other.  ``machine`` may be a class itself."""

@@ -8,6 +8,7 @@
 * ``failures.py``: which exceptions of a method are rejections.
 * ``hook_failures.py``: the exceptions of its hooks that a node has survived.
 * ``failed_switch.py``: what a member remembers of a switch whose trial has failed.
+* ``publishing.py``: what becomes of a published message, on a node and in a unit test.
 * ``query_guard.py``: notices a query that changes the state.
 * ``snapshots.py``: the attributes, their defaults, and their values as bytes (``_state/``).
 * ``first_format.py`` and ``sharing.py``: the snapshots of release 0.6.0.

@@ -6,8 +6,8 @@ This runs when the class is defined.  Annotations may name classes that do not e
 import dataclasses
 import functools
 import re
-from collections.abc import Iterable
-from typing import Any, ClassVar, Final, get_origin
+from collections.abc import Callable
+from typing import Any, ClassVar, Final, TypeVar, cast, get_origin
 
 import attrs
 
@@ -17,6 +17,28 @@ from trio_raft._values.annotations import annotations_of
 from trio_raft._values.classes import type_of
 
 _QUOTED_CLASS_VARIABLE = re.compile(r"\s*(\w+\.)?(ClassVar|Final)\b")
+
+
+FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
+
+
+class LaterMethod:
+    """A method of ``Replicated`` whose name programs may have used before.  Theirs wins, also in a mixin after it."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+
+    def __set_name__(self, owner: type[Any], name: str) -> None:
+        self._owner = owner
+        self._name = name
+
+    def __get__(self, instance: object, cls: type) -> Any:
+        later = cast("object", super(self._owner, cls if instance is None else instance))
+        return getattr(later, self._name, self._function.__get__(instance, cls))
+
+
+def later_method(function: FunctionT) -> FunctionT:
+    return cast("FunctionT", LaterMethod(function))
 
 
 @attrs.frozen
@@ -34,7 +56,7 @@ def read_class(cls: type) -> ClassBody:
     # ``Replicated`` or ``ReplicatedSQLite``, whose names are taken.
     base: Any = next(each for each in cls.__mro__ if "__raft_settings__" in vars(each))
     own_classes = [each for each in cls.__mro__ if each not in base.__mro__]
-    taken = set(dir(base))
+    taken = {name for name in dir(base) if _member(base, name) is not attrs.NOTHING}
     annotated = {name: owner for owner in reversed(own_classes) for name in annotations_of(owner)}
     attributes = {
         name: owner
@@ -53,9 +75,11 @@ def read_class(cls: type) -> ClassBody:
                     shadowed.append(member)
             elif name in _NO_HOOKS:
                 raise TypeError(f"{owner.__name__}.{name} needs another name: trio_raft.{base.__name__} uses this one")
-            elif name not in annotated and name not in taken:
+            elif name not in annotated and name not in taken and name != "message_type":
                 _check_other_member(f"{owner.__name__}.{name}", name, member)
-    _check_names(cls, [*methods, *attributes], base)
+    for name in (*methods, *attributes):
+        if name in taken:
+            raise TypeError(f"{cls.__name__}.{name} needs another name: trio_raft.{base.__name__} uses this one")
     for name, definitions in methods.items():
         _check_method(cls, name, definitions[0][1])
     for name in attributes:
@@ -73,16 +97,10 @@ def _is_class_variable(annotation: Any) -> bool:
     return (get_origin(annotation) or annotation) in (ClassVar, Final)
 
 
-def _check_names(cls: type, names: Iterable[str], base: type) -> None:
-    taken = dir(base)
-    for name in names:
-        if name in taken:
-            raise TypeError(f"{cls.__name__}.{name} needs another name: trio_raft.{base.__name__} uses this one")
-
-
 def _member(cls: type, name: str) -> Any:
     """The one in force, without calling a descriptor; NOTHING if there is none."""
-    return next((vars(owner)[name] for owner in cls.__mro__ if name in vars(owner)), attrs.NOTHING)
+    members = (vars(owner)[name] for owner in cls.__mro__ if name in vars(owner))
+    return next((each for each in members if not isinstance(each, LaterMethod)), attrs.NOTHING)
 
 
 def _check_method(cls: type, name: str, method: Method) -> None:

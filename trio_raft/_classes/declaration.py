@@ -3,12 +3,14 @@
 import types
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cached_property
 from typing import Any
 
 import attrs
 
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.method_results import MethodResult, ResultCodec
+from trio_raft._calls.published import MessageCodec
 from trio_raft._classes.class_body import ClassBody
 from trio_raft._classes.methods import Method
 from trio_raft._classes.snapshots import Attribute, State
@@ -51,6 +53,7 @@ class Declaration:
         self.name = cls.__name__
         if hasattr(cls, "__attrs_attrs__") or getattr(getattr(cls, "__dataclass_params__", None), "frozen", False):
             raise TypeError(f"{self.name} needs no decorator of attrs or dataclasses: its annotations are enough")
+        self._class = cls
         self._result_codec = result_codec
         self._bases = {base.origin: base for base in reversed(list(Hint(cls).bases()))}
         self.attributes = {name: self._attribute(owner, name) for name, owner in body.attributes.items()}
@@ -67,6 +70,17 @@ class Declaration:
         self.result_class: type[MethodResult] = type("MethodResult", (MethodResult,), {"codecs": codecs})
         self.result_type: Any = self.result_class | int | float | bool | str | bytes | None
         self.logged_failures: set[str] = set()
+
+    @cached_property
+    def message_codec(self) -> MessageCodec:
+        """Raises TypeError.  Made at its first use, because a class that never publishes may use the name otherwise."""
+        name = "message_type"
+        owner = next((each for each in self._class.__mro__ if name in vars(each)), None)
+        lists: object = list[Any]
+        if owner is not None and name not in self.attributes and name not in self.methods:
+            lists = self._bases[owner].inside(types.GenericAlias(list, (vars(owner)[name],)))
+        with _named(f"{self.name}.{name}"):
+            return MessageCodec(self._result_codec(lists, "a message"))
 
     def _attribute(self, owner: type, name: str) -> Attribute:
         title = f"{self.name}.{name}"

@@ -109,6 +109,9 @@ class ClassHost(MachineHost):
         object.__setattr__(self.machine, "_raft_entry", entry)
         try:
             yield
+        except BaseException:
+            cast("Any", self.machine)._raft_withdraw(entry)  # noqa: SLF001
+            raise
         finally:
             object.__setattr__(self.machine, "_raft_entry", None)
 
@@ -268,6 +271,7 @@ class ClassHost(MachineHost):
 
     def attach(self, server: "Server") -> None:
         self._server = server
+        object.__setattr__(self.machine, "_raft_outbox", server.messages.outbox)
         if self._failure_memory is not None:
             server.versions.failed = self._failure_memory.failure
 

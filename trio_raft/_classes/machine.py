@@ -5,12 +5,14 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
 from trio_raft._calls.answer_limit import AnswerTooLarge, longest_answer
 from trio_raft._calls.method_results import ResultCodec
+from trio_raft._calls.published import MessageCodec
 from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT
-from trio_raft._classes.class_body import ClassBody, read_class
+from trio_raft._classes.class_body import ClassBody, later_method, read_class
 from trio_raft._classes.declaration import Declaration, TypedMethod
 from trio_raft._classes.failures import is_of_this_host, rejection_for
 from trio_raft._classes.host import ClassHost
 from trio_raft._classes.methods import HasMethods
+from trio_raft._classes.publishing import Recorder, publish
 from trio_raft._classes.query_guard import QueryGuard
 from trio_raft._classes.snapshots import Copy, to_the_end
 from trio_raft._errors import NotYet
@@ -20,6 +22,9 @@ from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.digest import WithoutDefaults
 from trio_raft._values.method_calls import Command, Query, wrong_call
 from trio_raft.abc import Committed, SavedState, StateMachine
+
+if TYPE_CHECKING:
+    from trio_raft._server.core.outbox import Outbox
 
 
 def _declaration_of(cls: Any) -> Declaration:
@@ -67,7 +72,15 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     without an annotation raises AttributeError.
     """
 
-    __slots__ = ("_raft_copied", "_raft_draws", "_raft_entry", "_raft_format", "_raft_guard")
+    __slots__ = (
+        "_raft_copied",
+        "_raft_draws",
+        "_raft_entry",
+        "_raft_format",
+        "_raft_guard",
+        "_raft_outbox",
+        "_raft_recorder",
+    )
     _raft_copied: Copy | Exception | None
     """The copy of the state that a node has just made in steps, or why there is none."""
     _raft_draws: Draws
@@ -76,10 +89,19 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     _raft_guard: QueryGuard
     _raft_format: int | None
     """The format whose rules a node's cluster keeps.  None without a node."""
+    _raft_outbox: "Outbox | None"
+    """Of the node that has the instance."""
+    _raft_recorder: Recorder | None
     # The simulator takes all data of a class for state, except under such names.
     __raft_body__: ClassVar[ClassBody] = ClassBody({}, {})
     __raft_declaration__: ClassVar[Any] = None
-    __raft_slots__: ClassVar[tuple[str, ...]] = ("_raft_copied", "_raft_entry", "_raft_format")
+    __raft_slots__: ClassVar[tuple[str, ...]] = (
+        "_raft_copied",
+        "_raft_entry",
+        "_raft_format",
+        "_raft_outbox",
+        "_raft_recorder",
+    )
     """Those that begin as None."""
     __raft_settings__: ClassVar[tuple[str, ...]] = ("state_version", "runs_in_thread", "guards_state")
     """They are no state, also with an annotation."""
@@ -131,7 +153,31 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
         # A test may also assign None, or a stand-in.
         if isinstance(cast("object", entry), Committed) and not is_run_by_node(self) and not is_applying():
             set_draws(entry, self._raft_draws)
+        self._raft_recording().assigned_entry = entry
         _set_entry(self, entry)
+
+    @later_method
+    def publish(self, topic: str, message: object) -> None:
+        """In a command or in ``expire``: send a copy of the message to the topic's subscribers (``Node.subscribe``).
+
+        They get it once the command is applied, and not if it raises.  A topic has 1 to 1,024 characters.  A message
+        is plain JSON, unless the class statement declares its type, which may be any type of a result:
+        ``message_type = Posted | Left``.  It may have ``limits.max_command_bytes``.
+
+        On a node, a bad message never changes the command's outcome: it is logged, and the subscribers get the state
+        again.  In a unit test it raises TypeError or ValueError, and ``trio_raft.testing.published`` has the good ones.
+        Raises RuntimeError on a node's object outside a command, such as in a query.
+
+        A class that has its own ``publish`` reaches this one as ``trio_raft.Replicated.publish(self, topic, message)``.
+        """
+        entry = self._raft_entry
+        outbox = self._raft_outbox
+        if self._raft_pin_of(self) or (entry is None and is_run_by_node(self)):
+            raise RuntimeError(f"only a command or expire of {type(self).__name__} may publish on a node's object")
+        if self._raft_is_in_unit_test():
+            self._raft_recording().add(self._raft_message_codec(), topic, message)
+        elif is_applying() and outbox is not None and entry is not None:  # Not a trial, nor inside another machine.
+            publish(outbox, self.__raft_declaration__, entry, topic, message)
 
     if not TYPE_CHECKING:  # With these, a type checker would permit any attribute.
 
@@ -164,6 +210,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
             result = typed.method.run(self, entry.command)
             data = None if result.__class__ in typed.results.plain_results else self._raft_prepare(typed, result)
         except Exception as error:
+            self._raft_withdraw(entry)
             if is_of_this_host(error, has_second_format=self._raft_format != FIRST_FORMAT):
                 raise
             raise rejection_for(error, typed.method, declaration.logged_failures)  # noqa: B904  # It has its cause.
@@ -221,6 +268,36 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
             has_own_snapshot=cls.snapshot is not Replicated.snapshot,
             has_own_switch=cls.switch_version is not Replicated.switch_version,
         )
+
+    @classmethod
+    def _raft_message_codec(cls) -> MessageCodec:
+        return _declaration_of(cls).message_codec
+
+    def _raft_withdraw(self, entry: Committed[Any]) -> None:
+        """Take back what a command or a hook has published before it failed."""
+        if self._raft_outbox is not None:
+            self._raft_outbox.withdraw(entry, keeps_changes=True)
+
+    def _raft_is_in_unit_test(self) -> bool:
+        """False also while the simulator or ``check_machine`` applies an entry: that must go as on a node."""
+        if is_applying() or is_run_by_node(self):
+            return False
+        return self._raft_entry is None or self._raft_entry is self._raft_recording().assigned_entry
+
+    def _raft_recording(self) -> Recorder:
+        recorder = self._raft_recorder or Recorder()
+        object.__setattr__(self, "_raft_recorder", recorder)
+        return recorder
+
+    def _raft_checking(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        is_command = self.__raft_declaration__.methods[name].method.kind is Command
+        return self._raft_publishing_at_end(method) if is_command else method
+
+    def _raft_publishing_at_end(self, command: Callable[..., Any]) -> Callable[..., Any]:
+        """In a unit test too, a command that raises publishes nothing."""
+        if not self._raft_is_in_unit_test() or self._raft_recording().of_command is not None:
+            return command
+        return self._raft_recording().all_or_none(command)
 
     def _raft_twin(self, attributes: dict[str, Any]) -> "Replicated":
         """An instance with this state, which belongs to no node."""

@@ -1,5 +1,5 @@
 """Programs outside the cluster.  Nothing here imports the server.
 
 Reading order: ``client``, ``members`` with ``crowd`` and ``spare``, ``link`` with ``probes``, ``outage``, ``problems``,
-``renewal``, ``listing``, ``expected``, ``sync``, and ``direct`` with ``loan`` and ``lendable``.
+``renewal``, ``listing``, ``expected``, ``subscriber``, ``sync``, and ``direct`` with ``loan`` and ``lendable``.
 """

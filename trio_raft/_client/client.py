@@ -10,7 +10,7 @@ What happens to a call when the connection ends:
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, Never, TypeVar, cast, overload
 
@@ -22,8 +22,10 @@ from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.machine_types import Answers, CallCodecs, codecs_for_client
 from trio_raft._calls.session import SESSION_LIFETIME, Session
+from trio_raft._calls.subscription import Subscription, subscribe
 from trio_raft._client.link import Link, OpenQuery, PendingCall
 from trio_raft._client.members import COMMAND, QUERY, Members
+from trio_raft._client.subscriber import ClientSource
 from trio_raft._errors import (
     RESULT_LOST,
     ConfigurationError,
@@ -204,20 +206,41 @@ class Client(Generic[MachineT_co]):
         await trio.lowlevel.checkpoint_if_cancelled()
         return await self._ask(data, self._members.clock.now())
 
-    async def _ask(self, data: bytes, began: float, link: Link | None = None, call: PendingCall | None = None) -> Any:
+    def subscribe(
+        self: "Client[Answers[Query[Any], Never]]", question: Query[ValueT], /, *topics: str
+    ) -> AbstractAsyncContextManager[Subscription[ValueT]]:
+        """Get a query's answer, and then every message that is published on the topics: see ``Node.subscribe``.
+
+        After a failover it goes on with the next message, if the new member still has it and runs the same class.
+
+        Raises the errors of ``query``, here and in the iteration; TypeError and ValueError for a wrong topic; and
+        ValueError on a member of a release before 0.8.  ``permits_client`` must allow a limited client the query and
+        each topic.  Cancelled: no effect.
+        """
+        data = question.data if isinstance(question, Encoded) else self._codecs.questions.encode(question)
+
+        async def ask(asks: int, request: bytes) -> Any:
+            return await self._ask(request, self._members.clock.now(), asks=asks)
+
+        source = ClientSource(self._members, self._codecs, ask, data, is_limited=self._rights is not None)
+        return subscribe(self._codecs.machine, source, topics)
+
+    async def _ask(
+        self, data: bytes, began: float, link: Link | None = None, call: PendingCall | None = None, *, asks: int = QUERY
+    ) -> Any:
         """Until the query is answered.  ``link`` and ``call``: if a plain thread has sent it (``direct.py``)."""
         members = self._members
         while True:
             try:
                 if call is None:
-                    call = members.submit_now(QUERY, False, data) or await members.submit(QUERY, False, data)
+                    call = members.submit_now(asks, False, data) or await members.submit(asks, False, data)
                     link = members.link
                 call._run_blocking = members.run_blocking  # noqa: SLF001
                 return await call.wait()
             except (NoLeader, OutcomeUnknown, ProposalDropped) as error:
                 # It does no harm to ask again.  The time in which it waited at a member is no outage.
                 began = members.clock.now() if call is not None and call.has_waited else began
-                members.give_up_if_late(QUERY, began, error)
+                members.give_up_if_late(asks, began, error)
             finally:
                 if call is not None and not call.settled and link is not None:
                     link.cancel(call)

@@ -127,6 +127,7 @@ class Link:
         self.old_member = None if channel.peer_features & Feature.EXACT_VALUES else channel.peer
         """The member, if it cannot read the exact form."""
         self.knows_spares = bool(channel.peer_features & Feature.SPARES)
+        self.serves_subscribers = bool(channel.peer_features & Feature.SUBSCRIBERS)
         self._names_leader = bool(channel.peer_features & Feature.CLIENT_BATCHES)
         self.no_leader = _NOT_TOLD if self._names_leader and channel.peer_role != "leader" else ""
         """Why this member gets no calls for now; empty if it has a leader, or its version does not say."""

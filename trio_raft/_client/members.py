@@ -61,6 +61,7 @@ from trio_raft.abc import Transport
 T = TypeVar("T")
 
 COMMAND, QUERY = BATCHED_ASKS.index(ClientAsks.COMMAND), BATCHED_ASKS.index(ClientAsks.QUESTION)
+STATE, MESSAGES = BATCHED_ASKS.index(ClientAsks.STATE), BATCHED_ASKS.index(ClientAsks.MESSAGES)
 
 LONGEST_LEADER_PAUSE = 60.0
 """Seconds between two attempts to reach a leader that this client cannot reach."""
@@ -172,6 +173,8 @@ class Members:
         """Make a call.  None if no connection takes it."""
         if self.link is None:
             return None
+        if asks >= STATE and not self.link.serves_subscribers:
+            raise ValueError(f"{self.link.member} runs a trio_raft before 0.8, which serves no subscribers. Upgrade it")
         if member := self.link.old_member:
             codec, start = (self._codecs.commands, COMMAND_ID_BYTES) if asks == COMMAND else (self._codecs.questions, 0)
             data = data[:start] + downgraded(codec, data[start:], [member])
@@ -417,7 +420,8 @@ class Members:
 
     async def _use(self, channel: Channel, name: str) -> bool:
         """Use this connection until it ends.  True if the member has answered."""
-        decoders = self._codecs.results.decode, self._codecs.answers.decode
+        answers = self._codecs.answers.decode
+        decoders = self._codecs.results.decode, answers, answers, bytes, bytes  # A subscriber decodes its own.
         link = self.link = Link(channel, self.clock, self.timeouts, decoders, self._served_at)
         self._name, self._is_replaced = name, False
         self._note_restore(link, channel.peer_cluster_id)

@@ -29,7 +29,7 @@ from trio_raft._server.requests.bounds import Bounds
 from trio_raft._server.requests.client_connection import NOT_HERE, NOWHERE, Connection
 from trio_raft._server.requests.client_queries import ClientQuery, Outcome, Queries, SharedAnswers
 from trio_raft._sqlite.reads import DatabaseReads
-from trio_raft._types.messages import WAITS, Reply
+from trio_raft._types.messages import WAITS, ClientAsks, Reply
 
 
 class DatabaseQueries(Queries):
@@ -119,7 +119,8 @@ class DatabaseQueries(Queries):
 
     def _question_of(self, query: ClientQuery) -> object:
         """Only to tell if it is quick.  None if it is not worth decoding, or cannot be: that is reported later."""
-        if self._reads.has_quick_methods:
+        # Quick queries share a pin, which may be older than an expiry.  A subscriber needs its own.
+        if self._reads.has_quick_methods and query.asks is not ClientAsks.STATE:
             with suppress(Exception):
                 return self._codec.decode(query.data)
         return None

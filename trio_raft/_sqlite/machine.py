@@ -145,7 +145,17 @@ class ReplicatedSQLite(Replicated):
 
     def apply(self, entry: Committed[Command[Any]]) -> Any:
         """Call the command's method as a transaction."""
-        return self._raft_open().apply(entry, super().apply)
+        try:
+            return self._raft_open().apply(entry, self._raft_apply)
+        except BaseException:
+            self._raft_withdraw(entry)
+            raise
+
+    def _raft_apply(self, entry: Committed[Command[Any]]) -> Any:
+        """It may run again for an entry whose transaction was lost."""
+        if self._raft_outbox is not None and self._raft_outbox.steps:
+            self._raft_withdraw(entry)
+        return super().apply(entry)
 
     def query(self, question: Query[Any], /) -> Any:
         """Call the query's method on a read-only connection."""
@@ -174,6 +184,15 @@ class ReplicatedSQLite(Replicated):
 
     def _raft_host(self) -> DatabaseHost:
         return DatabaseHost(self, has_own_digest=type(self).state_digest is not ReplicatedSQLite.state_digest)
+
+    def _raft_withdraw(self, entry: Committed[Any]) -> None:
+        if self._raft_outbox is not None:
+            self._raft_outbox.withdraw(entry, keeps_changes=False)
+
+    @staticmethod
+    def _raft_pin_of(view: Any) -> tuple[int, int] | None:
+        pin: Pin | None = view._raft_pin  # noqa: SLF001
+        return None if pin is None else (pin.applied, pin.began_at)
 
     def _raft_close(self) -> None:
         """Idempotent."""
@@ -214,7 +233,8 @@ class ReplicatedSQLite(Replicated):
             database = None if self._raft_pin else self._raft_database or self._raft_open_without_node()
             if database is None or database.writer.db.is_in_method:
                 return command(*arguments, **named)
-            return database.call_without_node(self.entry, lambda: command(*arguments, **named))
+            as_transaction = self._raft_publishing_at_end(database.call_without_node)
+            return as_transaction(self.entry, lambda: command(*arguments, **named))
 
         return call
 

@@ -23,6 +23,8 @@ def _write(self: Any, statements: list[str]) -> str:
 
     answer = Statements(statements).write(self.db, self.entry.index)
     applying.get()(EVERY_TOPIC)  # Only the program knows which queries wait for these rows.
+    if self._raft_outbox is not None:
+        self._raft_outbox.add_gap_for_all(self.entry.index)
     return answer
 
 

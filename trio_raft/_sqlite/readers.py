@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from typing import Any, NoReturn, Self, TypeVar
 
 from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._runtime.moments import next_moment
 from trio_raft._sqlite.connection import Connection, code_of, host_error
 from trio_raft._sqlite.integrity import shows_damaged_file
 from trio_raft._sqlite.owned_file import replaced
@@ -126,6 +127,7 @@ class Pin:
         least_index = readers.least_index()
         self.db = readers.take()
         self._cursor = sqlite3.Cursor(self.db)
+        self.began_at = next_moment()
         try:
             [migrations, applied] = self._cursor.execute(_PIN).fetchone()
         except sqlite3.Error as error:

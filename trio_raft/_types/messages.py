@@ -145,6 +145,9 @@ class Feature(enum.IntFlag):
     READS_IN_TERM = 1024
     """The forwarded call ``ReadIndexInTerm``."""
 
+    SUBSCRIBERS = 2048
+    """A client's calls ``ClientAsks.STATE`` and ``ClientAsks.MESSAGES``."""
+
 
 # ---------------------------------------------------------------------------------------------- handshake
 
@@ -618,6 +621,12 @@ class ClientAsks(enum.Enum):
     """A question that stays open: after an answer with MORE, the member asks the next one itself.  Only to a member
     that sends beats."""
 
+    STATE = "state"
+    """A subscriber's question.  The reply also has the position of the state (``_calls/subscriber_calls.py``)."""
+
+    MESSAGES = "messages"
+    """Send the published messages after a position, once there are any."""
+
     KEEP_SPARE = "keep spare"
     """On a spare connection: the client still lives.  The reply is empty."""
 
@@ -666,7 +675,7 @@ class ClientReply:
     """With ``members``: how many clients the member has, or 0 if its version does not say."""
 
 
-BATCHED_ASKS = ClientAsks.COMMAND, ClientAsks.QUESTION, ClientAsks.FOLLOW
+BATCHED_ASKS = ClientAsks.COMMAND, ClientAsks.QUESTION, ClientAsks.FOLLOW, ClientAsks.STATE, ClientAsks.MESSAGES
 """What a byte of ``ClientCalls.asks`` means."""
 
 

@@ -123,6 +123,7 @@ from trio_raft.testing._linearizability.models import (
 from trio_raft.testing._linearizability.search import Verdict, check_linearizable
 from trio_raft.testing._machine_check.check import check_machine
 from trio_raft.testing._machine_check.messages import MachineCheckFailed
+from trio_raft.testing._published import published
 from trio_raft.testing._running_cluster import StartCluster, running_cluster
 from trio_raft.testing._store.memory_store import MemoryStore
 from trio_raft.testing._world.determinism import DeterminismUnavailable, Latency, run
@@ -178,6 +179,7 @@ __all__ = [
     "Write",
     "check_linearizable",
     "check_machine",
+    "published",
     "run",
     "running_cluster",
 ]

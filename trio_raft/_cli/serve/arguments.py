@@ -45,7 +45,7 @@ _OTHER_SETTINGS = {
     "verify_interval",
     "limits.": "max_command_bytes max_batch_entries max_batch_bytes max_frame_body pipeline_requests "
     "pipeline_bytes journal_batch_bytes pending_bytes log_memory_bytes segment_bytes "
-    "apply_batch_entries max_connections max_strangers arriving_bytes event_buffer",
+    "apply_batch_entries max_connections max_strangers arriving_bytes event_buffer message_buffer_bytes",
     "snapshots.": "threshold_entries threshold_bytes interval trailing_entries pinned_entries keep chunk_bytes "
     "bytes_per_second",
 }

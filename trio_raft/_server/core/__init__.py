@@ -6,5 +6,5 @@ Reading order: ``server``, ``proposals``, ``standing``, ``journal``, ``leadershi
 ``snapshot_timing``, ``log_sizes``, ``snapshot_io``, ``peers``, ``addresses``, ``member_facts`` with ``features``,
 ``member_limits`` and ``member_vocabularies``, ``rivals``, ``quarantine``, ``notes``, ``candidacy``, ``digests``,
 ``outcomes``, ``mismatches``, ``trust``, ``counts``, ``statistics``, ``machine_calls``, ``tenancy``, ``slow_links``,
-``confirmations``, ``distance``, ``quick_writes``, ``late_followers``.
+``confirmations``, ``distance``, ``quick_writes``, ``late_followers``, ``outbox``, ``message_buffer``.
 """

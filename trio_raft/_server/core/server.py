@@ -60,6 +60,7 @@ from trio_raft._server.core.machine_calls import MachineCalls
 from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.member_limits import MemberLimits
 from trio_raft._server.core.member_vocabularies import MemberVocabularies
+from trio_raft._server.core.message_buffer import MessageBuffer
 from trio_raft._server.core.mismatches import Mismatches
 from trio_raft._server.core.outcomes import Outcomes
 from trio_raft._server.core.pace import PERIOD_OF_LOG, Pace
@@ -205,6 +206,7 @@ class Server:
         self.sessions = Sessions()
         self.features = MemberFeatures(config.node_id)
         self.member_limits = MemberLimits()
+        self.messages = MessageBuffer(self)
         self.copies = Copies()
         self.digests = Digests()
         self.outcomes = Outcomes()
@@ -612,6 +614,7 @@ class Server:
 
     def note_restored(self, index: LogIndex) -> None:
         """The state machine now holds the snapshot whose last entry is ``index``."""
+        self.messages.begin_after(index)
         self.state.restored(index)
         self.trust.note_restored(index)
         for link in self.links.open:
@@ -947,6 +950,7 @@ class Server:
             link.admit_waiting()
         self.change_lot.unpark_all()
         self.snapshots.wake_if_due()
+        self.messages.note_applied(index)
         self.waiters.note_applied()
         self.host.note_applied()
 

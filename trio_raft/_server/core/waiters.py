@@ -27,6 +27,8 @@ class Waiter:
     topics: tuple[Hashable, ...]
     wake: Callable[[Exception | None], object]
     """Called at most once.  It gets an error if this server may miss commands; else None."""
+    weight: int = 1
+    """It counts as so many for ``WOKEN_AT_ONCE``."""
 
 
 @protected_from_ctrl_c
@@ -79,14 +81,21 @@ class Waiters:
                     del self._by_topic[topic]
         return True
 
+    def waits_for(self, topic: Hashable) -> bool:
+        """Is there a waiter that this topic has not woken yet?"""
+        return topic in self._by_topic
+
     def is_quiet(self, waiter: Waiter, topics: Iterable[Hashable]) -> bool:
         """Is it certain that no batch has notified one of these topics since this waiter was added?"""
         return waiter in self._all and not self._due and set(waiter.topics).issuperset(topics)
 
     # Protected: otherwise a task may be registered here that does not wait, and waking it crashes Trio.
     @trio.lowlevel.enable_ki_protection
-    async def wait(self, topics: tuple[Hashable, ...]) -> bool:
-        """Wait for one of these topics.  False if this server may have missed commands.  Cancelled: no effect."""
+    async def wait(self, topics: tuple[Hashable, ...], *, weight: int = 1, is_due: bool = False) -> bool:
+        """Wait for one of these topics.  False if this server may have missed commands.  Cancelled: no effect.
+
+        ``is_due``: wait only until those that were notified before have been woken.
+        """
         task = trio.lowlevel.current_task()
         problems = list[Exception | None]()
 
@@ -98,7 +107,10 @@ class Waiters:
             self.remove(waiter)
             return trio.lowlevel.Abort.SUCCEEDED
 
-        self.add(waiter := Waiter(topics, wake))
+        self.add(waiter := Waiter(topics, wake, weight))
+        if is_due:
+            self._queue([waiter], None)
+            self._due_lot.unpark_all()
         await trio.lowlevel.wait_task_rescheduled(give_up)
         return problems == [None]
 
@@ -140,11 +152,13 @@ class Waiters:
             self._due.append((group, problem))
 
     def _wake_some(self) -> None:
-        for _ in range(WOKEN_AT_ONCE):
+        room = WOKEN_AT_ONCE
+        while room > 0:
             if not self._due:
                 return
             group, problem = self._due[0]
             waiter = group.pop()
+            room -= waiter.weight
             if not group:
                 self._due.popleft()
             if self.remove(waiter):

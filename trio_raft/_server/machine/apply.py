@@ -143,9 +143,10 @@ class Applier(Generic[CommandT, ResultT]):
         self._running: tuple[int, tuple[int, int, int]] = 0, (0, 0, 0)
         """The index and the key of the last command in a session, while its outcome is not carried yet."""
         if notes is not None:
+            server.messages.begin_after(notes.stored_through, is_stored=True)
             host.carry_outcomes(partial(self._before_commit, notes))
         has_expiry = hooks_of(machine).expiry
-        self._expiry = Expiry(host, self._history, notes) if has_expiry else None
+        self._expiry = Expiry(host, self._history, notes, server.messages.outbox) if has_expiry else None
         self._replay = replay
         self._closing = closing
         """Until it is restored."""

@@ -12,6 +12,7 @@ from typing import Any
 
 from trio_raft._calls.versions import switch_in
 from trio_raft._errors import Rejected, StateMachineError, StorageError, StorageFull, is_about_descriptors
+from trio_raft._server.core.outbox import Outbox
 from trio_raft._server.machine.history import ExpiryPlace, MachineHistory
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import machine_failure
@@ -23,7 +24,8 @@ from trio_raft.abc import Committed
 class Expiry:
     """Calls the ``expire`` of one machine.  Its methods raise StateMachineError and StorageError."""
 
-    def __init__(self, host: MachineHost, history: MachineHistory, notes: MachineNotes | None) -> None:
+    def __init__(self, host: MachineHost, history: MachineHistory, notes: MachineNotes | None, outbox: Outbox) -> None:
+        self._outbox = outbox
         self._host = host
         self._machine = host.machine
         self._next_time = host.next_expiry
@@ -89,12 +91,14 @@ class Expiry:
         if self._notes is not None:
             self._notes.note_expiry(place, arguments, self._changed_at)
         self._history.note_expiry(place, arguments)
+        index, is_after_command = place
         try:
-            self._host.try_expire(time, covered.index, covered.term)
+            with self._outbox.expiring(index, is_after_command=is_after_command):
+                self._host.try_expire(time, covered.index, covered.term)
         except Exception as error:
             if self._host.is_fault_of_storage(error):
                 raise
-            raise _failure(place[0], term, error) from error
+            raise _failure(index, term, error) from error
 
     def _is_due(self, index: LogIndex, term: Term, time: float) -> bool:
         try:

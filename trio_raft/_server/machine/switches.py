@@ -69,6 +69,7 @@ class Switches:
             self._host.set_version(self._server.versions.at(self._stored_through))
         else:
             migrate(self._host, self.version, entry)
+            self._server.messages.outbox.add_gap_for_all(entry.index)
         self.version = entry.version
         self.is_just_applied = True
         return True

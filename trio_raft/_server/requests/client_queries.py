@@ -20,6 +20,7 @@ import trio
 from trio_raft._calls.answer_limit import AnswerTooLarge, longest_answer
 from trio_raft._calls.command_encoder import QUICK_BYTES
 from trio_raft._calls.machine_types import MOST_WAITING_QUERIES, CallCodecs
+from trio_raft._calls.subscriber_calls import StateReply, subscriber_codecs
 from trio_raft._errors import (
     NotYet,
     ProtocolError,
@@ -38,6 +39,7 @@ from trio_raft._types.messages import (
     DONE,
     MORE,
     WAITS,
+    ClientAsks,
     Reply,
 )
 from trio_raft.events import LoopBlocked
@@ -68,7 +70,7 @@ class ClientQuery:
     number: int
     data: bytes
     """Decoded each time it is asked, so that a waiting query takes no more memory than its client has sent."""
-    stays_open: bool
+    asks: ClientAsks
     waiter: Waiter | None = None
     """Set once the client knows that it waits."""
     problem: Exception | None = None
@@ -160,8 +162,8 @@ class Queries:
     def count_waiting(self) -> int:
         return len(self._waiting)
 
-    def take(self, number: int, data: bytes, stays_open: bool = False) -> None:
-        query = ClientQuery(number, data, stays_open)
+    def take(self, number: int, data: bytes, asks: ClientAsks = ClientAsks.QUESTION) -> None:
+        query = ClientQuery(number, data, asks)
         if self._new and self._new[-1].join():
             self._new[-1].queries.append(query)
         elif begun := begin_reads(self._server, self._go_on):
@@ -317,7 +319,7 @@ class Queries:
         """Raises what the machine raises."""
         connection = self._connection
         answers = self._answers
-        stays_open = query.stays_open and connection.reads_exact and connection.reads_batches
+        stays_open = query.asks is ClientAsks.FOLLOW and connection.reads_exact and connection.reads_batches
         more = self._shared.get(query.data) if stays_open else None
         if more is not None and connection.guard is None:
             return more
@@ -326,6 +328,7 @@ class Queries:
             connection.guard.require(question)
         if more is not None:
             return more
+        cursor = self._server.messages.cursor_of(machine) if query.asks is ClientAsks.STATE else None
         token = longest_answer.set(connection.longest)
         try:
             answer = machine.query(question)
@@ -336,6 +339,7 @@ class Queries:
         finally:
             longest_answer.reset(token)
         data = data if connection.reads_exact else answers.for_old_client(data)
+        data = data if cursor is None else subscriber_codecs().states.encode(StateReply(cursor, data))
         if len(data) > connection.longest:
             return connection.failure(query.number, connection.too_large(answers.subject, data))
         # After a large answer, or one that is only a page, the client asks again when it is ready.

@@ -69,7 +69,7 @@ TASKS_PER_LINK = 48
 """Bound for one direction between two members: replication, heartbeats, votes, and the connections for these.  Some of
 them may not have noticed yet that their peer is gone."""
 
-TASKS_PER_CLIENT = 8
+TASKS_PER_CLIENT = 10
 """Bound for a member's side of the connection of one client, without the commands that wait for a leader."""
 
 AnyCall = Callable[..., Any]

@@ -1,0 +1,49 @@
+"""Gets one subscriber's states and messages from whichever member serves its client."""
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import trio
+
+from trio_raft._calls.machine_types import CallCodecs
+from trio_raft._calls.published import Batch, Cursor, Published
+from trio_raft._calls.subscriber_calls import MessagesReply, MessagesRequest, subscriber_codecs
+from trio_raft._client.members import MESSAGES, STATE, Members
+
+_NO_CURSOR = Cursor("", (0, 0, 0))
+"""A member answers it at once, with a gap."""
+
+
+class ClientSource:
+    """The ``Source`` of a subscription on a client."""
+
+    def __init__(
+        self,
+        members: Members,
+        codecs: CallCodecs,
+        ask: Callable[[int, bytes], Awaitable[Any]],
+        question: bytes,
+        *,
+        is_limited: bool,
+    ) -> None:
+        """``ask`` makes a call of this kind, until a member has answered it."""
+        self.run_blocking = members.run_blocking
+        self.stopwatch: Callable[[], float] = members.clock.stopwatch
+        self._answers = codecs.answers
+        self._ask = ask
+        self._question = question
+        self._is_limited = is_limited
+
+    async def read_state(self, topics: tuple[str, ...]) -> tuple[Cursor, Any]:
+        if self._is_limited:
+            await self.read_messages(topics, _NO_CURSOR)  # So that a forbidden topic is refused before the block.
+        await trio.lowlevel.checkpoint_if_cancelled()
+        reply = subscriber_codecs().states.decode(await self._ask(STATE, self._question))
+        return reply.cursor, self._answers.decode(reply.answer)
+
+    async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> Batch:
+        codecs = subscriber_codecs()
+        await trio.lowlevel.checkpoint_if_cancelled()
+        data = await self._ask(MESSAGES, codecs.requests.encode(MessagesRequest(topics, after)))
+        reply: MessagesReply = codecs.replies.decode(data)
+        return Batch([Published(topic, message, was_decoded=True) for topic, message in reply.messages], reply.cursor)

@@ -1,0 +1,118 @@
+"""What the running batch of entries has published.  No subscriber sees it before the batch is applied.
+
+An entry has up to three *steps*: an expiry before it, its command or its switch, and an expiry that this has made due.
+Messages are kept by step, because a step that fails takes its own back, and a database may run a step again.
+
+House rule: this is used where the machine is called.  Only between two batches does the event loop take from it.
+"""
+
+import logging
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from trio_raft._calls.published import Position, Published
+from trio_raft._runtime.moments import next_moment
+from trio_raft._settings.config import Config
+from trio_raft.abc import Committed
+
+EXPIRY_BEFORE, COMMAND, EXPIRY_AFTER = range(3)
+
+MOST_MESSAGES = 1 << 20
+"""Of one step.  With more, all subscribers have a gap."""
+
+ALL_TOPICS = ""
+"""Stands in a gap that concerns every subscriber."""
+
+Step = tuple[int, int]
+"""The index of an entry, and one of its three steps."""
+
+
+def end_of(index: int, step: int = EXPIRY_AFTER) -> Position:
+    """The position after the last message of an entry, or of one of its steps."""
+    return index, step, MOST_MESSAGES
+
+
+class LastExpiry(NamedTuple):
+    """The last expiry that has published.
+
+    A database stores no index of its own for an expiry.  So a reader learns only from this if its state includes it.
+    """
+
+    stored_index: int
+    """The index that the database has after it."""
+    end: Position
+    ended_at: float
+    """A moment (``next_moment``) after its commit; infinity while it runs."""
+
+
+class Outbox:
+    """Collects the messages of one server's machine, step by step."""
+
+    def __init__(self, config: Config) -> None:
+        self._node_id = config.node_id
+        self.longest = min(config.limits.max_command_bytes, config.limits.message_buffer_bytes // 2)
+        """Bytes of one message."""
+        self.steps: dict[Step, list[Published]] = {}
+        self.last_expiry = LastExpiry(0, end_of(0), 0)
+        self._expiry: Step | None = None
+        """The one that is running."""
+        self._logged: set[str] = set()
+
+    @contextmanager
+    def expiring(self, index: int, *, is_after_command: bool) -> Iterator[None]:
+        """The block calls ``expire`` for this entry, and commits its changes."""
+        step = self._expiry = index, EXPIRY_AFTER if is_after_command else EXPIRY_BEFORE
+        try:
+            yield
+        finally:
+            self._expiry = None
+            if step in self.steps:
+                self.last_expiry = self.last_expiry._replace(ended_at=next_moment())
+
+    def add(self, entry: Committed[Any], topic: str, data: bytes) -> None:
+        """Without data, the topic has a gap before this step."""
+        step = self._step_of(entry)
+        if step is None:
+            return
+        if step not in self.steps and step == self._expiry:
+            self.last_expiry = LastExpiry(entry.index, end_of(*step), math.inf)
+        messages = self.steps.setdefault(step, [])
+        number = len(messages) + 1
+        if number < MOST_MESSAGES:
+            messages.append(Published(topic, data, (*step, number if data else 0)))
+        elif number == MOST_MESSAGES:
+            messages.append(Published(ALL_TOPICS, b"", (*step, 0)))
+
+    def add_gap_for_all(self, index: int) -> None:
+        """This entry's switch or SQL may have changed anything."""
+        self.steps[index, COMMAND] = [Published(ALL_TOPICS, b"", (index, COMMAND, 0))]
+
+    def withdraw(self, entry: Committed[Any], *, keeps_changes: bool) -> None:
+        """The running step has failed.  If its changes stay, each topic on which it has published has a gap."""
+        step = self._step_of(entry)
+        if step is not None and step in self.steps:
+            topics = dict.fromkeys(each.topic for each in self.steps[step] if keeps_changes)
+            self.steps[step] = [Published(topic, b"", (*step, 0)) for topic in topics]
+
+    def _step_of(self, entry: Committed[Any]) -> Step | None:
+        """None in a trial, which has no effect, and in a switch, after which all subscribers get the state."""
+        return self._expiry if entry.command is None else (entry.index, COMMAND)
+
+    def log_once(self, problem: str) -> None:
+        """``problem`` has none of the program's data, so there are few."""
+        if problem not in self._logged:
+            self._logged.add(problem)
+            logging.getLogger("trio_raft").error("%s: %s", self._node_id, problem)
+
+    def take(self, index: int) -> list[Published]:
+        """The messages of the entries up to this one, in order."""
+        applied = [step for step in self.steps if step[0] <= index]
+        messages = [each for step in applied for each in self.steps.pop(step)]
+        return sorted(messages, key=lambda each: each.position)
+
+    def begin_after(self, index: int) -> None:
+        """The machine has the whole state of this entry, from its own storage or from a snapshot."""
+        self.steps.clear()
+        self.last_expiry = LastExpiry(index, end_of(index), next_moment())

@@ -1,0 +1,95 @@
+"""Serves subscribers from this server's message buffer: those in the node's own program, and those of clients.
+
+A subscriber that has read everything is a waiting query, with its topics (``Waiters``).  So it costs nothing while it
+waits, and it is woken if this server is fenced or cut off.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+import attrs
+
+from trio_raft._calls.arguments import copy_of
+from trio_raft._calls.machine_types import Asking, CallCodecs
+from trio_raft._calls.published import GAP, Batch, Cursor, checked_topics
+from trio_raft._calls.subscriber_calls import MessagesReply, MessagesRequest, subscriber_codecs
+from trio_raft._errors import NotYet
+from trio_raft._server.core.server import Server
+from trio_raft._server.requests.bounds import Bounds
+from trio_raft._server.requests.client_connection import NOWHERE, Connection
+from trio_raft._server.requests.client_queries import ClientQuery, Outcome, Queries, SharedAnswers
+from trio_raft._server.requests.forwarding import wait_until_current
+from trio_raft._types.messages import DONE, Reply
+
+T = TypeVar("T")
+
+SUBSCRIBER_WEIGHT = 32
+"""A subscriber counts as so many waiters.  So few run in one turn of the event loop, and commands keep their pace.
+The others get more messages at once when their turn comes."""
+
+
+class NodeSource:
+    """Gives one subscriber in the node's own program its states and messages."""
+
+    def __init__(
+        self, server: Server, read: Callable[[Callable[[Any], Any]], Awaitable[Any]], question: object
+    ) -> None:
+        """``read``: ``Node.read``."""
+        self.run_blocking = server.environment.run_blocking
+        self.stopwatch: Callable[[], float] = server.environment.clock.stopwatch
+        self._server = server
+        self._read = read
+        self._ask = Asking(copy_of(question))
+
+    async def read_state(self, topics: tuple[str, ...]) -> tuple[Cursor, Any]:  # noqa: ARG002
+        state: tuple[Cursor, Any] = await self._read(self._subscribers_query)
+        return state
+
+    def _subscribers_query(self, machine: object) -> tuple[Cursor, Any]:
+        return self._server.messages.cursor_of(machine), self._ask(machine)
+
+    async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> Batch:
+        server = self._server
+        server.check_open()
+        is_due = not server.trust.may.serve or server.messages.has_news(topics, after)
+        if not await server.waiters.wait(topics, weight=SUBSCRIBER_WEIGHT, is_due=is_due):
+            server.check_open()
+            await wait_until_current(server)
+        server.trust.require_serving()
+        return server.messages.read(topics, after)
+
+
+class MessageQueries(Queries):
+    """Answers one client's requests for messages, as queries to the message buffer in place of the machine."""
+
+    def __init__(
+        self, server: Server, codecs: CallCodecs, connection: Connection, bounds: Bounds, shared: SharedAnswers
+    ) -> None:
+        own = subscriber_codecs()
+        codecs = attrs.evolve(codecs, questions=own.requests, answers=own.replies)
+        super().__init__(server, codecs, connection, self._read_on_loop, bounds, shared)
+
+    async def _read_on_loop(self, function: Callable[[Any], T]) -> T:
+        self._server.check_open()
+        return function(None)
+
+    def _ask_one(self, query: ClientQuery, decode: Callable[[bytes], Any], machine: Any) -> Reply:  # noqa: ARG002
+        request: MessagesRequest = decode(query.data)
+        topics = checked_topics(request.topics)
+        if (guard := self._connection.guard) is not None:
+            for topic in topics:
+                guard.require(topic)
+        batch = self._server.messages.read(topics, request.after) if self._server.trust.may.serve else GAP
+        if batch.cursor is not None and not batch.messages:
+            raise NotYet(*topics)
+        reply = self._reply_with(query, batch)
+        return reply if len(reply[4]) <= self._connection.longest else self._reply_with(query, GAP)
+
+    def _reply(self, query: ClientQuery, outcome: Outcome) -> Reply | None:
+        """What a subscriber has got from a fenced member may be wrong.  So it must not go on elsewhere from there."""
+        is_fenced = isinstance(outcome, Exception) and not self._server.trust.may.serve
+        return super()._reply(query, self._reply_with(query, GAP) if is_fenced else outcome)
+
+    def _reply_with(self, query: ClientQuery, batch: Batch) -> Reply:
+        reply = MessagesReply([(each.topic, each.data) for each in batch.messages], batch.cursor)
+        return query.number, DONE, *NOWHERE, self._answers.encode(reply)
