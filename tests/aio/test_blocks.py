@@ -145,7 +145,7 @@ def test_timeout_zero_gets_what_is_there(store, name):
 
 
 def test_timeout_zero_ends_without_a_leader(monkeypatch):
-    monkeypatch.setattr("trio_raft.sync._caller.ANSWER_SECONDS", 0.05)
+    monkeypatch.setattr("trio_raft._bridge.blocking.ANSWER_SECONDS", 0.05)
     monkeypatch.setattr("trio_raft.sync._store.ANSWER_SECONDS", 0.05)
     with held_ports() as [port], sync.connect_store(f"127.0.0.1:{port}") as store:
         with pytest.raises(TimeoutError, match="has not answered"), store.take("mail", timeout=0):

@@ -1,5 +1,5 @@
 """Trio in a thread of its own, for programs on asyncio and on no event loop at all.
 
-Reading order: ``thread`` (calls and blocks that cross), ``from_asyncio``, ``blocking``, ``gunicorn``
+Reading order: ``thread`` (calls and blocks that cross), ``from_asyncio``, ``blocking``, ``feed``, ``gunicorn``
 (its reloads).
 """

@@ -30,6 +30,9 @@ T = TypeVar("T")
 ValueT = TypeVar("ValueT")
 Ts = TypeVarTuple("Ts")
 
+ANSWER_SECONDS = 3.0
+"""With ``timeout=0``, the cluster has so long to say what is there.  That is enough for an election."""
+
 real_timeout = trio.lowlevel.RunVar[Callable[[float], trio.CancelScope]]("timeout", trio.move_on_after)
 """A ``MemoryStore``, whose clock stands still, has its own."""
 
@@ -148,6 +151,19 @@ def timed_out(seconds: float, why: str, *, may_write: bool) -> TimeoutError:
         return TimedOutUnsent(seconds, why)
     reason = f" ({why})" if why else ""
     return TimeoutError(f"the cluster has not answered within {seconds} s{reason}; a command may still be applied")
+
+
+async def wait_within(seconds: float | None, function: Callable[[], Awaitable[T]], is_ready: Callable[[], object]) -> T:
+    """``within``, where a timeout is no fault of the cluster.  With 0 seconds, the call is made if ``is_ready()``."""
+    longest = ANSWER_SECONDS if seconds == 0 and is_ready() else seconds
+    try:
+        return await within(longest, str, function, may_write=False)
+    except TimedOutUnsent:
+        raise nothing_came(seconds) from None
+
+
+def nothing_came(seconds: float | None) -> TimeoutError:
+    return TimeoutError(f"the wait timed out after {seconds} s")
 
 
 class Opened(Generic[ValueT]):

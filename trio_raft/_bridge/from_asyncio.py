@@ -193,6 +193,15 @@ class Portal:
             else:
                 await self.call(block.leave, None, must_begin=True)
 
+    @asynccontextmanager
+    async def hold(self, open_one: Callable[[], AbstractAsyncContextManager[T]]) -> AsyncIterator[T]:
+        """``enter``, for what may end at any time.  So this task is never cancelled, and does not wait for the end."""
+        block = Block(self._bridge, open_one, interrupt=bool)
+        try:
+            yield await self.call(block.enter)
+        finally:
+            self._bridge.soon(block.cancel)
+
     async def _close_block(self, block: Block[Any], error: BaseException | None, *, hung: BaseException | None) -> None:
         """``Block.leave``.  If the node hangs, raises ``hung``."""
         try:

@@ -77,6 +77,10 @@ class Subscription(Generic[AnswerT_co]):
             await self._fetch()
         return item
 
+    async def _next_batch(self) -> list[State[AnswerT_co] | Message]:
+        """The next item, and all that were fetched with it.  So they cross to another thread together."""
+        return [await anext(self), *iter(self._next_fetched, None)]
+
     def _next_fetched(self) -> State[AnswerT_co] | Message | None:
         if (item := self._decoded) is not None:
             self._decoded = None

@@ -4,15 +4,19 @@
 process.  So a client may be made, and used, while a module is imported, also in a server that forks afterwards.
 """
 
+import os
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Never, TypeVar, cast, overload
 
-from trio_raft._bridge.blocking import Opened, OpenOnDemand, call, within
+from trio_raft._bridge.blocking import Opened, OpenOnDemand, call, wait_within, within
+from trio_raft._bridge.feed import Feed, subscribed
 from trio_raft._calls.arguments import Encoded, copy_of
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._client.client import Addresses, Client, open_client, take_command, take_question
 from trio_raft._client.direct import Direct, Hooks, Way
@@ -162,6 +166,24 @@ class SyncClient(Generic[MachineT_co]):
                 return answer
         return direct.usual(timeout, lambda: client.query(taken))
 
+    def subscribe(
+        self: "SyncClient[Answers[Query[Any], Never]]",
+        question: Query[ValueT],
+        /,
+        *topics: str,
+        timeout: float | None = None,
+    ) -> AbstractContextManager[Feed[State[ValueT] | Message]]:
+        """Get a query's answer, and then each message on the topics: ``with client.subscribe(...) as updates``.
+
+        Raises the errors of ``Client.subscribe``, and those of every call: see ``propose``.
+
+        ``timeout`` is for the beginning of the block, which reads the first state, and then for each item.  You may go
+        on after it, and after Ctrl-C.  With 0, the beginning may take 3 s, and you get only items that have arrived.
+        """
+        caller = _SubscriberCaller(self._client)
+        subscribe = partial(caller.client.subscribe, take_question(caller.client, question), *topics)
+        return subscribed(caller, subscribe, timeout)
+
     def close(self) -> None:
         """End the client's thread, within a second or two.  Calls of other threads end.  Closing twice does no harm."""
         self._client.close()
@@ -178,3 +200,29 @@ class SyncClient(Generic[MachineT_co]):
         opened = self._client.get()
         client = opened.value
         return call(opened.bridge, within, timeout, lambda: client.why_not_connected, lambda: function(client))
+
+
+class _SubscriberCaller:
+    """Makes the calls of one subscription, which stays with the process that has made it."""
+
+    def __init__(self, on_demand: OpenOnDemand[Client[Any]]) -> None:
+        self._on_demand = on_demand  # The garbage collector would close the client.
+        self._process = os.getpid()
+        opened = on_demand.get()
+        self.bridge = opened.bridge
+        self.client = opened.value
+
+    def ask(self, timeout: float | None, function: Callable[[], Awaitable[T]]) -> T:
+        return self._call(partial(within, timeout, lambda: self.client.why_not_connected, function, may_write=False))
+
+    def wait(self, timeout: float | None, function: Callable[[], Awaitable[T]], is_ready: Callable[[], object]) -> T:
+        return self._call(partial(wait_within, timeout, function, is_ready))
+
+    def soon(self, function: Callable[[], object]) -> None:
+        if os.getpid() == self._process:
+            self.bridge.soon(function)
+
+    def _call(self, function: Callable[[], Awaitable[T]]) -> T:
+        if os.getpid() != self._process:
+            raise RuntimeError(f"this subscription stays with process {self._process}. Subscribe after the fork")
+        return call(self.bridge, function)

@@ -14,7 +14,8 @@ Your state machine, and the functions that you pass to ``read`` and ``wait_for``
 
 from trio_raft._errors import show_public_names
 from trio_raft.aio._client import Client, Session, open_client
-from trio_raft.aio._node import EventReceiver, Feed, LeadershipScope, Node, Ticket, open_node
+from trio_raft.aio._feeds import Feed
+from trio_raft.aio._node import EventReceiver, LeadershipScope, Node, Ticket, open_node
 from trio_raft.aio._store import Store, Watch, connect_store, open_store
 from trio_raft.store import (
     TLS,

@@ -1,7 +1,7 @@
 """Clients and sessions for asyncio."""
 
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Any, Generic, Never, TypeVar, cast, overload
 
@@ -10,12 +10,14 @@ from trio_raft._calls import session as on_trio
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._client import client as trio_client
 from trio_raft._client.client import Addresses, take_command, take_question
 from trio_raft._settings.config import TLS, Timeouts
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
+from trio_raft.aio._feeds import Feed, subscribed
 
 ValueT = TypeVar("ValueT")
 CommandT = TypeVar("CommandT")
@@ -102,6 +104,12 @@ class Client(_Keys, Generic[MachineT_co]):
     async def query(self: "Client[Any]", question: Any) -> Any:
         """See ``trio_raft.Client.query``."""
         return await self._portal.call(self._inner.query, take_question(self._inner, question))
+
+    def subscribe(
+        self: "Client[Answers[Query[Any], Never]]", question: Query[ValueT], /, *topics: str
+    ) -> AbstractAsyncContextManager[Feed[State[ValueT] | Message]]:
+        """See ``trio_raft.Client.subscribe``."""
+        return subscribed(self._portal, partial(self._inner.subscribe, take_question(self._inner, question), *topics))
 
     @property
     def why_not_connected(self) -> str:

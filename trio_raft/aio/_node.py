@@ -3,11 +3,10 @@
 The annotations that name a class of the server are quoted, so that a client does not import it.
 """
 
-from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import Any, Generic, Literal, Never, Self, TypeVar, overload
+from typing import Any, Generic, Literal, Never, TypeVar, overload
 
 import trio
 
@@ -16,12 +15,14 @@ from trio_raft._bridge.from_asyncio import Portal, in_own_thread, wait_for_old_w
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers, Asking
 from trio_raft._calls.method_results import for_caller, is_large
+from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._calls.while_leading import run_while_leading
 from trio_raft._types.event import Event
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
 from trio_raft.aio._client import Session
+from trio_raft.aio._feeds import Feed, subscribed
 
 ValueT = TypeVar("ValueT")
 T = TypeVar("T")
@@ -30,32 +31,6 @@ ResultT = TypeVar("ResultT")
 QuestionT = TypeVar("QuestionT")
 MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
 MachineT_co = TypeVar("MachineT_co", bound=StateMachine[Any, Any], covariant=True)
-
-
-class Feed(Generic[T]):
-    """An asynchronous iterator.  One task may use it at a time.  Cancelled: nothing is skipped."""
-
-    def __init__(self, portal: Portal, inner: AsyncIterator[T]) -> None:
-        self._portal = portal
-        self._inner = inner
-        self._kept: deque[T | Exception] = deque()
-        """What the other thread has taken, and the caller has not got.  An entry's error may come only once, too."""
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> T:
-        while not self._kept:
-            await self._portal.call(self._fetch)
-        if isinstance(item := self._kept.popleft(), Exception):
-            raise item
-        return item
-
-    async def _fetch(self) -> None:
-        try:
-            self._kept.append(await anext(self._inner))
-        except Exception as error:
-            self._kept.append(error)
 
 
 class EventReceiver(Feed[Event]):
@@ -295,6 +270,15 @@ class Node(Generic[MachineT_co]):
         if is_large(answer):
             return await self._call(self._inner._decode_large, answer)  # noqa: SLF001
         return for_caller(answer)
+
+    def subscribe(
+        self: "Node[Answers[Query[Any], Never]]",  # type: ignore[type-var]
+        question: Query[ValueT],
+        /,
+        *topics: str,
+    ) -> AbstractAsyncContextManager[Feed[State[ValueT] | Message]]:
+        """Get a query's answer, and then each message on the topics: ``async with node.subscribe(...) as updates``."""
+        return subscribed(self._portal, partial(self._inner.subscribe, copy_of(question), *topics))
 
     async def read_index(self) -> trio_raft.LogIndex:
         """Return a log index that covers every write that completed before this call."""

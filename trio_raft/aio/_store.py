@@ -15,7 +15,8 @@ from trio_raft._client.client import Addresses
 from trio_raft._settings.config import TLS, Config, Timeouts
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
-from trio_raft.aio._node import Feed, Node
+from trio_raft.aio._feeds import Feed
+from trio_raft.aio._node import Node
 from trio_raft.store import (
     Add,
     Batch,

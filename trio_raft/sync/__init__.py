@@ -14,6 +14,7 @@ end of the block raises LeaseLost.
 ``read`` and ``wait_for``, run in the node's thread; ``Node.read`` says which reads run in yours.
 """
 
+from trio_raft._bridge.feed import Feed
 from trio_raft._errors import show_public_names
 from trio_raft.store import (
     TLS,
@@ -50,7 +51,7 @@ from trio_raft.store import (
     Timeouts,
     Usage,
 )
-from trio_raft.sync._feeds import EventReceiver, Feed
+from trio_raft.sync._feeds import EventReceiver
 from trio_raft.sync._leadership import LeadershipScope
 from trio_raft.sync._node import Node, open_node
 from trio_raft.sync._store import Store, Watch, connect_store, open_store

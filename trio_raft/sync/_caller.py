@@ -22,12 +22,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import trio
 
 import trio_raft
-from trio_raft._bridge.blocking import Opened, call, call_now, within
+from trio_raft._bridge.blocking import Opened, call, call_now, nothing_came, wait_within, within
 from trio_raft._bridge.thread import refuse_green_threads
 from trio_raft._errors import TimedOutUnsent, error_text, note_in_doubt
 from trio_raft._runtime.threads import is_worker_of
 from trio_raft.store._client.values import Duration
-from trio_raft.sync._timeouts import ANSWER_SECONDS, nothing_came, seconds_of
+from trio_raft.sync._timeouts import seconds_of
 
 if TYPE_CHECKING:
     from trio_raft._server.reads.in_caller import CallerReads
@@ -125,7 +125,7 @@ class Caller:
         """A call whose timeout is no fault of the cluster.  With ``timeout=0``, it is made only if ``is_ready()``."""
         seconds = seconds_of(timeout)
         try:
-            return self._call(partial(self._wait, seconds, function, is_ready), seconds)
+            return self._call(partial(wait_within, seconds, function, is_ready), seconds)
         except TimedOutUnsent as error:
             raise TimeoutError(f"{nothing_came(seconds)} ({error.why})") from None
 
@@ -181,15 +181,6 @@ class Caller:
                 function = partial(run, function)
         with self._naming_failure():
             return call(self.bridge, function, timeout=seconds, may_write=may_write)
-
-    async def _wait(
-        self, seconds: float | None, function: Callable[[], Awaitable[T]], is_ready: Callable[[], object]
-    ) -> T:
-        longest = ANSWER_SECONDS if seconds == 0 and is_ready() else seconds
-        try:
-            return await within(longest, str, function, may_write=False)
-        except TimedOutUnsent:
-            raise nothing_came(seconds) from None
 
     @contextmanager
     def _naming_failure(self) -> Iterator[None]:

@@ -1,62 +1,11 @@
-"""A node's changes and events, as iterators that block.
-
-House rule: an item is kept on this side in the step in which it is taken, so a timeout or Ctrl-C skips nothing.
-"""
-
-from collections import deque
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from typing import Generic, Self, TypeVar
+"""A node's events, as an iterator that blocks."""
 
 import trio
 
+from trio_raft._bridge.feed import Feed
 from trio_raft._runtime import event_hub
 from trio_raft._types.event import Event
 from trio_raft.sync._caller import Caller
-from trio_raft.sync._timeouts import nothing_came
-
-T = TypeVar("T")
-
-
-class Feed(Generic[T]):
-    """An iterator.  You may go on after a timeout.  If threads share it, each item goes to one of them."""
-
-    def __init__(self, caller: Caller, take: Callable[[], Awaitable[T]], seconds: float | None) -> None:
-        """If ``seconds`` is 0, ``take`` raises ``trio.WouldBlock`` where it would wait."""
-        self._caller = caller
-        self._take = take
-        self._seconds = seconds
-        self._turn = trio.Lock()
-        self._kept: deque[T | Exception] = deque()
-        """What the node's thread has taken, and no caller has got.  An entry's error may come only once, too."""
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> T:
-        item = self._next_kept()
-        if isinstance(item, Exception):
-            raise item
-        return item
-
-    def _next_kept(self) -> T | Exception:
-        while True:
-            with suppress(IndexError):  # Another thread may be quicker.
-                return self._kept.popleft()
-            self._caller.wait(self._seconds, self._fetch, is_ready=lambda: True)
-
-    async def _fetch(self) -> None:
-        async with self._turn:
-            if self._kept:
-                return
-            try:
-                self._kept.append(await self._take())
-            except trio.WouldBlock:
-                raise nothing_came(0) from None
-            except trio.ClosedResourceError:
-                raise
-            except Exception as error:
-                self._kept.append(error)
 
 
 class EventReceiver(Feed[Event]):

@@ -12,20 +12,22 @@ from typing import Any, Generic, Literal, Never, Self, TypeVar, overload
 import trio
 
 import trio_raft
-from trio_raft._bridge.blocking import Opened, wait_for_old_worker
+from trio_raft._bridge.blocking import ANSWER_SECONDS, Opened, wait_for_old_worker
+from trio_raft._bridge.feed import Feed, subscribed
 from trio_raft._bridge.gunicorn import has_several_workers
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers, Asking
 from trio_raft._calls.method_results import for_caller
+from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._types.event import Event
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
 from trio_raft.store._client.values import Duration
 from trio_raft.sync._caller import Caller, in_doubt, refuse_trio
-from trio_raft.sync._feeds import EventReceiver, Feed
+from trio_raft.sync._feeds import EventReceiver
 from trio_raft.sync._leadership import LeadershipScope, hold_leadership, run_while_leading
-from trio_raft.sync._timeouts import ANSWER_SECONDS, seconds_of
+from trio_raft.sync._timeouts import seconds_of
 from trio_raft.sync._writes import Session, Ticket
 
 ValueT = TypeVar("ValueT")
@@ -254,6 +256,21 @@ class Node(Generic[MachineT_co]):
         if found := self._caller.read_here(Asking(question), consistency, timeout):  # A class copies it itself.
             return for_caller(found[0])
         return self._caller.ask(timeout, partial(self._inner.query, copy_of(question), consistency=consistency))
+
+    def subscribe(
+        self: "Node[Answers[Query[Any], Never]]",  # type: ignore[type-var]
+        question: Query[ValueT],
+        /,
+        *topics: str,
+        timeout: Duration | None = None,
+    ) -> AbstractContextManager[Feed[State[ValueT] | Message]]:
+        """Get a query's answer, and then each message on the topics: ``with node.subscribe(...) as updates``.
+
+        ``timeout`` is for the beginning of the block, which reads the first state, and then for each item.  You may go
+        on after it, and after Ctrl-C.  With 0, the beginning may take 3 s, and you get only items that have arrived.
+        """
+        subscribe = partial(self._inner.subscribe, copy_of(question), *topics)
+        return subscribed(self._caller, subscribe, seconds_of(timeout))
 
     def read_index(self, *, timeout: Duration | None = None) -> trio_raft.LogIndex:
         """Return a log index that covers every write that completed before this call."""

@@ -15,10 +15,12 @@ import trio
 import trio_raft
 from trio_raft import store as on_trio
 from trio_raft._bridge.blocking import (
+    ANSWER_SECONDS,
     Opened,
     OpenOnDemand,
     call,
     leave_block,
+    nothing_came,
     start_thread,
     wait_for_old_worker,
     within,
@@ -62,7 +64,7 @@ from trio_raft.store._store import Expect, take_changes, take_expect
 from trio_raft.store._store_machine import OwnT, OwnT_co
 from trio_raft.store._typed.values import ANY
 from trio_raft.sync._direct import DirectStore, Prepare
-from trio_raft.sync._timeouts import ANSWER_SECONDS, nothing_came, seconds_of
+from trio_raft.sync._timeouts import seconds_of
 
 T = TypeVar("T")
 
