@@ -79,12 +79,63 @@ async def test_a_snapshot_gives_way_when_the_disk_gets_full(one_node, path, monk
             next(snapshot)
 
 
-async def test_deleting_large_values_takes_little_room(one_node, path):
+async def test_deleting_large_values_takes_little_room_on_a_full_disk(one_node, path, monkeypatch):
     async with one_node(Sql(path)) as node:
         await node.propose(FILL)
+    leave_free(monkeypatch, 2_000_000)
     async with one_node(Sql(path)) as node:
         await node.propose(Sql.run("delete from t where rowid > 1"))
         assert os.path.getsize(f"{path}-wal") < 500_000
+
+
+def secret(name):
+    """It fills whole pages."""
+    return f"secret of {name}; ".encode() * 1500
+
+
+async def delete_secret(node, name):
+    await node.propose(Sql.run(f"delete from {name}"))
+
+
+def is_readable(path, name):
+    return secret(name)[:100] in path.read_bytes()
+
+
+async def fill_with_secrets(one_node, path, names):
+    async with one_node(Sql(path)) as node:
+        await node.propose(FILL)
+        for name in names:
+            await node.propose(Sql.run(f"create table {name} as select ? as data", (secret(name),)))
+
+
+@pytest.mark.skipif(plain_rows(":memory:", "pragma secure_delete") != [(1,)], reason="this SQLite does not erase")
+async def test_deleted_rows_are_erased_whenever_the_disk_has_room(one_node, path, monkeypatch, caplog):
+    class Curious(Sql):
+        def connection_opened(self, db):
+            db.execute("pragma secure_delete")
+
+    free = {"a": 1 << 40, "b": 2_000_000, "c": 1 << 40, "d": 2_000_000, "e": 1 << 40}
+    await fill_with_secrets(one_node, path, free)
+    async with one_node(Curious(path)) as node:
+        for name, size in free.items():
+            leave_free(monkeypatch, size)
+            await delete_secret(node, name)
+    assert [name for name in free if is_readable(path, name)] == ["b", "d"]
+    assert caplog.text.count("too little room to erase") == 1
+
+
+@pytest.mark.parametrize(("choice", "free", "stays"), [("on", 2_000_000, False), ("off", 1 << 40, True)])
+async def test_the_programs_secure_delete_holds_on_any_disk(one_node, path, monkeypatch, caplog, choice, free, stays):
+    class Decided(Sql):
+        def connection_opened(self, db):
+            db.execute(f"PRAGMA main.SECURE_DELETE = {choice}")
+
+    await fill_with_secrets(one_node, path, "a")
+    leave_free(monkeypatch, free)
+    async with one_node(Decided(path)) as node:
+        await delete_secret(node, "a")
+    assert stays == is_readable(path, "a")
+    assert "too little room to erase" not in caplog.text
 
 
 async def test_keeping_one_snapshot_makes_room_at_the_start(one_node, config, path, monkeypatch):

@@ -28,6 +28,7 @@
 * ``snapshots.py`` and ``digest.py``: a pinned state as bytes, and as a hash.
 * ``operator_requests.py``, ``operator_command.py`` and ``operator_statements.py``: ``trio-raft sql``.
 * ``compaction.py``: a copy without free pages.  ``room.py``: how much of the disk a snapshot takes.
+* ``erasing.py``: deleted rows are erased while the disk has room for that.
 * ``importing.py``, ``exporting.py`` and ``vacuuming.py``, with ``offline.py``: files that no node has open.
 * ``integrity.py``: tells damage from SQLite's other complaints.
 

@@ -109,8 +109,6 @@ class Database:
                 unless_opened.callback(db.shut)
                 if own_tables.read_label(db) is None:
                     own_tables.create_tables(db)
-                # Some builds overwrite each freed page.  To delete rows would then take as much room as they have.
-                db.run("pragma secure_delete = fast")
             db.set_up(self._definition.connection_opened)
             with reporting_faults(path):
                 db.run("pragma journal_mode = wal")

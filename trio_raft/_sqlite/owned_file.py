@@ -167,6 +167,11 @@ class OwnedFile:
         raise replaced(self._db.path)
 
     @property
+    def main_bytes(self) -> int:
+        """The size of the main file, without a system call."""
+        return self._main.st_size
+
+    @property
     def newest_index(self) -> int:
         """No reader has seen a later state.  For any thread."""
         return self._latest.applied

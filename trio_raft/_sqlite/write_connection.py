@@ -60,6 +60,8 @@ class WriteConnection(Connection):
         """The only one that may run statements, once a node has the database."""
         self.has_foreign_keys = False
         """Are they enforced after the running method?"""
+        self.has_own_secure_delete = False
+        """Has the program set that pragma in ``connection_opened``?"""
         self.is_migrating = False
         self.is_in_memory = False
         """Is the disk ruled out as the reason for "full" (``full_disks.py``)?"""
@@ -99,6 +101,8 @@ class WriteConnection(Connection):
             raise sqlite3.NotSupportedError(f"{FOREIGN_KEYS_ADVICE}, not into connection_opened")
 
     def _authorize_pragma_of_hook(self, pragma: str, argument: str) -> int:
+        if pragma == "secure_delete" and argument:
+            self.has_own_secure_delete = True
         if is_in_vain(pragma, argument):
             logging.getLogger("trio_raft").warning(
                 "pragma %s has no effect in connection_opened. %s", pragma, advice_for(pragma, argument)

@@ -28,6 +28,7 @@ from trio_raft._server.machine.host import BeforeCommit
 from trio_raft._sqlite import compaction, full_disks, migrations, outdated_indexes, unwritable
 from trio_raft._sqlite.connection import code_of, extended_code_of, host_error, is_callers_mistake
 from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
+from trio_raft._sqlite.erasing import Erasing
 from trio_raft._sqlite.functions import Draws
 from trio_raft._sqlite.integrity import passes
 from trio_raft._sqlite.own_tables import (
@@ -98,6 +99,7 @@ class Writer:
         """Are some of them rolled back, and not yet repeated?"""
         self.note_change: Callable[[int, int], object] | None = None
         """A node's.  It gets the index and the checksum of each command, which is rolled back if it raises."""
+        self._erasing = Erasing(db)
         db.run("pragma synchronous = normal")
         migrations.enforce_stored_setting(db)
 
@@ -261,7 +263,8 @@ class Writer:
             self._run("begin immediate")
             if self.file is not None:
                 with reporting_faults(self.db.path):
-                    self.file.require_in_place()  # Or a command would get its outcome from older rows.
+                    wal_bytes = self.file.require_in_place()  # Or a command would get its outcome from older rows.
+                    self._erasing.adapt(self.file.main_bytes + wal_bytes)
                 [(stored,)] = self._run(READ_INDEX)
                 self._require_index(stored)
 
