@@ -44,7 +44,7 @@ SLOW = (
     "tests/corpus",
     "tests/scenarios",
     "tests/simulation",
-    *files("examples", "lock_service"),
+    *files("examples", "chat lock_service"),
     *files("tests", "layering platforms types"),
     *files("tests/aio", "cancels"),
     *files("tests/etcd", "client_suites differential limited_clients lost_members patroni proxies rights serve"),

@@ -6,6 +6,7 @@ import re
 import runpy
 import sqlite3
 from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
+from contextlib import aclosing, nullcontext
 from decimal import Decimal
 from functools import partial
 from unittest.mock import AsyncMock
@@ -52,7 +53,7 @@ def in_memory(monkeypatch):
         monkeypatch.setattr(trio_raft, name, opener)
 
 
-@pytest.mark.parametrize("page", ["state-machines", "commands", "clients", "leadership", "leases"])
+@pytest.mark.parametrize("page", ["state-machines", "commands", "clients", "leadership", "leases", "live-updates"])
 async def test_program_prints_what_the_page_shows(page, in_memory, autojump_clock, capsys):
     assert opening(page).endswith("\ntrio.run(main)\n")
     with trio.fail_after(10):
@@ -149,14 +150,34 @@ async def test_calls_of_nodes_sessions_and_clients(in_memory, autojump_clock, ca
     assert capsys.readouterr().out == "not applied\n"
 
 
-async def test_changes_are_followed(raft_cluster, capsys):
-    guide = Guide("clients")
-    async with raft_cluster(guide.Counter) as cluster:
-        node = await cluster.wait_leader()
-        await node.propose(guide.Counter.add(7))
-        with trio.move_on_after(1):
-            await guide.run("Following changes", node=node)
-    assert re.fullmatch(r"\d+ .*add\(amount=7\)\n", capsys.readouterr().out)
+async def test_line_is_published_and_reminders_come_in_order():
+    guide = Guide("live-updates")
+    await guide.run("Tests")
+    guide.test_a_line_is_published()
+    await guide.run("Many timers")
+    chat = guide.RemindingChat()
+    for seconds in (3, 1, 2):
+        chat.remind("tea", f"after {seconds}", seconds)
+    chat.expire(2.0)
+    assert (chat.history("tea"), chat.next_expiry()) == (["after 1", "after 2"], 3.0)
+
+
+async def test_failed_mail_is_sent_again_before_the_shutdown(in_memory, autojump_clock, monkeypatch):
+    guide, send_invitation = Guide("live-updates"), AsyncMock(side_effect=[OSError, None])
+    await guide.run("Side effects", send_invitation=send_invitation)
+
+    async def invite_and_signal():
+        await guide.node.wait_leader()
+        await guide.node.propose(guide.MailingChat.invite("ada@example.com"))
+        await guide.node.wait_for(lambda node: not node.machine.outbox)
+        yield
+
+    async with aclosing(invite_and_signal()) as signals:
+        monkeypatch.setattr(trio, "open_signal_receiver", lambda *_: nullcontext(signals))
+        with trio.fail_after(20):
+            await guide.run("Shutdown")
+    first, second = send_invitation.await_args_list
+    assert first == second
 
 
 @pytest.mark.slow
