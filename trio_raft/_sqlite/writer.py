@@ -23,6 +23,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar, cast
 
+from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, ReplayDiffers, StorageError
 from trio_raft._server.machine.host import BeforeCommit
 from trio_raft._sqlite import compaction, full_disks, migrations, outdated_indexes, unwritable
@@ -40,7 +41,6 @@ from trio_raft._sqlite.own_tables import (
     STORE_OUTCOMES,
     Label,
     add_columns,
-    has_column,
     longest_outcomes,
     time_of_state,
 )
@@ -86,8 +86,6 @@ class Writer:
         """The index that it will have after the commit."""
         self._columns_format = 0
         """The label certainly has the columns of this format."""
-        self.carries_outcomes = False
-        """Has it that column?"""
         self.before_commit: BeforeCommit | None = None
         """A node's."""
         self._returned: tuple[int, object] = 0, None
@@ -102,6 +100,11 @@ class Writer:
         self._erasing = Erasing(db)
         db.run("pragma synchronous = normal")
         migrations.enforce_stored_setting(db)
+
+    @property
+    def carries_outcomes(self) -> bool:
+        """Does each commit store them?  Not before the first method, which makes sure of their column."""
+        return self._columns_format >= THIRD_FORMAT
 
     @contextmanager
     def batch(self) -> Iterator[None]:
@@ -301,7 +304,6 @@ class Writer:
         self.db.format = label.format
         self.db.note_schema_changed()
         with reporting_faults(self.db.path):
-            self.carries_outcomes = has_column(self.db, "outcomes")
             migrations.enforce_stored_setting(self.db)
 
     # ------------------------------------------------------------------------------------ one method
@@ -318,7 +320,6 @@ class Writer:
             self.commit()
             with reporting_faults(self.db.path):
                 add_columns(self.db)
-                self.carries_outcomes = has_column(self.db, "outcomes")
             self._columns_format = self.db.format
         if self.db.needs_reload:
             self._reload()
