@@ -494,6 +494,8 @@ class Writer:
         longest = longest_outcomes(self.db)
         room = min(longest, OUTCOME_BYTES)
         outcomes = self.before_commit(*self._returned, room)
+        if not outcomes:
+            return  # Each method has emptied the column.  Without one, the column still fits the state.
         if len(outcomes) > room and compaction.has_page_limit(self.db):
             longest = room  # Further pages could reach the limit on this member alone.
         self.db.run(STORE_OUTCOMES, [outcomes[:longest] or None])
