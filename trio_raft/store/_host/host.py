@@ -119,6 +119,7 @@ class StoreWithOwnHost(StoreHost):
         self.restores_only = not store._guest.has_snapshots
         self.has_formats = self._own.has_formats
         self.has_digest_of_all_versions = self._own.has_digest_of_all_versions
+        self.snapshot_cost = max(self.snapshot_cost, self._own.snapshot_cost)
         self.finds_unsaveable = self._own.finds_unsaveable
 
     @property
