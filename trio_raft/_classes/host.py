@@ -47,6 +47,7 @@ class ClassHost(MachineHost):
     """Of a ``Replicated``."""
 
     has_formats = True
+    finds_unsaveable = True
     snapshot_cost = 3  # The copy is encoded while it is written.
 
     def __init__(
@@ -55,13 +56,11 @@ class ClassHost(MachineHost):
         declaration: Declaration,
         *,
         has_own_digest: bool,
-        has_own_snapshot: bool,
         has_own_switch: bool,
     ) -> None:
-        """The flags say whether the program has overridden ``state_digest``, ``snapshot`` and ``switch_version``."""
+        """The flags say whether the program has overridden ``state_digest`` and ``switch_version``."""
         super().__init__(machine)
         self.has_digest_of_all_versions = not has_own_digest
-        self.finds_unsaveable = not has_own_snapshot
         self._declaration = declaration
         self._has_own_switch = has_own_switch
         self._hook_failures = HookFailures()

@@ -265,7 +265,6 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
             self,
             _declaration_of(cls),
             has_own_digest=cls.state_digest is not Replicated.state_digest,
-            has_own_snapshot=cls.snapshot is not Replicated.snapshot,
             has_own_switch=cls.switch_version is not Replicated.switch_version,
         )
 

@@ -62,6 +62,7 @@ class DatabaseHost(ClassHost):
     """No release that passes over a switch has a database.  And the hash of the migrations must be checked first."""
     prefers_switch_first = True
     """After a deploy that has stopped all members, a command without its guard would otherwise halt them all."""
+    finds_unsaveable = False
     notes_changes = True
     checksum_scheme = 2
     """See ``changes.py``."""
@@ -77,7 +78,6 @@ class DatabaseHost(ClassHost):
             machine,
             machine.__raft_declaration__,
             has_own_digest=has_own_digest,
-            has_own_snapshot=True,
             has_own_switch=has_own_switch,
         )
         self._machine = machine
