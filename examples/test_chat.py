@@ -50,7 +50,7 @@ async def test_subscriber_and_mail_outlive_the_leader(raft_cluster: StartCluster
 
     async with raft_cluster(Chat) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.wait_leader()
-        followers = [node for node in cluster.nodes.values() if node is not leader]
+        followers = [node for node in cluster.nodes.values() if node and node is not leader]
         for each in followers:
             nursery.start_soon(send_mails, each, sent.send)
 
@@ -62,6 +62,7 @@ async def test_subscriber_and_mail_outlive_the_leader(raft_cluster: StartCluster
 
             came, said, left = [(await anext(updates)).value for _ in range(3)]
             assert (came, left) == (Presence("ada", is_here=True), Presence("ada", is_here=False))
+            assert isinstance(said, Line)
             assert await followers[1].query(Chat.room("tea")) == Room([said], [])
 
         assert (await mailbox.receive()).text == "ada wrote in #tea: Milk, @eve?"

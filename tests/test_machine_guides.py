@@ -18,6 +18,7 @@ import trio_raft
 from tests.replicated.conftest import use_one_hash_seed
 from tests.simulation.test_fixtures import run_pytest
 from tests.support.manual import DOCS, blocks, opening
+from tests.support.ports import held_ports
 from trio_raft.testing import ClusterSettings, OwnStorage
 from trio_raft.testing._world.environment import test_environment
 from trio_raft.testing._world.network import MemoryNetwork
@@ -160,6 +161,26 @@ async def test_line_is_published_and_reminders_come_in_order():
         chat.remind("tea", f"after {seconds}", seconds)
     chat.expire(2.0)
     assert (chat.history("tea"), chat.next_expiry()) == (["after 1", "after 2"], 3.0)
+
+
+@pytest.mark.slow
+def test_plain_thread_subscribes(tmp_path):
+    guide, shown = Guide("live-updates"), []
+
+    def show_and_answer(value):
+        shown.append(value)
+        if value:
+            raise KeyboardInterrupt
+        node.propose(guide.Chat.say("tea", "Hello"), timeout=30)
+
+    with held_ports() as [port]:
+        members = {"n1": f"127.0.0.1:{port}"}
+        config = trio_raft.Config(node_id="n1", cluster_id="chat", members=members, data_directory=tmp_path)
+        with trio_raft.sync.open_node(config, guide.Chat()) as node, pytest.raises(KeyboardInterrupt):
+            node.wait_leader(timeout=30)
+            [source] = blocks("live-updates", "asyncio and plain Python")
+            exec(source, guide.names | {"node": node, "print": show_and_answer})
+    assert shown == [[], "Hello"]
 
 
 async def test_failed_mail_is_sent_again_before_the_shutdown(in_memory, autojump_clock, monkeypatch):
