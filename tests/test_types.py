@@ -293,6 +293,34 @@ def use_sync_methods(config: trio_raft.Config) -> None:
     with trio_raft.sync.connect_store(machine=Stock) as store:
         assert_type(store.propose(Stock.take("tea")), int)
         assert_type(store.query(Stock.names()), list[str])
+
+
+Update = trio_raft.State[list[str]] | trio_raft.Message
+
+
+async def use_subscriptions(node: trio_raft.Node[Stock], client: trio_raft.Client[Stock]) -> None:
+    async with node.subscribe(Stock.names(), "a") as here, client.subscribe(Stock.names(), "a", "b") as there:
+        assert_type(await anext(there), Update)
+        async for update in here:
+            match update:
+                case trio_raft.State(names):
+                    assert_type(names, list[str])
+                case trio_raft.Message(topic, _):
+                    assert_type(topic, str)
+    node.subscribe(Stock.clear(), "a")  # wrong: Command
+    client.subscribe(Stock.names(), 7)  # wrong: str
+
+
+async def use_aio_subscriptions(node: trio_raft.aio.Node[Stock], client: trio_raft.aio.Client[Stock]) -> None:
+    async with node.subscribe(Stock.names(), "a") as here, client.subscribe(Stock.names(), "a") as there:
+        assert_type(await anext(here), Update)
+        assert_type(await anext(there), Update)
+
+
+def use_sync_subscriptions(node: trio_raft.sync.Node[Stock], client: trio_raft.SyncClient[Stock]) -> None:
+    with node.subscribe(Stock.names(), "a", timeout="1s") as here, client.subscribe(Stock.names(), "a") as there:
+        assert_type(next(here), Update)
+        assert_type(next(there), Update)
 """
 
 

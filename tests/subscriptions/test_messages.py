@@ -204,7 +204,7 @@ class Doubled(Ledger):
 
 @simulated
 async def test_switch_is_a_gap_for_all():
-    async with serving(Ledger, "follower") as (cluster, leader, _):
+    async with serving(Ledger, "follower") as (cluster, _, _):
         first, *others = cluster.ids
         await cluster.deploy(Doubled, first)
         await cluster.wait_leader()

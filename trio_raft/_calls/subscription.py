@@ -79,7 +79,10 @@ class Subscription(Generic[AnswerT_co]):
 
     async def _next_batch(self) -> list[State[AnswerT_co] | Message]:
         """The next item, and all that were fetched with it.  So they cross to another thread together."""
-        return [await anext(self), *iter(self._next_fetched, None)]
+        batch = [await anext(self)]
+        while (item := self._next_fetched()) is not None:
+            batch.append(item)
+        return batch
 
     def _next_fetched(self) -> State[AnswerT_co] | Message | None:
         if (item := self._decoded) is not None:

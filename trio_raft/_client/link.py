@@ -133,6 +133,8 @@ class Link:
         """Why this member gets no calls for now; empty if it has a leader, or its version does not say."""
         self.binds = False
         """Must the client stay with this cluster, because it has served a call, or a key names it?"""
+        self.fenced_at = -math.inf
+        """When this member last said that it is fenced, if it has served this client before."""
         self.work_lot = trio.lowlevel.ParkingLot()
         self._channel = channel
         self._recall: Callable[[], object] | None = None
@@ -407,6 +409,8 @@ class Link:
             if call.has_waited and not call.settled and current_at > call.current_at:
                 call.current_at = current_at
                 call.news.set()
+        if reply.is_fenced and self.binds:
+            self.fenced_at = self._clock.now()
         stays = self.leader == self.member or (bool(self.leader) and reply.clients > FEW)
         is_unchanged = stays and reply.leader == self.leader and not self.no_leader
         self.members, self.leader, self.clients = reply.members, reply.leader, reply.clients

@@ -163,6 +163,7 @@ class Members:
         self._stranger = ""
         """A place at which an unrelated cluster has answered since the last connection."""
         self._has_logged_stranger = False
+        self._fenced_at = -math.inf
         self._served_at = [-math.inf for _ in BATCHED_ASKS]
         """When a member last served a command, and a query."""
         self._closed = False
@@ -234,6 +235,10 @@ class Members:
     def uses_restored_cluster(self) -> bool:
         """Always false unless this client follows restores."""
         return (lineage := self._lineage()) is not None and lineage.generation > 0
+
+    def fenced_at(self) -> float:
+        """When a member that has served this client last said that it is fenced."""
+        return self._fenced_at if self.link is None else max(self._fenced_at, self.link.fenced_at)
 
     def why_not_connected(self) -> str:
         """Why no member serves this client now.  Empty if one does."""
@@ -439,6 +444,7 @@ class Members:
                 nursery.cancel_scope.cancel()
         finally:
             self.link, self._bound = None, link if link.binds else self._bound
+            self._fenced_at = max(self._fenced_at, link.fenced_at)
             self._problems[name], self._left = _problem_of_link(link, reason), link.member
             self._stranger, self._has_logged_stranger = "", False
             self._has_lost_leader = link.leader == link.member

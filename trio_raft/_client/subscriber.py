@@ -6,7 +6,7 @@ from typing import Any
 import trio
 
 from trio_raft._calls.machine_types import CallCodecs
-from trio_raft._calls.published import Batch, Cursor, Published
+from trio_raft._calls.published import GAP, Batch, Cursor, Published
 from trio_raft._calls.subscriber_calls import MessagesReply, MessagesRequest, subscriber_codecs
 from trio_raft._client.members import MESSAGES, STATE, Members
 
@@ -33,15 +33,26 @@ class ClientSource:
         self._ask = ask
         self._question = question
         self._is_limited = is_limited
+        self._members = members
+        self._fenced_at = members.fenced_at()
+        """As of the last state."""
 
     async def read_state(self, topics: tuple[str, ...]) -> tuple[Cursor, Any]:
         if self._is_limited:
-            await self.read_messages(topics, _NO_CURSOR)  # So that a forbidden topic is refused before the block.
+            await self._ask_for_messages(topics, _NO_CURSOR)  # So that a forbidden topic is refused before the block.
         await trio.lowlevel.checkpoint_if_cancelled()
         reply = subscriber_codecs().states.decode(await self._ask(STATE, self._question))
+        self._fenced_at = self._members.fenced_at()
         return reply.cursor, self._answers.decode(reply.answer)
 
     async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> Batch:
+        """What a member has sent before its fence may be wrong, though its cursor is valid on the others."""
+        if self._members.fenced_at() > self._fenced_at:
+            return GAP
+        batch = await self._ask_for_messages(topics, after)
+        return GAP if self._members.fenced_at() > self._fenced_at else batch
+
+    async def _ask_for_messages(self, topics: tuple[str, ...], after: Cursor) -> Batch:
         codecs = subscriber_codecs()
         await trio.lowlevel.checkpoint_if_cancelled()
         data = await self._ask(MESSAGES, codecs.requests.encode(MessagesRequest(topics, after)))

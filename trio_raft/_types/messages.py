@@ -673,6 +673,8 @@ class ClientReply:
     completed by then."""
     clients: int = 0
     """With ``members``: how many clients the member has, or 0 if its version does not say."""
+    is_fenced: bool = False
+    """With ``members``: the member's state is in doubt, and so is what it has told subscribers."""
 
 
 BATCHED_ASKS = ClientAsks.COMMAND, ClientAsks.QUESTION, ClientAsks.FOLLOW, ClientAsks.STATE, ClientAsks.MESSAGES

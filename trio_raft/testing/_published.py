@@ -1,5 +1,7 @@
 """Shows a unit test what its instance has published."""
 
+from typing import cast
+
 from trio_raft._calls.published import Message
 from trio_raft._classes.machine import Replicated
 from trio_raft._runtime.topics import is_run_by_node
@@ -12,6 +14,6 @@ def published(machine: Replicated) -> list[Message]:
 
     Raises TypeError for anything but such an instance.  To see a node's messages, subscribe.
     """
-    if not isinstance(machine, Replicated) or is_run_by_node(machine):
+    if not isinstance(cast("object", machine), Replicated) or is_run_by_node(machine):
         raise TypeError("pass an instance of a trio_raft.Replicated that no node has. On a node, use subscribe")
     return list(machine._raft_recording().messages)  # noqa: SLF001

@@ -86,6 +86,7 @@ class Beats:
             members=voters,
             leader=leader,
             clients=server.clients,
+            is_fenced=not server.trust.may.serve,
             data=why.encode(errors="replace")[: server.config.limits.max_frame_body],
             probe_ms=max(round(1000 * self._probe_seconds), 1) * has_beats,
             is_beat=is_beat,
