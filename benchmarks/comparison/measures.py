@@ -23,6 +23,7 @@ from . import (
     store,
     store_size,
     store_steady,
+    subscribers,
     workers,
 )
 from .interleaving import Plan, Results
@@ -109,6 +110,18 @@ MEASURES = {
         loads=sqlite.LOADS,
         takes_baseline=True,
         rounds=3,
+        seconds=1.0,
+    ),
+    "subscribers": Measure(
+        summary="writes that publish, with 1,000 subscribers and without; a message's delay; idle CPU time; with goals",
+        measure=subscribers.measure,
+        summarise=subscribers.summarise,
+        columns=subscribers.COLUMNS,
+        systems=(SUBJECT,),
+        callers=(1, 64),
+        loads=subscribers.LOADS,
+        takes_baseline=True,
+        rounds=1,
         seconds=1.0,
     ),
     "embedded": Measure(

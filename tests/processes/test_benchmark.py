@@ -39,6 +39,7 @@ from comparison import (
     store,
     store_size,
     store_steady,
+    subscribers,
     workers,
 )
 from comparison.delays import Delays
@@ -165,7 +166,7 @@ def test_every_measurement_has_a_run():
     assert set(MEASURES) == {
         *("clients", "nodes", "failover-silent", "store-size", "store-jobs", "store-steady", "store"),
         *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet", "certificates", "crowd"),
-        *("schedules", "replicated", "sqlite", "embedded", "costs"),
+        *("schedules", "replicated", "sqlite", "embedded", "costs", "subscribers"),
     }
 
 
@@ -209,6 +210,16 @@ async def test_sqlite(table):
     assert [row["what"] for row in rows[:5]] == rates
     assert all(row["ours"] > 0 for row in rows)
     assert [row["what"] for row in rows if row.get("met")] == [sqlite.SLOWEST]
+
+
+@pytest.mark.soak
+async def test_subscribers(table, monkeypatch):
+    """A turn fails unless each subscriber gets every message."""
+    for name, value in {"SUBSCRIBERS": 200, "PAIRS": 1, "IDLE_PAIRS": 1, "BASELINE_PAIRS": 1}.items():
+        monkeypatch.setattr(subscribers, name, value)
+    rows = await table("subscribers", "--callers=1", f"--baseline={BENCHMARKS.parent}")
+    assert [row.get("goal") for row in rows] == [*["≥ 0.7"] * 4, *["≤ 1"] * 4, None, *["≥ 0.98"] * 2]
+    assert all(row["figure"] is not None for row in rows)
 
 
 @pytest.mark.soak
