@@ -89,8 +89,9 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     _raft_guard: QueryGuard
     _raft_format: int | None
     """The format whose rules a node's cluster keeps.  None without a node."""
-    _raft_outbox: "Outbox | None"
-    """Of the node that has the instance."""
+    if TYPE_CHECKING:  # A client does not import the server, but may resolve these annotations.
+        _raft_outbox: Outbox | None
+        """Of the node that has the instance."""
     _raft_recorder: Recorder | None
     # The simulator takes all data of a class for state, except under such names.
     __raft_body__: ClassVar[ClassBody] = ClassBody({}, {})
