@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from trio_raft._rules.log import Log
 from trio_raft._rules.progress import Progress
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import Entry, EntryKind, LogIndex, Term, make_entry
 from trio_raft._types.messages import AppendEntries, ServerId
@@ -48,18 +48,18 @@ def terms_of(log: Log) -> list[int]:
     return [log.term_at(LogIndex(index)) for index in range(log.base_index + 1, log.last_index + 1)]
 
 
-def follower(log: Log, *, term: int, node_id: ServerId = N1, configuration: Configuration = THREE) -> State:
-    return State(node_id=node_id, log=log, configuration=configuration, current_term=Term(term))
+def follower(log: Log, *, term: int, node_id: ServerId = N1, configuration: Configuration = THREE) -> RaftState:
+    return RaftState(node_id=node_id, log=log, configuration=configuration, current_term=Term(term))
 
 
-def candidate(log: Log, *, term: int, node_id: ServerId = N1, configuration: Configuration = THREE) -> State:
+def candidate(log: Log, *, term: int, node_id: ServerId = N1, configuration: Configuration = THREE) -> RaftState:
     """A candidate that has started an election in ``term``."""
     state = follower(log, term=term - 1, node_id=node_id, configuration=configuration)
     state.enter(Term(term), Role.CANDIDATE)
     return state
 
 
-def leader(log: Log, *, term: int, node_id: ServerId = N1, configuration: Configuration = THREE) -> State:
+def leader(log: Log, *, term: int, node_id: ServerId = N1, configuration: Configuration = THREE) -> RaftState:
     """The leader of ``term``, which has not appended an entry yet."""
     state = candidate(log, term=term, node_id=node_id, configuration=configuration)
     state.enter(Term(term), Role.LEADER)

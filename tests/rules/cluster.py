@@ -18,7 +18,7 @@ from trio_raft._rules.append_entries import ReadFromStore, ReplyOutcome
 from trio_raft._rules.log import Log, NotInLog
 from trio_raft._rules.progress import InFlight, Mode, Progress, ReplyMismatch
 from trio_raft._rules.request_vote import Tally
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import Entry, EntryKind, LogIndex, LogPosition, Term, decode_entries, make_entry
 from trio_raft._types.messages import (
@@ -142,7 +142,7 @@ class Node:
         )
         term, voted_for = self.durable_vote
         configuration = self.cluster.configuration
-        self.state = State(
+        self.state = RaftState(
             node_id=self.name, log=log, configuration=configuration, current_term=term, voted_for=voted_for
         )
         self.state.raise_commit(LogIndex(len(self.snapshot)))

@@ -29,14 +29,14 @@ from trio_raft._rules import append_entries, commit
 from trio_raft._rules.append_entries import BadReply, BadRequest, ReadFromStore, ReplyOutcome
 from trio_raft._rules.log import NotInLog
 from trio_raft._rules.progress import Mode, Progress
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import Entry, LogIndex, Term
 from trio_raft._types.messages import AppendEntries, AppendEntriesReply, Rejection, ServerId
 
 
 def make(
-    state: State,
+    state: RaftState,
     to: Progress,
     *,
     term: int = 5,
@@ -72,7 +72,7 @@ def test_make_starts_at_next_index(
 
 
 @pytest.mark.parametrize("make_state", [follower, candidate, leader])
-def test_make_only_for_the_current_leadership(make_state: Callable[..., State]) -> None:
+def test_make_only_for_the_current_leadership(make_state: Callable[..., RaftState]) -> None:
     """A server makes requests only for the term that it leads now (R1)."""
     state = make_state(log_of(1), term=6)
     with pytest.raises(AssertionError, match="as leader of term 5"):
@@ -91,7 +91,7 @@ def test_make_after_compaction_needs_a_snapshot() -> None:
     assert make(state, progress(4)) == append(5, (3, 4), [entry(4, 5)], commit=3, by=N1)
 
 
-def released() -> State:
+def released() -> RaftState:
     """A leader with six entries, of which only the last two are in memory."""
     state = leader(log_of(1, 1, 4, 5, 5, 5, memory_bytes=64), term=5)
     state.log.release(LogIndex(6))
@@ -362,7 +362,7 @@ def test_answer_only_in_the_current_term(term: int) -> None:
 
 
 @pytest.mark.parametrize("make_state", [candidate, leader])
-def test_answer_only_as_follower(make_state: Callable[..., State]) -> None:
+def test_answer_only_as_follower(make_state: Callable[..., RaftState]) -> None:
     """A candidate or leader must become a follower before it answers."""
     with pytest.raises(AssertionError, match="must not answer"):
         append_entries.answer(make_state(log_of(1), term=5), append(5, (0, 0)))
@@ -392,13 +392,13 @@ def mismatch(conflict_index: int, conflict_term: int, *, term: int = 5) -> Appen
     )
 
 
-def handle(state: State, to: Progress, previous: int, last: int, reply: AppendEntriesReply) -> ReplyOutcome:
+def handle(state: RaftState, to: Progress, previous: int, last: int, reply: AppendEntriesReply) -> ReplyOutcome:
     return append_entries.handle_reply(
         state, to, prev_log_index=LogIndex(previous), last_index=LogIndex(last), reply=reply
     )
 
 
-def leading() -> State:
+def leading() -> RaftState:
     return leader(log_of(1, 1, 1, 4, 4, 5, 5), term=5)
 
 

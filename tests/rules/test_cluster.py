@@ -12,7 +12,7 @@ from trio_raft._errors import Contradiction
 from trio_raft._rules import append_entries, commit, install_snapshot, request_vote
 from trio_raft._rules.log import Log
 from trio_raft._rules.request_vote import Tally
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.messages import AppendEntries, RequestVote
@@ -67,11 +67,11 @@ def test_runs_install_snapshots() -> None:
 # ---------------------------------------------------------------------------------------------- broken rules
 
 
-def _accept_any_log(state: State, request: RequestVote) -> str:
+def _accept_any_log(state: RaftState, request: RequestVote) -> str:
     return ""
 
 
-def _vote_for_every_candidate(state: State, candidate: object) -> str:
+def _vote_for_every_candidate(state: RaftState, candidate: object) -> str:
     state.voted_for = None
     return ""
 
@@ -80,12 +80,12 @@ def _win_with_two_votes(tally: Tally) -> bool:
     return len(tally.votes) >= 2
 
 
-def _commit_earlier_terms(state: State, matches: dict[object, LogIndex]) -> LogIndex:
+def _commit_earlier_terms(state: RaftState, matches: dict[object, LogIndex]) -> LogIndex:
     reached = state.configuration.quorum_value(matches)  # type: ignore[arg-type]
     return max(state.commit_index, reached or LogIndex(0))
 
 
-def _commit_unverified_entries(state: State, request: AppendEntries) -> append_entries.Answer:
+def _commit_unverified_entries(state: RaftState, request: AppendEntries) -> append_entries.Answer:
     answered = _ANSWER(state, request)
     if answered.reply.success:
         commit = max(state.commit_index, min(request.leader_commit, state.log.last_index))
@@ -98,7 +98,7 @@ def _match_any_term(log: Log, index: LogIndex, term: Term) -> bool:
 
 
 def _keep_conflicting_entries(
-    state: State, *, last_included_index: LogIndex, last_included_term: Term, configuration: Configuration
+    state: RaftState, *, last_included_index: LogIndex, last_included_term: Term, configuration: Configuration
 ) -> install_snapshot.Installed | None:
     kept = last_included_index < state.log.last_index
     if kept:

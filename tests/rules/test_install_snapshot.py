@@ -25,7 +25,7 @@ from trio_raft._rules import append_entries, install_snapshot
 from trio_raft._rules.append_entries import BadReply, BadRequest, ReplyOutcome
 from trio_raft._rules.install_snapshot import Installed
 from trio_raft._rules.progress import Mode, Progress
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, SnapshotStatus
@@ -50,20 +50,20 @@ def offer(
     )
 
 
-def install(state: State, index: int, term: int, *, configuration: Configuration = TWO) -> Installed | None:
+def install(state: RaftState, index: int, term: int, *, configuration: Configuration = TWO) -> Installed | None:
     return install_snapshot.install(
         state, last_included_index=LogIndex(index), last_included_term=Term(term), configuration=configuration
     )
 
 
-def following() -> State:
+def following() -> RaftState:
     """A follower with terms 2 2 3 3 above its base (2, 1), committed up to index 4."""
     state = follower(compacted(log_of(1, 1, 2, 2, 3, 3), up_to=2), term=9)
     state.raise_commit(LogIndex(4))
     return state
 
 
-def facts(state: State) -> tuple[object, ...]:
+def facts(state: RaftState) -> tuple[object, ...]:
     log = state.log
     return (log.base_index, log.base_term, terms_of(log), state.commit_index, state.last_applied, state.configuration)
 
@@ -152,7 +152,7 @@ def test_is_needed_only_in_the_current_term(term: int) -> None:
 
 
 @pytest.mark.parametrize("make_state", [candidate, leader])
-def test_install_only_as_follower(make_state: Callable[..., State]) -> None:
+def test_install_only_as_follower(make_state: Callable[..., RaftState]) -> None:
     """A candidate or leader must become a follower before its log is replaced."""
     state = make_state(log_of(1), term=9)
     with pytest.raises(AssertionError, match="must not answer"):
@@ -243,7 +243,7 @@ def test_install_then_append(snapshot: tuple[int, int], previous: tuple[int, int
 # ---------------------------------------------------------------------------------------------- handle the reply
 
 
-def leading() -> State:
+def leading() -> RaftState:
     """A leader with terms 4 5 5 above its base (3, 1)."""
     return leader(compacted(log_of(1, 1, 1, 4, 5, 5), up_to=3), term=5)
 
@@ -259,7 +259,7 @@ def answer_of(status: SnapshotStatus, *, offset: int = 0, term: int = 5) -> Inst
     return InstallSnapshotReply(term=Term(term), status=status, offset=offset)
 
 
-def handle(state: State, to: Progress, reply: InstallSnapshotReply) -> SnapshotStatus:
+def handle(state: RaftState, to: Progress, reply: InstallSnapshotReply) -> SnapshotStatus:
     return install_snapshot.handle_reply(state, to, last_included_index=LogIndex(4), total=10, reply=reply)
 
 

@@ -8,7 +8,7 @@ from tests.rules.building import N1, N2, N3, N4, THREE
 from trio_raft._rules.log import Log
 from trio_raft._rules.progress import Progress
 from trio_raft._rules.reads import Asker, BadRound, ReadRounds, is_confirmed_by
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import ServerId
 
@@ -108,5 +108,5 @@ def test_confirmed_reads_were_acknowledged_after_they_arrived(steps: list[tuple[
 def test_is_confirmed_by_needs_a_leader_and_the_named_directory(role, disk, confirms):
     """A member with a new directory has forgotten its votes (M6, Q4)."""
     configuration = Configuration((N1, N2, N3), incarnations={N2: "first"})
-    state = State(node_id=N1, log=Log(memory_bytes=0), configuration=configuration, current_term=1, role=role)
+    state = RaftState(node_id=N1, log=Log(memory_bytes=0), configuration=configuration, current_term=1, role=role)
     assert is_confirmed_by(state, Asker(N2, disk, 1), Progress(next_index=1)) is confirms

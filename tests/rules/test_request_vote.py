@@ -23,7 +23,7 @@ from tests.rules.building import (
 from trio_raft._rules import request_vote
 from trio_raft._rules.log import Log
 from trio_raft._rules.request_vote import Tally, VoteDecision
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex, LogPosition, Term
 from trio_raft._types.messages import RequestVote, RequestVoteReply, ServerId
@@ -43,7 +43,7 @@ def ask(
     )
 
 
-def facts(state: State) -> tuple[object, ...]:
+def facts(state: RaftState) -> tuple[object, ...]:
     return (state.current_term, state.role, state.voted_for, state.leader, state.commit_index)
 
 
@@ -65,7 +65,7 @@ def test_make_vote_is_for_the_current_term() -> None:
 
 @pytest.mark.parametrize("pre_vote", [True, False])
 @pytest.mark.parametrize("make", [follower, leader])
-def test_make_only_as_candidate(make: Callable[..., State], pre_vote: bool) -> None:
+def test_make_only_as_candidate(make: Callable[..., RaftState], pre_vote: bool) -> None:
     """Followers and leaders must not request votes."""
     with pytest.raises(AssertionError, match="must not ask"):
         request_vote.make(make(log_of(1), term=4), pre_vote=pre_vote)
@@ -208,7 +208,7 @@ def test_decide_repeated_request_checks_the_log_again() -> None:
 
 
 @pytest.mark.parametrize("make", [candidate, leader])
-def test_decide_candidate_and_leader_refuse(make: Callable[..., State]) -> None:
+def test_decide_candidate_and_leader_refuse(make: Callable[..., RaftState]) -> None:
     """A candidate or leader votes for no other server in its term (E1)."""
     decision = request_vote.decide(make(log_of(1), term=5), ask(5), sticky=False, ready=True)
     assert (decision.granted, decision.adopt_term) == (False, None)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.rules.building import N1, N2, N3, THREE, candidate, compacted, follower, leader, log_of
 from trio_raft._errors import Contradiction
-from trio_raft._rules.state import IllegalTransition, Role, State
+from trio_raft._rules.state import IllegalTransition, RaftState, Role
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.messages import Incarnation, ServerId
@@ -15,13 +15,13 @@ from trio_raft._types.messages import Incarnation, ServerId
 TERM = 5
 
 
-def asking_for_pre_votes() -> State:
+def asking_for_pre_votes() -> RaftState:
     state = follower(log_of(1), term=TERM)
     state.enter(Term(TERM), Role.CANDIDATE)
     return state
 
 
-def in_role(role: Role) -> State:
+def in_role(role: Role) -> RaftState:
     make = {Role.FOLLOWER: follower, Role.CANDIDATE: candidate, Role.LEADER: leader}[role]
     return make(log_of(1), term=TERM)
 
@@ -36,7 +36,7 @@ LEGAL = {
 }
 
 
-def facts(state: State) -> tuple[object, ...]:
+def facts(state: RaftState) -> tuple[object, ...]:
     return (
         state.current_term,
         state.role,
@@ -190,7 +190,7 @@ def test_record_vote_once_per_term() -> None:
 
 
 @pytest.mark.parametrize("make", [asking_for_pre_votes, lambda: in_role(Role.LEADER)])
-def test_record_vote_only_as_follower(make: Callable[..., State]) -> None:
+def test_record_vote_only_as_follower(make: Callable[..., RaftState]) -> None:
     """A candidate or leader cannot vote for another server."""
     with pytest.raises(AssertionError, match="cannot give it"):
         make().record_vote(N2)
@@ -239,7 +239,7 @@ def test_raise_commit_within_the_log(index: int, legal: bool) -> None:
 def test_commit_index_is_never_below_the_base(given: int, expected: int) -> None:
     """After a restart the commit index is at least the log's base (N3)."""
     log = compacted(log_of(1, 1, 1), up_to=2)
-    state = State(node_id=N1, log=log, configuration=THREE, commit_index=LogIndex(given))
+    state = RaftState(node_id=N1, log=log, configuration=THREE, commit_index=LogIndex(given))
     assert (state.commit_index, state.last_applied) == (expected, 0)
 
 

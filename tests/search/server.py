@@ -12,7 +12,7 @@ from tests.search.memo import memoized
 from trio_raft._rules import append_entries, commit, reads, request_vote
 from trio_raft._rules.log import Log
 from trio_raft._rules.progress import Progress
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._types.configuration import Configuration, decode_configuration, encode_configuration
 from trio_raft._types.entry import EntryKind, make_entry
 
@@ -116,7 +116,7 @@ class Running:
         for index, slot in enumerate(server.log, start=1):
             log.append(slot.entry_at(index))
         *earlier, latest = configurations_in(server.log)
-        self.state = State(
+        self.state = RaftState(
             node_id=server.id,
             incarnation=server.incarnation,
             current_term=server.term,

@@ -10,7 +10,7 @@ from tests.search.__main__ import main
 from tests.search.search import LONG, QUICK, STATES, Counterexample, search
 from tests.search.steps import Bounds
 from tests.support.extent import extent
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._types.configuration import Configuration
 from trio_raft.testing._mutants import MUTANTS
 
@@ -65,7 +65,7 @@ def test_campaign_that_depends_on_the_commit_index(monkeypatch):
         known = (state.configuration, state.configuration_at(state.commit_index))
         return any(each.is_voter(state.node_id) and each.names(state.node_id, state.incarnation) for each in known)
 
-    monkeypatch.setattr(State, "may_be_voter", property(by_commit_index))
+    monkeypatch.setattr(RaftState, "may_be_voter", property(by_commit_index))
     problem, *story = counterexample("two-voters")
     assert problem == "n1, n2 are a majority, but none of them could win"
     assert [line.partition(". ")[2] for line in story[-4:-2]] == ["n2 removes n2", "n2 restarts"]

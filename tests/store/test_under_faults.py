@@ -31,7 +31,7 @@ from trio_raft.store._machine.history import KeyHistory
 from trio_raft.store._machine.jobs import Jobs
 from trio_raft.store._machine.leases import Leases
 from trio_raft.store._machine.numbered_leases import NumberedLeases
-from trio_raft.store._machine.state import State
+from trio_raft.store._machine.state import StoreState
 from trio_raft.store._machine.transactions import Plan
 from trio_raft.store._store import Store
 from trio_raft.store.raw import RawStore, Read
@@ -157,13 +157,13 @@ def admit_one_more(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_tokens_down(patch: pytest.MonkeyPatch) -> None:
-    new_token = State.new_token
+    new_token = StoreState.new_token
 
     def falling(self):
         term, number = commands_v1.STAMP.unpack(new_token(self))
         return commands_v1.STAMP.pack(term, 10**9 - number)
 
-    patch.setattr(State, "new_token", falling)
+    patch.setattr(StoreState, "new_token", falling)
 
 
 def drop_job_of_expired_lease(patch: pytest.MonkeyPatch) -> None:

@@ -212,7 +212,7 @@ async def test_step_down_keeps_the_term(autojump_clock: MockClock) -> None:
 
 
 def test_transition_is_the_only_caller_of_enter() -> None:
-    """Only the server's module calls ``State.enter``."""
+    """Only the server's module calls ``RaftState.enter``."""
     callers = [path.name for path in PACKAGE.rglob("*.py") if "state.enter(" in path.read_text()]
     assert callers == ["server.py"]
 

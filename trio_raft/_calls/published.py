@@ -68,7 +68,7 @@ class Published:
     was_decoded: bool = False
 
 
-class Batch(NamedTuple):
+class MessageBatch(NamedTuple):
     """The next messages of a subscriber."""
 
     messages: Sequence[Published]
@@ -76,7 +76,7 @@ class Batch(NamedTuple):
     """After the last of them.  None at a gap: the subscriber needs the state again."""
 
 
-GAP = Batch((), None)
+GAP = MessageBatch((), None)
 
 
 class MessageCodec:

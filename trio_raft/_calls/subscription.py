@@ -15,7 +15,7 @@ import trio
 
 from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.method_results import QUICK_RESULT_BYTES, for_caller, for_caller_in_thread, is_large
-from trio_raft._calls.published import Batch, Cursor, Message, MessageCodec, Published, State, checked_topics
+from trio_raft._calls.published import Cursor, Message, MessageBatch, MessageCodec, Published, State, checked_topics
 from trio_raft._runtime.environment import RunBlocking, Worker
 
 AnswerT_co = TypeVar("AnswerT_co", covariant=True)
@@ -34,7 +34,7 @@ class Source(Protocol):
         """The answer of the subscriber's query, as the machine returns it, in a linearizable read."""
         ...
 
-    async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> Batch:
+    async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> MessageBatch:
         """Wait for messages or a gap."""
         ...
 

@@ -13,7 +13,7 @@ from trio_raft._calls.method_results import MethodResult, ResultCodec
 from trio_raft._calls.published import MessageCodec
 from trio_raft._classes.class_body import ClassBody
 from trio_raft._classes.methods import Method
-from trio_raft._classes.snapshots import Attribute, State
+from trio_raft._classes.snapshots import Attribute, DeclaredState
 from trio_raft._values.annotations import annotations_of
 from trio_raft._values.classes import type_of
 from trio_raft._values.hints import Hint
@@ -59,7 +59,7 @@ class Declaration:
         self.attributes = {name: self._attribute(owner, name) for name, owner in body.attributes.items()}
         self.methods = {name: self._method(definitions) for name, definitions in body.methods.items()}
         parameters = [hint for each in self.methods.values() for hint in each.signature.parameters.values()]
-        self.state = State(cls, self.attributes, parameters)
+        self.state = DeclaredState(cls, self.attributes, parameters)
         self._shadowed = tuple(_shadowed(each, body) for each in body.shadowed)
         self.commands = self._by_call_class(Command)
         self.queries = self._by_call_class(Query)

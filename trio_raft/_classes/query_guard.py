@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from trio_raft._classes.snapshots import State
+from trio_raft._classes.snapshots import DeclaredState
 from trio_raft._errors import Rejected
 from trio_raft._state.shallow import ShallowCopy
 
@@ -40,7 +40,7 @@ _SIZED = (dict, list, set, bytearray, deque, defaultdict, Counter, OrderedDict)
 class QueryGuard:
     """Of one machine."""
 
-    def __init__(self, owner: str, state: State) -> None:
+    def __init__(self, owner: str, state: DeclaredState) -> None:
         self._owner = owner
         self._state = state
         self._credits: dict[str, int] = {}

@@ -60,7 +60,7 @@ class Attribute:
         return are_alike(value, self.default)
 
 
-class State:
+class DeclaredState:
     """Of one class.  Raises TypeError for a default that does not fit its type, or cannot be saved."""
 
     def __init__(self, owner: type, attributes: Mapping[str, Attribute], parameters: Iterable[Hint]) -> None:

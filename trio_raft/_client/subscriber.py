@@ -6,7 +6,7 @@ from typing import Any
 import trio
 
 from trio_raft._calls.machine_types import CallCodecs
-from trio_raft._calls.published import GAP, Batch, Cursor, Published
+from trio_raft._calls.published import GAP, Cursor, MessageBatch, Published
 from trio_raft._calls.subscriber_calls import MessagesReply, MessagesRequest, subscriber_codecs
 from trio_raft._client.members import MESSAGES, STATE, Members
 
@@ -45,16 +45,18 @@ class ClientSource:
         self._fenced_at = self._members.fenced_at()
         return reply.cursor, self._answers.decode(reply.answer)
 
-    async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> Batch:
+    async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> MessageBatch:
         """What a member has sent before its fence may be wrong, though its cursor is valid on the others."""
         if self._members.fenced_at() > self._fenced_at:
             return GAP
         batch = await self._ask_for_messages(topics, after)
         return GAP if self._members.fenced_at() > self._fenced_at else batch
 
-    async def _ask_for_messages(self, topics: tuple[str, ...], after: Cursor) -> Batch:
+    async def _ask_for_messages(self, topics: tuple[str, ...], after: Cursor) -> MessageBatch:
         codecs = subscriber_codecs()
         await trio.lowlevel.checkpoint_if_cancelled()
         data = await self._ask(MESSAGES, codecs.requests.encode(MessagesRequest(topics, after)))
         reply: MessagesReply = codecs.replies.decode(data)
-        return Batch([Published(topic, message, was_decoded=True) for topic, message in reply.messages], reply.cursor)
+        return MessageBatch(
+            [Published(topic, message, was_decoded=True) for topic, message in reply.messages], reply.cursor
+        )

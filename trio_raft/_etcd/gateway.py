@@ -20,7 +20,7 @@ from trio_raft._etcd.answers import Headers, Writer, array, base64, id_of, numbe
 from trio_raft._etcd.operations import Translation, is_in_key_order
 from trio_raft._etcd.pages import Pages
 from trio_raft._etcd.replies import FAILURES, Code, Refusal, Reply, Send, blocked, in_time, unsupported
-from trio_raft._etcd.requests import Fields, Message
+from trio_raft._etcd.requests import Fields, Layout
 from trio_raft._etcd.rights import WITH_ALL_RIGHTS, Caller
 from trio_raft._etcd.turns import Line
 from trio_raft._etcd.watches import MOST_WATCHES, Watches
@@ -160,7 +160,7 @@ class Gateway:
 
     # ------------------------------------------------------------------------------------ keys
 
-    async def _operate(self, kind: str, layout: Message, body: bytes, caller: Caller) -> Reply:
+    async def _operate(self, kind: str, layout: Layout, body: bytes, caller: Caller) -> Reply:
         request = layout.parse(body)
         translation = Translation(kind, request)
         caller.require_operation(translation.operation, writes=translation.writes)

@@ -32,7 +32,7 @@ _JSON_TYPES: dict[type, str] = {
 }
 
 
-class Message:
+class Layout:
     """The layout of a request, or of a part of one."""
 
     def __init__(self, **kinds: _Kind) -> None:
@@ -167,8 +167,8 @@ def _list(kind: _Kind) -> _Kind:
 
 # ---------------------------------------------------------------------------------------------- layouts
 
-EMPTY = Message()
-RANGE = Message(
+EMPTY = Layout()
+RANGE = Layout(
     key=_bytes,
     range_end=_bytes,
     limit=_integer,
@@ -183,9 +183,9 @@ RANGE = Message(
     min_create_revision=_integer,
     max_create_revision=_integer,
 )
-PUT = Message(key=_bytes, value=_bytes, lease=_integer, prev_kv=_flag, ignore_value=_flag, ignore_lease=_flag)
-DELETE_RANGE = Message(key=_bytes, range_end=_bytes, prev_kv=_flag)
-_COMPARE = Message(
+PUT = Layout(key=_bytes, value=_bytes, lease=_integer, prev_kv=_flag, ignore_value=_flag, ignore_lease=_flag)
+DELETE_RANGE = Layout(key=_bytes, range_end=_bytes, prev_kv=_flag)
+_COMPARE = Layout(
     key=_bytes,
     range_end=_bytes,
     result=_enum("Compare_CompareResult", "EQUAL", "GREATER", "LESS", "NOT_EQUAL"),
@@ -196,15 +196,15 @@ _COMPARE = Message(
     value=_bytes,
     lease=_integer,
 )
-_OPERATION = Message(request_range=RANGE.optional, request_put=PUT.optional, request_delete_range=DELETE_RANGE.optional)
-TXN = Message(compare=_list(_COMPARE), success=_list(_OPERATION), failure=_list(_OPERATION))
+_OPERATION = Layout(request_range=RANGE.optional, request_put=PUT.optional, request_delete_range=DELETE_RANGE.optional)
+TXN = Layout(compare=_list(_COMPARE), success=_list(_OPERATION), failure=_list(_OPERATION))
 _OPERATION.add(request_txn=TXN.optional)
 
-GRANT = Message(ID=_integer, TTL=_integer)
-LEASE = Message(ID=_integer)
-TIME_TO_LIVE = Message(ID=_integer, keys=_flag)
+GRANT = Layout(ID=_integer, TTL=_integer)
+LEASE = Layout(ID=_integer)
+TIME_TO_LIVE = Layout(ID=_integer, keys=_flag)
 
-_CREATE_WATCH = Message(
+_CREATE_WATCH = Layout(
     key=_bytes,
     range_end=_bytes,
     start_revision=_integer,
@@ -214,4 +214,4 @@ _CREATE_WATCH = Message(
     watch_id=_integer,
     fragment=_flag,
 )
-WATCH = Message(create_request=_CREATE_WATCH.optional)
+WATCH = Layout(create_request=_CREATE_WATCH.optional)

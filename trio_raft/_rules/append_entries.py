@@ -32,7 +32,7 @@ import attrs
 from trio_raft._errors import Contradiction
 from trio_raft._rules.log import Log
 from trio_raft._rules.progress import Progress
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._types.configuration import Configuration, decode_configuration
 from trio_raft._types.entry import BadRecord, Entry, EntryKind, LogIndex, Term
 from trio_raft._types.messages import AppendEntries, AppendEntriesReply, Rejection
@@ -50,7 +50,7 @@ class ReadFromStore:
 
 
 def make(
-    state: State,
+    state: RaftState,
     progress: Progress,
     *,
     term: Term,
@@ -82,7 +82,7 @@ def make(
     return AppendEntries(term, state.node_id, previous, previous_term, state.commit_index, list(chosen))
 
 
-def _check_leads(state: State, term: Term) -> None:
+def _check_leads(state: RaftState, term: Term) -> None:
     if state.role is not Role.LEADER or state.current_term != term:
         raise AssertionError(
             f"{state.node_id} is {state.role.value} of term {state.current_term} and must not send as leader of "
@@ -121,7 +121,7 @@ class Answer:
     """Index of the first entry that was deleted because of a conflict; None if there was no conflict."""
 
 
-def reject_stale_term(state: State) -> AppendEntriesReply:
+def reject_stale_term(state: RaftState) -> AppendEntriesReply:
     """Step 1 of "Receiver implementation" (Figure 2): "Reply false if term < currentTerm".
 
     The sender learns the newer term and steps down (paper 5.1).
@@ -129,7 +129,7 @@ def reject_stale_term(state: State) -> AppendEntriesReply:
     return AppendEntriesReply(term=state.current_term, success=False, rejection=Rejection.STALE_TERM)
 
 
-def answer(state: State, request: AppendEntries) -> Answer:
+def answer(state: RaftState, request: AppendEntries) -> Answer:
     """Steps 2 to 5 of "Receiver implementation" (Figure 2).
 
     The caller has done step 1 (``reject_stale_term``), has adopted the request's term and follows its leader.  It
@@ -193,7 +193,7 @@ def _check_request(request: AppendEntries) -> None:
         raise BadRequest(f"{entries[0]} has term 0")
 
 
-def _mismatch(state: State, request: AppendEntries) -> AppendEntriesReply:
+def _mismatch(state: RaftState, request: AppendEntries) -> AppendEntriesReply:
     """The rejection, with the term of the conflicting entry and the first index of that term (R8).
 
     If the log is too short to have a conflicting entry, ``conflict_index`` is the index after its last entry.  Entries
@@ -230,7 +230,7 @@ def _not_held(log: Log, request: AppendEntries) -> list[Entry]:
     return []
 
 
-def _check_uncommitted(state: State, request: AppendEntries, index: LogIndex, term: Term) -> None:
+def _check_uncommitted(state: RaftState, request: AppendEntries, index: LogIndex, term: Term) -> None:
     """Raise Contradiction if the leader's entry at this index conflicts with a committed one (R4)."""
     if index <= state.commit_index:
         raise Contradiction(
@@ -261,7 +261,7 @@ class ReplyOutcome(enum.Enum):
 
 
 def handle_reply(
-    state: State,
+    state: RaftState,
     progress: Progress,
     *,
     prev_log_index: LogIndex,
@@ -343,7 +343,7 @@ def _repaired(log: Log, prev_log_index: LogIndex, reply: AppendEntriesReply) -> 
     return min(LogIndex(agreed + 1), reply.conflict_index)
 
 
-def _check_success(state: State, reply: AppendEntriesReply, last_index: LogIndex) -> None:
+def _check_success(state: RaftState, reply: AppendEntriesReply, last_index: LogIndex) -> None:
     if reply.term != state.current_term or reply.rejection is not Rejection.NONE:
         raise BadReply(f"success with term {reply.term} and rejection {reply.rejection.value!r}: {reply}")
     if reply.match_index != last_index:
@@ -352,7 +352,7 @@ def _check_success(state: State, reply: AppendEntriesReply, last_index: LogIndex
         raise AssertionError(f"index {last_index} was never sent: {state.log}")
 
 
-def _check_mismatch(state: State, reply: AppendEntriesReply, prev_log_index: LogIndex) -> None:
+def _check_mismatch(state: RaftState, reply: AppendEntriesReply, prev_log_index: LogIndex) -> None:
     if reply.term != state.current_term or reply.rejection is not Rejection.LOG_MISMATCH:
         raise BadReply(f"rejection {reply.rejection.value!r} with term {reply.term}: {reply}")
     if not 1 <= reply.conflict_index <= prev_log_index:

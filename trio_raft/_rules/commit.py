@@ -6,12 +6,12 @@ terms are then committed with it, never by counting replicas: Figure 8 shows why
 
 from collections.abc import Mapping
 
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
 
 
-def new_commit_index(state: State, matches: Mapping[ServerId, LogIndex]) -> LogIndex:
+def new_commit_index(state: RaftState, matches: Mapping[ServerId, LogIndex]) -> LogIndex:
     """The leader's commit index, given each voter's match index.  It is never below the present one.
 
     Figure 2, Leaders: "If there exists an N such that N > commitIndex, a majority of matchIndex[i] ≥ N, and

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 import attrs
 
 from trio_raft._rules.log import Log
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._types.entry import Entry, LogIndex, Term
 from trio_raft._types.messages import HelloReply
 
@@ -24,7 +24,7 @@ FINGERPRINTED_BYTES = 256
 """A record begins with its checksum, so its beginning stands for all of it."""
 
 
-def with_committed(state: State, reply: HelloReply) -> HelloReply:
+def with_committed(state: RaftState, reply: HelloReply) -> HelloReply:
     """The reply with a description of the end of this server's committed log."""
     log, index = state.log, state.commit_index
     fingerprints = tuple(map(fingerprint, entries_up_to(log, index)))

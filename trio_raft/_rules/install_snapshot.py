@@ -29,7 +29,7 @@ import attrs
 from trio_raft._errors import Contradiction
 from trio_raft._rules.append_entries import BadReply, BadRequest
 from trio_raft._rules.progress import Progress
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.messages import InstallSnapshot, InstallSnapshotReply, SnapshotStatus
@@ -41,7 +41,7 @@ HIGHEST_INDEX = LogIndex(1 << 62)
 """The end of a snapshot is not above this, so that indexes are left for later entries."""
 
 
-def is_needed(state: State, request: InstallSnapshot) -> bool:
+def is_needed(state: RaftState, request: InstallSnapshot) -> bool:
     """True if the snapshot covers entries that this follower has not committed yet (N2).
 
     If not, the follower replies INSTALLED as soon as those entries are durable (S1), and ignores the data.
@@ -64,7 +64,7 @@ def is_needed(state: State, request: InstallSnapshot) -> bool:
     return index > state.commit_index
 
 
-def _fits_committed(state: State, index: LogIndex, term: Term) -> bool:
+def _fits_committed(state: RaftState, index: LogIndex, term: Term) -> bool:
     """Can a snapshot that ends at (index, term) be of the same log as the committed entries?
 
     Entries are committed for good, and terms never fall from one entry to the next.
@@ -77,7 +77,7 @@ def _fits_committed(state: State, index: LogIndex, term: Term) -> bool:
     return term >= log.term_at(commit_index)
 
 
-def _describe(state: State, index: LogIndex, term: Term) -> str:
+def _describe(state: RaftState, index: LogIndex, term: Term) -> str:
     return (
         f"a snapshot up to index {index} of term {term} contradicts the entries committed up to index "
         f"{state.commit_index}"
@@ -96,7 +96,7 @@ class Installed:
 
 
 def install(
-    state: State, *, last_included_index: LogIndex, last_included_term: Term, configuration: Configuration
+    state: RaftState, *, last_included_index: LogIndex, last_included_term: Term, configuration: Configuration
 ) -> Installed | None:
     """Replace the log in memory by a snapshot; None if the snapshot is not needed any more.
 
@@ -137,7 +137,7 @@ def install(
 
 
 def handle_reply(
-    state: State, progress: Progress, *, last_included_index: LogIndex, total: int, reply: InstallSnapshotReply
+    state: RaftState, progress: Progress, *, last_included_index: LogIndex, total: int, reply: InstallSnapshotReply
 ) -> SnapshotStatus:
     """Update ``match_index`` if the follower has installed the snapshot, and return the reply's status.
 

@@ -24,14 +24,14 @@ from collections.abc import Collection, Container
 import attrs
 
 from trio_raft._errors import ConfigurationChangeInProgress, ConfigurationError, MembershipRefused
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._settings.config import check_address, check_id, same_address, split_address
 from trio_raft._types.configuration import MOST_BYTES, Configuration, encode_configuration
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import Incarnation, ServerId
 
 
-def check_may_change(state: State, *, no_op_index: LogIndex) -> None:
+def check_may_change(state: RaftState, *, no_op_index: LogIndex) -> None:
     """Raise ConfigurationChangeInProgress unless a leader may append a configuration now (M1).
 
     It must have committed an entry of its own term: otherwise two leaders may each commit a change that the other does

@@ -28,7 +28,7 @@ House rule: acknowledged rounds only rise, for each server, so late and repeated
 from typing import NamedTuple
 
 from trio_raft._rules.progress import Progress
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import Term
 from trio_raft._types.messages import Incarnation, ServerId
@@ -94,7 +94,7 @@ class Asker(NamedTuple):
     """What ``term_to_state`` returned after its reads had begun."""
 
 
-def term_to_state(state: State, *, may_vote: bool) -> Term:
+def term_to_state(state: RaftState, *, may_vote: bool) -> Term:
     """The term for a request for a read index; 0, which nobody leads, if the request must confirm nothing.
 
     A server that may not vote may have forgotten a vote in a later term (R6).  A new leader does not know that yet.
@@ -102,7 +102,7 @@ def term_to_state(state: State, *, may_vote: bool) -> Term:
     return state.current_term if may_vote else Term(0)
 
 
-def is_confirmed_by(state: State, asker: Asker, progress: Progress) -> bool:
+def is_confirmed_by(state: RaftState, asker: Asker, progress: Progress) -> bool:
     """Does the request itself prove that no later leader had been elected when the asker's reads began (Q4)?
 
     The leader's configuration decides, as for a round (M2).  The asker's own does not matter.

@@ -28,7 +28,7 @@ records a refusal by log in memory only: after a restart, the candidate asks aga
 
 import attrs
 
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import Term
 from trio_raft._types.messages import RequestVote, RequestVoteReply, ServerId
@@ -36,7 +36,7 @@ from trio_raft._types.messages import RequestVote, RequestVoteReply, ServerId
 # ---------------------------------------------------------------------------------------------- make
 
 
-def make(state: State, *, pre_vote: bool, transfer: bool = False) -> RequestVote:
+def make(state: RaftState, *, pre_vote: bool, transfer: bool = False) -> RequestVote:
     """The request of a candidate: "Send RequestVote RPCs to all other servers" (Figure 2, Candidates).
 
     A vote is for ``current_term``, a pre-vote for the term after it.  ``transfer``: the leader of the term before asked
@@ -76,7 +76,9 @@ class VoteDecision:
     """Was it refused because the voter's log is newer?  Then ``reason`` says so too."""
 
 
-def decide(state: State, request: RequestVote, *, sticky: bool, ready: bool, lost_data: bool = False) -> VoteDecision:
+def decide(
+    state: RaftState, request: RequestVote, *, sticky: bool, ready: bool, lost_data: bool = False
+) -> VoteDecision:
     """Grant or refuse a vote, by the table at the top of this module.
 
     Figure 2: "Reply false if term < currentTerm.  If votedFor is null or candidateId, and candidate's log is at least
@@ -109,7 +111,7 @@ def decide(state: State, request: RequestVote, *, sticky: bool, ready: bool, los
     return VoteDecision(not reason, adopt_term, reason, by_log=bool(reason))
 
 
-def _replaces_leader(state: State, request: RequestVote) -> bool:
+def _replaces_leader(state: RaftState, request: RequestVote) -> bool:
     """Did the leader of this server's term ask the candidate to take over?
 
     Only in exactly the next term: a later one shows that the request is not about this leader (T2).
@@ -117,7 +119,7 @@ def _replaces_leader(state: State, request: RequestVote) -> bool:
     return request.transfer and not request.pre_vote and request.term == state.current_term + 1
 
 
-def _vote_objection(state: State, candidate: ServerId) -> str:
+def _vote_objection(state: RaftState, candidate: ServerId) -> str:
     """Why ``voted_for`` or the role forbids a vote in ``current_term``; empty if neither does."""
     if state.voted_for not in (None, candidate):
         return f"it voted for {state.voted_for} in term {state.current_term}"
@@ -126,7 +128,7 @@ def _vote_objection(state: State, candidate: ServerId) -> str:
     return "" if state.role is Role.FOLLOWER else f"it is a {state.role.value} itself"
 
 
-def _log_objection(state: State, request: RequestVote) -> str:
+def _log_objection(state: RaftState, request: RequestVote) -> str:
     """Why the candidate's log is not "at least as up-to-date" as this server's; empty if it is (paper 5.4.1, E3).
 
     "If the logs have last entries with different terms, then the log with the later term is more up-to-date.  If the
@@ -140,7 +142,7 @@ def _log_objection(state: State, request: RequestVote) -> str:
     return f"its log ends at index {own[1]} of term {own[0]}, the candidate's at {theirs[1]} of term {theirs[0]}"
 
 
-def reply(state: State, request: RequestVote, decision: VoteDecision) -> RequestVoteReply:
+def reply(state: RaftState, request: RequestVote, decision: VoteDecision) -> RequestVoteReply:
     """The reply to a request, after the caller has carried out the decision.
 
     Raises AssertionError if the reply would grant a vote that ``state`` does not record.

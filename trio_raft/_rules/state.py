@@ -84,7 +84,7 @@ _TRANSITIONS: dict[tuple[Role, Role], frozenset[_Step]] = {
 
 
 @attrs.define(eq=False, kw_only=True)
-class State:
+class RaftState:
     """What the rules know about this server.  Read the fields freely; change them through the methods."""
 
     node_id: ServerId

@@ -17,7 +17,7 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.log import Log
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._runtime.environment import Environment, Worker, random_id
 from trio_raft._runtime.event_hub import EventHub
 from trio_raft._server.core.command_check import CommandCheck
@@ -462,7 +462,7 @@ def _recovered_state(
     recovered: Recovered,
     *,
     commit_index: LogIndex,
-) -> State:
+) -> RaftState:
     log = Log.recovered(
         base=recovered.base,
         term_runs=recovered.term_runs,
@@ -470,7 +470,7 @@ def _recovered_state(
         tail=recovered.tail,
         memory_bytes=config.limits.log_memory_bytes,
     )
-    return State(
+    return RaftState(
         node_id=config.node_id,
         log=log,
         configuration=configurations[-1],

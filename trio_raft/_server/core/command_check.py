@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any
 
 from trio_raft._calls.session_table import Sessions
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._types.entry import CommandId, EntryKind, LogIndex, Term, split_session_command
 from trio_raft.abc import StateMachine
 
@@ -32,7 +32,7 @@ class CommandCheck:
         """Commands of sessions that passed the check, by the leader's term, their id and their data, and where they
         were appended.  In the order of the log, from the first that was not applied at the last call."""
 
-    def run(self, data: bytes, kind: EntryKind, state: State, sessions: Sessions) -> None:
+    def run(self, data: bytes, kind: EntryKind, state: RaftState, sessions: Sessions) -> None:
         """This command is about to be appended.  Raises whatever the machine's ``check`` raises."""
         if kind is EntryKind.COMMAND:
             self._check(self._decode(data))
@@ -48,7 +48,7 @@ class CommandCheck:
             self._in_log[key] = LogIndex(state.log.last_index + 1)
 
 
-def _may_be_new(command_id: CommandId, state: State, sessions: Sessions) -> bool:
+def _may_be_new(command_id: CommandId, state: RaftState, sessions: Sessions) -> bool:
     # A follower may have applied the opening of the session before this leader has.
     is_opening = command_id.session_term == state.current_term and command_id.session_index > state.last_applied
     return is_opening or sessions.is_new(command_id)

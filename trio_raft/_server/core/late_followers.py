@@ -11,7 +11,7 @@ House rule: this only chooses when a request leaves.  What commits is decided as
 
 import math
 
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
@@ -29,7 +29,7 @@ QUIET_ENTRIES = 10_000
 class LateFollowers:
     """Of one server."""
 
-    def __init__(self, node_id: ServerId, state: State) -> None:
+    def __init__(self, node_id: ServerId, state: RaftState) -> None:
         self._node_id = node_id
         self._state = state
         self._index = LogIndex(0)

@@ -17,7 +17,7 @@ import attrs
 
 from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.method_results import QUICK_RESULT_BYTES
-from trio_raft._calls.published import GAP, Batch, Cursor, Position, Published
+from trio_raft._calls.published import GAP, Cursor, MessageBatch, Position, Published
 from trio_raft._errors import NotYet
 from trio_raft._server.core.outbox import ALL_TOPICS, COMMAND, EXPIRY_BEFORE, Outbox, end_of
 from trio_raft._types.lineage import origin_of
@@ -167,7 +167,7 @@ class MessageBuffer:
                 return True
         return False
 
-    def read(self, topics: Sequence[str], after: Cursor) -> Batch:
+    def read(self, topics: Sequence[str], after: Cursor) -> MessageBatch:
         """The next messages of these topics, up to a gap.  There may be none."""
         position = after.position
         if after.source != self._source or position < self._unknown_until:
@@ -186,7 +186,7 @@ class MessageBuffer:
             return GAP
         has_all = len(messages) == len(found) < BATCH_MESSAGES
         end = max(position, end_of(self._server.state.last_applied)) if has_all else messages[-1].position
-        return Batch(messages, Cursor(after.source, end))
+        return MessageBatch(messages, Cursor(after.source, end))
 
 
 def _size_of(published: Published) -> int:

@@ -21,7 +21,7 @@ from trio_raft._calls.command_encoder import QUICK_BYTES
 from trio_raft._calls.session_table import Sessions
 from trio_raft._calls.tickets import ADMITTED_AT_ONCE, Ticket, WaitingCommand
 from trio_raft._errors import NotLeader, SessionExpired, twin_of
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Environment
 from trio_raft._runtime.stalls import Stalls
@@ -46,7 +46,7 @@ class ProposalsOwner(Protocol):
 
     config: Config
     environment: Environment
-    state: State
+    state: RaftState
     journal: Journal
     leadership: Leadership | None
     links: LeaderLinks

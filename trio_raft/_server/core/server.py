@@ -35,7 +35,7 @@ from trio_raft._log_text import log_text
 from trio_raft._rules import append_entries, commit, divergence, membership, reads, request_vote
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.progress import NEVER
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Environment
 from trio_raft._runtime.event_hub import EventHub
@@ -137,7 +137,7 @@ class Server:
     def __init__(
         self,
         config: Config,
-        state: State,
+        state: RaftState,
         bootstrap: Bootstrap,
         *,
         environment: Environment,

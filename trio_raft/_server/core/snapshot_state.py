@@ -32,7 +32,7 @@ import trio
 
 from trio_raft._errors import RaftError, RaftInternalError
 from trio_raft._rules import install_snapshot
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._rules.tail import FREED_AT_ONCE
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Worker
@@ -102,7 +102,7 @@ class ServerSnapshots:
 
     io: SnapshotIO
     settings: Snapshots
-    _state: State
+    _state: RaftState
     newest: StoredSnapshot | None
     """The newest durable snapshot that is recorded here."""
     restore_index: LogIndex

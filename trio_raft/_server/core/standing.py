@@ -20,7 +20,7 @@ import trio
 
 from trio_raft._errors import IncarnationRefused
 from trio_raft._rules.bootstrap import Bootstrap
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.event_hub import EventHub
 from trio_raft._server.core.change_lot import ChangeLot
@@ -38,7 +38,7 @@ class StandingOwner(Protocol):
     node_id: ServerId
     config: Config
     directory: str
-    state: State
+    state: RaftState
     journal: Journal
     events: EventHub
     committed_configuration: Configuration

@@ -11,7 +11,7 @@ import attrs
 
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Asking, CallCodecs
-from trio_raft._calls.published import GAP, Batch, Cursor, checked_topics
+from trio_raft._calls.published import GAP, Cursor, MessageBatch, checked_topics
 from trio_raft._calls.subscriber_calls import MessagesReply, MessagesRequest, subscriber_codecs
 from trio_raft._errors import NotYet
 from trio_raft._server.core.server import Server
@@ -48,7 +48,7 @@ class NodeSource:
     def _subscribers_query(self, machine: object) -> tuple[Cursor, Any]:
         return self._server.messages.cursor_of(machine), self._ask(machine)
 
-    async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> Batch:
+    async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> MessageBatch:
         server = self._server
         server.check_open()
         is_due = not server.trust.may.serve or server.messages.has_news(topics, after)
@@ -90,6 +90,6 @@ class MessageQueries(Queries):
         is_fenced = isinstance(outcome, Exception) and not self._server.trust.may.serve
         return super()._reply(query, self._reply_with(query, GAP) if is_fenced else outcome)
 
-    def _reply_with(self, query: ClientQuery, batch: Batch) -> Reply:
+    def _reply_with(self, query: ClientQuery, batch: MessageBatch) -> Reply:
         reply = MessagesReply([(each.topic, each.data) for each in batch.messages], batch.cursor)
         return query.number, DONE, *NOWHERE, self._answers.encode(reply)

@@ -43,7 +43,7 @@ from trio_raft.store._machine.listing import MOST_SCANNED, holder_rows, job_stat
 from trio_raft.store._machine.numbered_leases import NumberedLease, owner_id
 from trio_raft.store._machine.raw_answers import answer_raw
 from trio_raft.store._machine.shares import shares, usage_by_namespace
-from trio_raft.store._machine.state import Refusal, State, unpacked
+from trio_raft.store._machine.state import Refusal, StoreState, unpacked
 from trio_raft.store._machine.transactions import Plan
 from trio_raft.store._machine.workers import Work
 
@@ -90,7 +90,7 @@ class PlainStore(StateMachine[Command, Result]):
     """Of the class: the latest format.  Of an instance: the format that its store has."""
 
     def __init__(self) -> None:
-        self._state = State(self.notify)
+        self._state = StoreState(self.notify)
         self._note_format()
 
     def _note_format(self) -> None:
@@ -719,7 +719,7 @@ class PlainStore(StateMachine[Command, Result]):
         return self._state.snapshot()
 
     def restore(self, state: SavedState) -> None:
-        self._state = State(self.notify)
+        self._state = StoreState(self.notify)
         self._state.restore(state.version, unpacked(state))
         self._note_format()
 

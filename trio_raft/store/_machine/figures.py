@@ -12,7 +12,7 @@ from trio_raft.store._machine.keys import size_of
 from trio_raft.store._machine.leases import MOST_LEASES
 from trio_raft.store._machine.numbered_leases import MOST_NUMBERED
 from trio_raft.store._machine.schedules import MOST_SCHEDULES
-from trio_raft.store._machine.state import State
+from trio_raft.store._machine.state import StoreState
 from trio_raft.store._machine.tally import Tally
 
 _SMALLEST_KEY = size_of("k", b"\0")
@@ -41,7 +41,7 @@ _FIND_SCHEDULE = (
 )
 
 
-def figures_of(state: State, time: float) -> Iterator[Figure]:
+def figures_of(state: StoreState, time: float) -> Iterator[Figure]:
     leases = state.leases
     jobs = state.jobs
     schedules = state.schedules
@@ -83,7 +83,7 @@ def _shares(tally: Tally) -> tuple[tuple[str, float], ...]:
     return tuple((namespace, amount) for namespace, amount in tally.largest_known(MOST_SHARES))
 
 
-def _is_full(state: State, time: float) -> bool:
+def _is_full(state: StoreState, time: float) -> bool:
     """The size hardly ever reaches the quota.  So a store is full while the write that it last refused does not fit.
 
     With much room left, that write was too large, and says little about the others.

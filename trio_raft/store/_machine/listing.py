@@ -21,7 +21,7 @@ from trio_raft.store._format.namespaces import is_queue
 from trio_raft.store._machine.jobs import JobState
 from trio_raft.store._machine.keys import size_of
 from trio_raft.store._machine.leases import LOCK
-from trio_raft.store._machine.state import State
+from trio_raft.store._machine.state import StoreState
 
 MOST_SCANNED = 10 * MOST_ITEMS
 """Keys for one step.  Hidden ones take time, too."""
@@ -30,7 +30,7 @@ _Rows = Iterator[tuple[str, Answer]]
 """For each item, the ``start`` of a page that begins with it, and its parts.  A hidden key has none."""
 
 
-def page(state: State, question: v1.StoreListV1 | v2.StoreJobsV2) -> Answer:
+def page(state: StoreState, question: v1.StoreListV1 | v2.StoreJobsV2) -> Answer:
     all_parts: Answer = []
     following = ""
     count = 0
@@ -51,7 +51,7 @@ def under(prefix: str, names: Iterable[str]) -> Iterator[str]:
     return takewhile(lambda name: name.startswith(prefix), names)
 
 
-def _rows(state: State, question: v1.StoreListV1 | v2.StoreJobsV2) -> _Rows:
+def _rows(state: StoreState, question: v1.StoreListV1 | v2.StoreJobsV2) -> _Rows:
     if isinstance(question, v2.StoreJobsV2):
         return _jobs(state, question)
     prefix = question.prefix
@@ -69,7 +69,7 @@ def _rows(state: State, question: v1.StoreListV1 | v2.StoreJobsV2) -> _Rows:
             return _keys(state, prefix, start)
 
 
-def _keys(state: State, prefix: str, start: str) -> _Rows:
+def _keys(state: StoreState, prefix: str, start: str) -> _Rows:
     for key in under(prefix, state.keys.from_on(start)):
         if record := state.keys.get_plain(key):
             yield key, [key, record]
@@ -77,7 +77,7 @@ def _keys(state: State, prefix: str, start: str) -> _Rows:
             yield key, []
 
 
-def _sizes(state: State, prefix: str, start: str) -> _Rows:
+def _sizes(state: StoreState, prefix: str, start: str) -> _Rows:
     keys = state.keys
     for key in under(prefix, keys.from_on(start)):
         record = keys.get(key)
@@ -88,13 +88,13 @@ def _sizes(state: State, prefix: str, start: str) -> _Rows:
             yield key, [key, record[: STAMP.size], value_bytes]
 
 
-def _queues(state: State, prefix: str, start: str) -> _Rows:
+def _queues(state: StoreState, prefix: str, start: str) -> _Rows:
     for name in under(prefix, state.jobs.queues(start)):
         row = results.QueueRow(name, waiting=state.jobs.count(name), taken=state.jobs.count(name, taken=True))
         yield name, results.pack_queue(row)
 
 
-def _locks(state: State, prefix: str, start: str) -> _Rows:
+def _locks(state: StoreState, prefix: str, start: str) -> _Rows:
     lines = state.leases.lines  # At most ``MOST_LEASES`` beyond ``MOST_LINES``.
     names = sorted([name for kind, name in lines if kind == LOCK and name >= start])
     for name in under(prefix, names):
@@ -103,11 +103,11 @@ def _locks(state: State, prefix: str, start: str) -> _Rows:
         yield name, results.pack_lock(results.LockRow(name, first_holder.limit, waiting, holder_rows(state, name)))
 
 
-def holder_rows(state: State, lock: str) -> list[results.HolderRow]:
+def holder_rows(state: StoreState, lock: str) -> list[results.HolderRow]:
     return [results.HolderRow(each.token, each.value) for each in state.leases.holders(lock)]
 
 
-def _schedules(state: State, prefix: str, start: str) -> _Rows:
+def _schedules(state: StoreState, prefix: str, start: str) -> _Rows:
     schedules = state.schedules  # At most ``MOST_SCHEDULES``.
     names = sorted([name for name in schedules.by_name if name >= start])
     for name in under(prefix, names):
@@ -145,7 +145,7 @@ def place_of_job(start: str) -> JobPlace:
     raise InvalidArgument("start must be the attribute next of an earlier page of jobs")
 
 
-def _jobs(state: State, question: v2.StoreJobsV2) -> _Rows:
+def _jobs(state: StoreState, question: v2.StoreJobsV2) -> _Rows:
     first = place_of_job(question.start)
     for job in state.jobs.from_on(question.queue, first.due, first.id):
         is_taken = job.id in state.jobs.takers
@@ -153,7 +153,7 @@ def _jobs(state: State, question: v2.StoreJobsV2) -> _Rows:
         yield start_at(job), results.pack_job(row)
 
 
-def job_status(state: State, question: v3.StoreJobV3) -> Answer:
+def job_status(state: StoreState, question: v3.StoreJobV3) -> Answer:
     job = state.jobs.get(question.job)
     if job is None or not is_queue(question.prefix, job.queue):
         return []

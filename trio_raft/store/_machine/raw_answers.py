@@ -14,7 +14,7 @@ from trio_raft.store._format.operations import may_write, operation_in
 from trio_raft.store._format.records import number_of
 from trio_raft.store._machine.history import CHANGE_BYTES, KeyChange
 from trio_raft.store._machine.listing import MOST_SCANNED
-from trio_raft.store._machine.state import State
+from trio_raft.store._machine.state import StoreState
 from trio_raft.store._machine.transactions import READ_BYTES, Plan
 
 _FIRST_CHANGE = 2
@@ -28,7 +28,7 @@ class _TooMuch(Exception):
     """Ends a search of the history."""
 
 
-def answer_raw(state: State, question: v2.RawQuery, wait_for: Callable[[str], Exception]) -> Answer:
+def answer_raw(state: StoreState, question: v2.RawQuery, wait_for: Callable[[str], Exception]) -> Answer:
     """``wait_for`` makes the NotYet that waits for the keys with a prefix."""
     match question:
         case v2.StoreReadV2():
@@ -43,7 +43,7 @@ def answer_raw(state: State, question: v2.RawQuery, wait_for: Callable[[str], Ex
             assert_never(question)
 
 
-def _read(state: State, operations: list[bytes]) -> Answer:
+def _read(state: StoreState, operations: list[bytes]) -> Answer:
     answer: Answer = []
     work = 0.0
     for packed in operations:
@@ -63,7 +63,7 @@ def _read(state: State, operations: list[bytes]) -> Answer:
     return answer
 
 
-def _changes(state: State, question: v2.StoreChangesV2, wait_for: Callable[[str], Exception]) -> Answer:
+def _changes(state: StoreState, question: v2.StoreChangesV2, wait_for: Callable[[str], Exception]) -> Answer:
     if state.format == 1:
         raise InvalidArgument("the store has format 1, which keeps no versions. Write to it once, and try again")
     history = state.history
@@ -95,7 +95,7 @@ def _head(*, present: int, next_since: int, is_gone: bool = False) -> Answer:
     return [present, next_since, int(is_gone)]
 
 
-def _view_for(state: State, question: v2.StoreChangesV2) -> Callable[[KeyChange], KeyChange]:
+def _view_for(state: StoreState, question: v2.StoreChangesV2) -> Callable[[KeyChange], KeyChange]:
     """What is sent of each change.  The function raises _TooMuch once they exceed ``at_most``."""
     room = math.inf if question.at_most is None else question.at_most
 
@@ -129,7 +129,7 @@ def _common_prefix(start: str, end: str) -> str:
     return start[:length]
 
 
-def _time_to_live(state: State, question: v2.StoreTimeToLiveV2) -> Answer:
+def _time_to_live(state: StoreState, question: v2.StoreTimeToLiveV2) -> Answer:
     lease = state.numbered.get(question.lease)
     keys: list[str] = []
     if question.keys:

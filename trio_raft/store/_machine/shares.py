@@ -1,7 +1,7 @@
 """What fills the store: its size by prefix and by queue, and the part of each limit that each namespace uses.
 
 House rules: a page reads a bounded number of keys or jobs, and copies no value.  The pages of an unchanged store add up
-to ``State.size``, so hidden keys count, too.
+to ``StoreState.size``, so hidden keys count, too.
 """
 
 import re
@@ -16,7 +16,7 @@ from trio_raft.store._format.namespaces import namespace_of
 from trio_raft.store._format.results import NamespaceRow, pack_namespaces
 from trio_raft.store._machine.jobs import JobState, size_of_job
 from trio_raft.store._machine.listing import MOST_SCANNED, place_of_job, start_at, under
-from trio_raft.store._machine.state import State
+from trio_raft.store._machine.state import StoreState
 
 _SEPARATOR = re.compile(f"[{v3.SEPARATORS}]")
 
@@ -32,7 +32,7 @@ class _Item(NamedTuple):
     job: JobState | None
 
 
-def usage_by_namespace(state: State, question: v4.StoreUsageV4) -> Answer:
+def usage_by_namespace(state: StoreState, question: v4.StoreUsageV4) -> Answer:
     if question.prefix:
         namespace = namespace_of(question.prefix)
         row = _row_of(state, namespace)
@@ -42,11 +42,11 @@ def usage_by_namespace(state: State, question: v4.StoreUsageV4) -> Answer:
     return pack_namespaces([_row_of(state, namespace) for namespace in sorted(largest)])
 
 
-def _row_of(state: State, namespace: str) -> NamespaceRow:
+def _row_of(state: StoreState, namespace: str) -> NamespaceRow:
     return NamespaceRow(namespace, *(tally.used(namespace) for tally in state.tallies))
 
 
-def shares(state: State, question: v3.StoreSharesV3) -> Answer:
+def shares(state: StoreState, question: v3.StoreSharesV3) -> Answer:
     items = _jobs(state, question) if question.of_jobs else _keys(state, question)
     counts = Counter[str]()
     sizes = Counter[str]()
@@ -65,7 +65,7 @@ def shares(state: State, question: v3.StoreSharesV3) -> Answer:
     return answer
 
 
-def _keys(state: State, question: v3.StoreSharesV3) -> Iterator[_Item]:
+def _keys(state: StoreState, question: v3.StoreSharesV3) -> Iterator[_Item]:
     keys = state.keys
     prefix = question.prefix
     overhead = state.overhead(owned_keys=1, jobs=0)
@@ -78,7 +78,7 @@ def _keys(state: State, question: v3.StoreSharesV3) -> Iterator[_Item]:
         yield _Item(row, size, key, None)
 
 
-def _jobs(state: State, question: v3.StoreSharesV3) -> Iterator[_Item]:
+def _jobs(state: StoreState, question: v3.StoreSharesV3) -> Iterator[_Item]:
     in_first_queue = place_of_job(question.job)
     overhead = state.overhead(owned_keys=0, jobs=1)
     for queue in under(question.prefix, state.jobs.queues(max(question.prefix, question.start))):

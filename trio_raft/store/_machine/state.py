@@ -78,7 +78,7 @@ class Refusal(NamedTuple):
     """Log time."""
 
 
-class State:
+class StoreState:
     """See the top of this module."""
 
     def __init__(self, notify: Callable[[Hashable], None]) -> None:

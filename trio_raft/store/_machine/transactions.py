@@ -16,7 +16,7 @@ from trio_raft.store._format.operations import Compare, Erase, Operation, Read, 
 from trio_raft.store._format.records import TAIL, as_bytes, is_structured, number_of, packed_bytes
 from trio_raft.store._machine.keys import Staged
 from trio_raft.store._machine.listing import MOST_SCANNED
-from trio_raft.store._machine.state import State
+from trio_raft.store._machine.state import StoreState
 
 READ_BYTES = 4 << 20
 """Of the keys and values that one operation returns or compares."""
@@ -41,7 +41,7 @@ _LARGEST_LIMIT = 1 << 32
 class Plan:
     """Raises InvalidArgument, LeaseLost and Conflict.  Changes nothing."""
 
-    def __init__(self, state: State, operation: Operation) -> None:
+    def __init__(self, state: StoreState, operation: Operation) -> None:
         self._state = state
         self._keys = state.keys
         self._scanned = 0

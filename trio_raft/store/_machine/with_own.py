@@ -17,7 +17,7 @@ from trio_raft._guest import Guest, HasGuest, StateInParts, with_log_text
 from trio_raft.store._format.commands_v1 import Result
 from trio_raft.store._format.own import LocalQuery, OwnMachineCommand, OwnMachineQuery
 from trio_raft.store._machine.apply import PlainStore
-from trio_raft.store._machine.state import CHUNK_BYTES, OWN, State, unpacked
+from trio_raft.store._machine.state import CHUNK_BYTES, OWN, StoreState, unpacked
 
 _STORE = object()
 """Sets the store's topics apart.  Those of the own machine stay as they are, for the functions of ``Node.read``."""
@@ -151,7 +151,7 @@ class StoreWithOwn(PlainStore, HasGuest):
 
     def restore(self, state: SavedState) -> None:
         _check_version("the store", state.version, PlainStore.state_version, "trio_raft")
-        self._state = State(self.notify)
+        self._state = StoreState(self.notify)
         self._has_begun = False
         for is_own, chunks in groupby(unpacked(state), key=_is_own):
             if is_own:

@@ -24,7 +24,7 @@ from trio_raft.store._format.results import Offer, WorkResult
 from trio_raft.store._machine.attempts import corrected, corrected_in_format_4, is_spent, without_delivery
 from trio_raft.store._machine.jobs import JobState
 from trio_raft.store._machine.leases import TAKE, LeaseState
-from trio_raft.store._machine.state import State
+from trio_raft.store._machine.state import StoreState
 
 DELIVERED_BYTES = 48 << 10
 """Of the jobs in a result that has more than one.  It then fits into a frame of 64 KiB."""
@@ -36,7 +36,7 @@ _OFFER_BYTES = 50
 class Work:
     """One command.  Only the constructor raises, InvalidArgument."""
 
-    def __init__(self, state: State, command: v3.StoreWorkV3) -> None:
+    def __init__(self, state: StoreState, command: v3.StoreWorkV3) -> None:
         own = state.leases.by_id.get(command.worker)
         if own is not None and (own.worker != command.worker or own.name != command.queue):
             raise InvalidArgument("another lease has the id of this worker")

@@ -1,6 +1,6 @@
 """Mistakes about who may connect, and what is believed."""
 
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._transport.handshake import Handshake
 from trio_raft.testing._mutants.mutant import replaces
 
@@ -15,6 +15,6 @@ def accept_any_certificate(*_: object, **__: object) -> None:
     """a server does not compare a peer's certificate with the member that the peer claims to be"""
 
 
-@replaces("absurd-terms-stored", "A5", State, "check_later_term")
+@replaces("absurd-terms-stored", "A5", RaftState, "check_later_term")
 def accept_any_term(*_: object, **__: object) -> None:
     """a server enters any later term that a message names"""

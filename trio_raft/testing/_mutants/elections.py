@@ -8,7 +8,7 @@ import attrs
 
 from trio_raft._rules import request_vote
 from trio_raft._rules.request_vote import Tally
-from trio_raft._rules.state import Role, State
+from trio_raft._rules.state import RaftState, Role
 from trio_raft._server import leader, services
 from trio_raft._server.core.election_timer import ElectionTimer
 from trio_raft._server.core.leadership import Leadership
@@ -40,13 +40,13 @@ def forget_vote(original: Any, self: FileLogStore, *arguments: Any, **options: A
 @wraps(
     "vote-cleared",
     "E2",
-    State,
+    RaftState,
     "enter",
     also_caught_by={
         "One vote in each term, and the term never decreases": "the server votes a second time in the term",
     },
 )
-def clear_vote(original: Any, self: State, term: Term, role: Role) -> None:
+def clear_vote(original: Any, self: RaftState, term: Term, role: Role) -> None:
     """a server that becomes a follower clears its vote, although the term is the same"""
     original(self, term, role)
     if role is Role.FOLLOWER:
@@ -121,30 +121,32 @@ def pre_vote_restarts_timer(original: Any, self: Server, request: RequestVote, p
 
 
 @replaces("freshness-by-length", "E3", request_vote, "_log_objection")
-def compare_indexes_only(state: State, request: RequestVote) -> str:
+def compare_indexes_only(state: RaftState, request: RequestVote) -> str:
     """a voter compares only the lengths of the logs, not the last terms"""
     return "" if request.last_log_index >= state.log.last_index else "its log is shorter"
 
 
 @replaces("freshness-ignored", "E3", request_vote, "_log_objection")
-def ignore_log(_state: State, _request: RequestVote) -> str:
+def ignore_log(_state: RaftState, _request: RequestVote) -> str:
     """a voter does not compare the logs at all"""
     return ""
 
 
-@replaces("silent-learner", "E7", State, "record_refusal")
-def forget_refusal(_self: State) -> None:
+@replaces("silent-learner", "E7", RaftState, "record_refusal")
+def forget_refusal(_self: RaftState) -> None:
     """a learner never campaigns, although it refuses every candidate because of its newer log"""
 
 
-@replaces("eager-learner", "E7", State, "may_campaign")
-def campaign_as_any_member(self: State) -> bool:
+@replaces("eager-learner", "E7", RaftState, "may_campaign")
+def campaign_as_any_member(self: RaftState) -> bool:
     """a learner campaigns although it has refused no candidate"""
     return self.may_be_voter or self.is_member
 
 
 @wraps("sticky-adopts-term", "E8", request_vote, "decide")
-def adopt_term_though_sticky(original: Any, state: State, request: RequestVote, *, sticky: bool, **others: bool) -> Any:
+def adopt_term_though_sticky(
+    original: Any, state: RaftState, request: RequestVote, *, sticky: bool, **others: bool
+) -> Any:
     """a vote request that is refused because of stickiness still raises the term"""
     decision = original(state, request, sticky=sticky, **others)
     if sticky and not request.pre_vote and request.term > state.current_term:
@@ -171,7 +173,7 @@ async def give_up_leader_without_answer(original: Any, self: FailureDetector, le
 
 @wraps("pre-vote-ignores-stickiness", "E8", request_vote, "decide")
 def ignore_stickiness_for_pre_votes(
-    original: Any, state: State, request: RequestVote, *, sticky: bool, **others: bool
+    original: Any, state: RaftState, request: RequestVote, *, sticky: bool, **others: bool
 ) -> Any:
     """a server grants pre-votes although it hears a leader"""
     return original(state, request, sticky=sticky and not request.pre_vote, **others)

@@ -1,7 +1,7 @@
 """Mistakes about state machines with ``check``, ``expire`` or their own storage."""
 
 from trio_raft._calls.session_table import NO_RESULT, Sessions
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._server.core import command_check
 from trio_raft._server.core.proposals import Proposals
 from trio_raft._server.machine.expiry import Expiry
@@ -22,7 +22,7 @@ DIVERGES: dict[str, str] = dict.fromkeys(
     "_may_be_new",
     also_caught_by={node_fails_with("StateMachineError"): "apply gets a command that it cannot handle"},
 )
-def ask_only_the_table(command_id: CommandId, _state: State, sessions: Sessions) -> bool:
+def ask_only_the_table(command_id: CommandId, _state: RaftState, sessions: Sessions) -> bool:
     """a command is not checked if the leader has not applied the opening of its session"""
     return sessions.is_new(command_id)
 

@@ -7,7 +7,7 @@ from typing import Any
 import attrs
 
 from trio_raft._rules import commit, membership, request_vote
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
@@ -47,7 +47,7 @@ def change_before_own_commit() -> list[Patch]:
     The error in the dissertation's single-server changes that was found in 2015.
     """
 
-    def check_may_change(original: Any, state: State, *, no_op_index: LogIndex) -> None:  # noqa: ARG001
+    def check_may_change(original: Any, state: RaftState, *, no_op_index: LogIndex) -> None:  # noqa: ARG001
         original(state, no_op_index=LogIndex(0))
 
     async def append_change(server: Server, leadership: Leadership, plan: change_guard.Plan) -> LogIndex:
@@ -62,7 +62,7 @@ def change_before_own_commit() -> list[Patch]:
 
 
 @contextmanager
-def _in_force(state: State, configuration: Configuration) -> Iterator[None]:
+def _in_force(state: RaftState, configuration: Configuration) -> Iterator[None]:
     newest, state.configuration = state.configuration, configuration
     try:
         yield
@@ -71,19 +71,19 @@ def _in_force(state: State, configuration: Configuration) -> Iterator[None]:
 
 
 @wraps("configuration-counts-once-committed", "M2", commit, "new_commit_index")
-def count_in_committed_configuration(original: Any, state: State, matches: Mapping[ServerId, LogIndex]) -> Any:
+def count_in_committed_configuration(original: Any, state: RaftState, matches: Mapping[ServerId, LogIndex]) -> Any:
     """a leader commits by the last committed configuration, not by the last one in its log"""
     with _in_force(state, state.configuration_at(state.commit_index)):
         return original(state, matches)
 
 
-@replaces("configuration-survives-truncation", "M3", State, "truncate_configurations")
-def keep_truncated(_state: State, _index: LogIndex) -> None:
+@replaces("configuration-survives-truncation", "M3", RaftState, "truncate_configurations")
+def keep_truncated(_state: RaftState, _index: LogIndex) -> None:
     """a configuration stays in force although its entry was removed from the log"""
 
 
 @wraps("leaving-leader-counts-itself", "M4", commit, "new_commit_index")
-def count_the_leaving_leader(original: Any, state: State, matches: Mapping[ServerId, LogIndex]) -> Any:
+def count_the_leaving_leader(original: Any, state: RaftState, matches: Mapping[ServerId, LogIndex]) -> Any:
     """a leader that removes itself counts its own disk for the commit"""
     counted, leader = state.configuration, state.node_id
     if not counted.is_voter(leader):
@@ -118,7 +118,7 @@ def always_caught_up(_follower: Follower, _last_index: LogIndex, _now: float, *,
 def let_wiped_members_vote() -> list[Patch]:
     """a member that lost its disk votes before it is readmitted, and its vote counts for the old one"""
 
-    def decide(original: Any, state: State, request: RequestVote, **facts: bool) -> Any:
+    def decide(original: Any, state: RaftState, request: RequestVote, **facts: bool) -> Any:
         """A server with an empty disk answers votes, and the candidate takes any data directory for the right one."""
         return original(state, request, **facts | {"ready": True})
 

@@ -9,7 +9,7 @@ from trio_raft._rules import reads
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.progress import Progress
 from trio_raft._rules.reads import Asker, ReadRounds
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._server.reads import read_index as linearizable_reads
@@ -46,13 +46,13 @@ def keep_acknowledged_rounds(original: Any, self: Server, term: Term) -> None:
     vars(self)["_earlier_reads"] = rounds
 
 
-def with_voters(state: State, *voters: ServerId) -> State:
+def with_voters(state: RaftState, *voters: ServerId) -> RaftState:
     """A copy in whose configuration only these vote."""
     return attrs.evolve(state, configuration=Configuration(tuple(sorted(voters))))
 
 
 @wraps("learner-confirms-own-read", "Q4", reads, "is_confirmed_by")
-def count_learner(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
+def count_learner(original: Any, state: RaftState, asker: Asker, progress: Progress) -> bool:
     """among three voters, the request of any member confirms its read, also that of a learner"""
     if asker.id in state.configuration.learners and len(state.configuration.voters) == 3:
         state = with_voters(state, state.node_id, asker.id)
@@ -60,7 +60,7 @@ def count_learner(original: Any, state: State, asker: Asker, progress: Progress)
 
 
 @wraps("two-of-five-confirm-read", "Q4", reads, "is_confirmed_by")
-def count_any_voter(original: Any, state: State, asker: Asker, progress: Progress) -> bool:
+def count_any_voter(original: Any, state: RaftState, asker: Asker, progress: Progress) -> bool:
     """the request of a voter confirms its read, however many voters there are"""
     if state.configuration.is_voter(asker.id):
         state = with_voters(state, state.node_id, asker.id)

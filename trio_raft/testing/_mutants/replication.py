@@ -10,7 +10,7 @@ from trio_raft._rules import append_entries, commit
 from trio_raft._rules.append_entries import Answer, ReplyOutcome
 from trio_raft._rules.log import Log
 from trio_raft._rules.progress import Progress
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._server import startup
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
@@ -50,7 +50,7 @@ def reuse_the_index(original: Any, self: Server, leadership: Leadership, kind: E
 
 
 @replaces("commits-old-terms", "R2", commit, "new_commit_index")
-def commit_old_terms(state: State, matches: Mapping[ServerId, LogIndex]) -> LogIndex:
+def commit_old_terms(state: RaftState, matches: Mapping[ServerId, LogIndex]) -> LogIndex:
     """a leader commits entries of earlier terms by counting replicas (Figure 8 of the paper)"""
     return max(state.commit_index, state.configuration.quorum_value(matches) or LogIndex(0))
 
@@ -97,7 +97,7 @@ def truncate_on_overlap(_log: Log, request: AppendEntries) -> Any:
 
 @wraps("match-from-rejection", "R6", append_entries, "handle_reply")
 def match_from_rejection(
-    original: Any, state: State, progress: Progress, *, prev_log_index: LogIndex, last_index: LogIndex, reply: Any
+    original: Any, state: RaftState, progress: Progress, *, prev_log_index: LogIndex, last_index: LogIndex, reply: Any
 ) -> Any:
     """a leader raises the match index after a rejection"""
     outcome = original(state, progress, prev_log_index=prev_log_index, last_index=last_index, reply=reply)
@@ -117,7 +117,7 @@ def match_from_rejection(
 def acknowledge_whole_log() -> list[Patch]:
     """a follower acknowledges its whole log instead of the verified part"""
 
-    def answer(original: Any, state: State, request: AppendEntries) -> Answer:
+    def answer(original: Any, state: RaftState, request: AppendEntries) -> Answer:
         """The follower acknowledges its whole log, and the leader accepts that."""
         answered: Answer = original(state, request)
         if not answered.reply.success:
@@ -125,7 +125,13 @@ def acknowledge_whole_log() -> list[Patch]:
         return attrs.evolve(answered, reply=attrs.evolve(answered.reply, match_index=state.log.last_index))
 
     def digest(
-        original: Any, state: State, progress: Progress, *, prev_log_index: LogIndex, last_index: LogIndex, reply: Any
+        original: Any,
+        state: RaftState,
+        progress: Progress,
+        *,
+        prev_log_index: LogIndex,
+        last_index: LogIndex,
+        reply: Any,
     ) -> Any:
         if reply.success and reply.match_index <= state.log.last_index:
             progress.advance(reply.match_index)
@@ -142,7 +148,7 @@ def acknowledge_after_lost_data(_self: Standing, reply: AppendEntriesReply) -> A
 
 
 @wraps("commit-beyond-verified", "R3", append_entries, "answer")
-def commit_beyond_verified(original: Any, state: State, request: AppendEntries) -> Answer:
+def commit_beyond_verified(original: Any, state: RaftState, request: AppendEntries) -> Answer:
     """a follower commits up to the leader's commit index, beyond the verified entries"""
     answered: Answer = original(state, request)
     beyond = min(request.leader_commit, state.log.last_index)

@@ -9,7 +9,7 @@ from trio_raft._errors import RaftError, SnapshotCorrupt
 from trio_raft._rules import install_snapshot
 from trio_raft._rules.install_snapshot import Installed
 from trio_raft._rules.log import Log
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_state import ServerSnapshots
 from trio_raft._server.machine.apply import Applier
@@ -108,7 +108,7 @@ def oldest_first(names: list[str]) -> list[LogPosition]:
 @wraps("conflicting-log-kept", "N1", install_snapshot, "install")
 def keep_a_conflicting_log(
     original: Any,
-    state: State,
+    state: RaftState,
     *,
     last_included_index: LogIndex,
     last_included_term: Term,
@@ -133,13 +133,13 @@ def install_again() -> list[Patch]:
     It skips the check at the offer, at the last byte, and at the install.
     """
 
-    def is_needed(original: Any, state: State, request: InstallSnapshot) -> bool:
+    def is_needed(original: Any, state: RaftState, request: InstallSnapshot) -> bool:
         original(state, request)
         return True
 
     def install(
         original: Any,
-        state: State,
+        state: RaftState,
         *,
         last_included_index: LogIndex,
         last_included_term: Term,

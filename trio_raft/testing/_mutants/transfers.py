@@ -3,7 +3,7 @@
 from typing import Any
 
 from trio_raft._rules import request_vote
-from trio_raft._rules.state import State
+from trio_raft._rules.state import RaftState
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._server.elections import transfer
@@ -18,7 +18,7 @@ def obey_any_order(server: Server, _order: TimeoutNow) -> str:
 
 
 @wraps("successor-needs-no-log", "E3", request_vote, "_log_objection")
-def ignore_log_of_successor(original: Any, state: State, request: RequestVote) -> str:
+def ignore_log_of_successor(original: Any, state: RaftState, request: RequestVote) -> str:
     """a voter does not compare the logs if the leader has asked the candidate to take over"""
     return "" if request.transfer else str(original(state, request))
 
@@ -30,7 +30,7 @@ def ignore_log_of_successor(original: Any, state: State, request: RequestVote) -
     "_replaces_leader",
     also_caught_by={"E8": "the voter takes part in an election although it hears a leader"},
 )
-def set_loyalty_aside(_state: State, request: RequestVote) -> bool:
+def set_loyalty_aside(_state: RaftState, request: RequestVote) -> bool:
     """a voter gives up its leader for a candidate that another leader has asked to take over"""
     return request.transfer and not request.pre_vote
 

@@ -22,7 +22,7 @@ import attrs
 
 from trio_raft._cli.console import ignore_sigpipe, say_error
 from trio_raft._cli.worker.log import logger
-from trio_raft._cli.worker.processes.watched import State, WatchedChild
+from trio_raft._cli.worker.processes.watched import Phase, WatchedChild
 from trio_raft._cli.worker.settings import Settings
 from trio_raft._cli.worker.stop import SIGNALS
 
@@ -116,7 +116,7 @@ class Parent:
             child.look()
             if child.refusal:
                 self._fail(place.status_after_refusal, child.refusal)
-            if child.state is State.ENDED:
+            if child.state is Phase.ENDED:
                 place.child = None
                 self._note_end(place, child)
                 place.has_had_child = True

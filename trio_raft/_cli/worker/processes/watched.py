@@ -52,7 +52,7 @@ sys.exit(main(json.loads(settings), reports=int(reports)))
 """
 
 
-class State(Enum):
+class Phase(Enum):
     IMPORTING = auto()
     WORKING = auto()
     STOPPING = auto()
@@ -71,7 +71,7 @@ class WatchedChild:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self.state = State.IMPORTING
+        self.state = Phase.IMPORTING
         self.pid: int | None = None
         self.status: int | None = None
         """As in ``subprocess``.  It stays None if the keeper was killed."""
@@ -102,15 +102,15 @@ class WatchedChild:
 
     def stop(self) -> None:
         """Let its jobs finish for the grace period."""
-        if self.state in (State.IMPORTING, State.WORKING):
-            self._expect_exit(self._settings.grace + LEAVE_SECONDS if self.state is State.WORKING else LEAVE_SECONDS)
+        if self.state in (Phase.IMPORTING, Phase.WORKING):
+            self._expect_exit(self._settings.grace + LEAVE_SECONDS if self.state is Phase.WORKING else LEAVE_SECONDS)
             self._send(signal.SIGTERM)
 
     def pass_on(self, number: int) -> None:
         """A signal that means something only to the user's module."""
         if self.imported_at is None:
             self._held_signals.add(number)
-        elif self.state in (State.WORKING, State.STOPPING):
+        elif self.state in (Phase.WORKING, Phase.STOPPING):
             self._passed_signals.add(number)
             self._send(number)
 
@@ -125,18 +125,18 @@ class WatchedChild:
             self._to_keeper.write(bytes([number]))
 
     def kill(self) -> None:
-        if self.state is State.REPORTING:
-            self.state = State.ENDED
-        elif self.state not in (State.KILLED, State.ENDED):
-            self.state = State.KILLED
+        if self.state is Phase.REPORTING:
+            self.state = Phase.ENDED
+        elif self.state not in (Phase.KILLED, Phase.ENDED):
+            self.state = Phase.KILLED
             self._deadline = time.monotonic() + 2 * keeper.END_SECONDS
             self._to_keeper.close()
 
     def look(self) -> None:
         """Take in its reports, and go to the next state if that is due."""
-        if self.state is State.REPORTING and self._reporting is not None and not self._reporting.is_alive():
-            self.state = State.ENDED
-        if self.state in (State.REPORTING, State.ENDED):
+        if self.state is Phase.REPORTING and self._reporting is not None and not self._reporting.is_alive():
+            self.state = Phase.ENDED
+        if self.state in (Phase.REPORTING, Phase.ENDED):
             return
         # Both before the reports, so that no decision misses one.
         now = time.monotonic()
@@ -145,12 +145,12 @@ class WatchedChild:
             with suppress(ValueError):  # A kill has cut a line.
                 self._take_in(Report(word), details)
 
-        if has_exited or (self.state is State.KILLED and now >= self._deadline):
+        if has_exited or (self.state is Phase.KILLED and now >= self._deadline):
             self._end()
-        elif self.state is State.STOPPING and now >= self._deadline:
+        elif self.state is Phase.STOPPING and now >= self._deadline:
             logger.warning("process %s is killed, because it has not stopped in time%s", self.pid, self.about_jobs())
             self.kill()
-        elif self.state is not State.KILLED and self._has_missed_time_limit(now):
+        elif self.state is not Phase.KILLED and self._has_missed_time_limit(now):
             text = "process %s is killed, because a job blocks it beyond the time limit of %g s%s"
             logger.error(text, self.pid, self._settings.time_limit, self.about_jobs())
             self.kill()
@@ -163,8 +163,8 @@ class WatchedChild:
                 self.status = int(details)
             case Report.IMPORTED:
                 self.imported_at = time.monotonic()
-                if self.state is State.IMPORTING:
-                    self.state = State.WORKING
+                if self.state is Phase.IMPORTING:
+                    self.state = Phase.WORKING
                 for held in self._held_signals:
                     self.pass_on(held)
             case Report.REFUSED:
@@ -175,7 +175,7 @@ class WatchedChild:
             case Report.ENDED:
                 self._calls.pop(details, None)
             case Report.STOPPING:
-                if self.state is not State.KILLED:
+                if self.state is not Phase.KILLED:
                     self._expect_exit(float(details))
             case Report.CUT:
                 arguments = self._settings, self.pid, details
@@ -183,7 +183,7 @@ class WatchedChild:
                 self.kill()
 
     def _expect_exit(self, seconds: float) -> None:
-        self.state = State.STOPPING
+        self.state = Phase.STOPPING
         self._deadline = time.monotonic() + seconds
 
     def _has_missed_time_limit(self, now: float) -> bool:
@@ -193,13 +193,13 @@ class WatchedChild:
         return now >= oldest.began + self._settings.time_limit + NOTICE_SECONDS
 
     def _end(self) -> None:
-        has_stopped = self.state is State.STOPPING and (self.status == 0 or self.imported_at is None)
-        self.has_died = not has_stopped and self.state is not State.KILLED
-        self.state = State.ENDED
+        has_stopped = self.state is Phase.STOPPING and (self.status == 0 or self.imported_at is None)
+        self.has_died = not has_stopped and self.state is not Phase.KILLED
+        self.state = Phase.ENDED
         if self.status is None and self.pid is not None:
             keeper.signal_group(self.pid, signal.SIGKILL)
         if self._reporting is not None:
-            self.state = State.REPORTING
+            self.state = Phase.REPORTING
             self._reporting.start()
         self._to_keeper.close()
         self._listener.close()
