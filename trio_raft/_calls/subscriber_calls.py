@@ -32,7 +32,7 @@ class MessagesRequest:
 
 @attrs.frozen
 class MessagesReply:
-    """A ``Batch``, with the topic and the data of each message."""
+    """A ``MessageBatch``, with the topic and the data of each message."""
 
     messages: list[tuple[str, bytes]]
     cursor: Cursor | None
