@@ -4,7 +4,7 @@ Each mutant breaks one rule.  It replaces a function of the package during a ``w
 To add one, write a decorated function (``mutant.py``) in the module of its topic.
 
 ``python -m trio_raft.testing mutants`` runs seeds with each mutant until a check of its rule fails.  A mutant that
-survives shows that the simulation lacks a fault or a check.
+survives shows that the simulation lacks a fault or a check.  Those of ``subscribers.py`` have a runner of their own.
 
 House rule: a mutant makes one mistake that a developer could make, and changes nothing else.
 """

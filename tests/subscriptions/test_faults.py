@@ -1,0 +1,34 @@
+import pytest
+
+from tests.subscriptions.faults import PROGRAMS, WRONG_VIEW, run_seed
+from tests.support.extent import seeds
+from trio_raft.testing._mutants.subscribers import SUBSCRIBER_MUTANTS
+
+pytestmark = pytest.mark.slow
+
+CATCHING_SEEDS = {
+    "message-dropped": ("class", 0),
+    "message-doubled": ("class", 0),
+    "silent-overflow": ("class", 0),
+    "silent-restore": ("class", 4),
+    "position-ignores-expiry": ("database", 2),
+    "rolled-back-message-sent": ("database", 0),
+}
+"""If a change of the schedule lets such a seed pass, the test tries the next ones."""
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize("seed", seeds(1, 5))
+def test_each_view_is_a_state_that_the_cluster_had(program, seed):
+    """And it ends at the last one (Q9)."""
+    counts = run_seed(seed, program)
+    assert counts["messages on nodes"] > 0
+    assert counts["messages on clients"] > 0
+
+
+@pytest.mark.parametrize("name", SUBSCRIBER_MUTANTS)
+def test_the_seeds_catch_a_mutant(name):
+    program, first = CATCHING_SEEDS[name]
+    with SUBSCRIBER_MUTANTS[name].applied(), pytest.raises((AssertionError, ExceptionGroup)) as caught:
+        [run_seed(seed, program) for seed in range(first, first + 30)]
+    assert WRONG_VIEW in repr(caught.value)
