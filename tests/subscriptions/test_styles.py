@@ -243,3 +243,24 @@ def test_subscription_of_a_client_stays_with_its_process(tmp_path, monkeypatch):
             in_child.setattr(os, "getpid", lambda: 0)
             with pytest.raises(RuntimeError, match="after the fork"):
                 next(updates)
+
+
+def test_busy_thread_gets_no_error_that_is_over(tmp_path, monkeypatch):
+    monkeypatch.setattr("trio_raft._bridge.feed.ERROR_SECONDS", 0.01)
+    calls, has_recovered = [], threading.Event()
+
+    class Flaky(Ledger):
+        @query
+        def count(self) -> int:
+            calls.append(None)
+            if len(calls) == 2:
+                raise trio_raft.Rejected("not now")
+            if len(calls) == 3:
+                has_recovered.set()
+            return len(calls)
+
+    with plain_node(tmp_path, Flaky()) as node, node.subscribe(Flaky.count(), "a", timeout=PATIENCE) as updates:
+        with pytest.raises(trio_raft.Rejected):
+            node.propose(Flaky.pay_and_fail("a", 1))
+        assert has_recovered.wait(PATIENCE)
+        assert [next(updates), next(updates)] == [State(1), State(3, after_gap=True)]

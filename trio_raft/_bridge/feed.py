@@ -13,11 +13,15 @@ import trio
 
 from trio_raft._bridge.blocking import ANSWER_SECONDS, nothing_came
 from trio_raft._bridge.thread import Block, Bridge
+from trio_raft._runtime.environment import TrioClock
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 BLOCK_ENDED = "the block of this subscription has ended"
+
+ERROR_SECONDS = 1.0
+"""If no thread takes an error within so long, the fetch is repeated, because the outage may be over."""
 
 
 class FeedCaller(Protocol):
@@ -109,12 +113,13 @@ class _SubscriptionFeed(Feed[T]):
 
     async def _read_ahead(self, subscription: Batches[T]) -> None:
         while True:
-            batch: Sequence[T] | Exception
             try:
                 batch = await subscription._next_batch()  # noqa: SLF001
             except Exception as error:
-                batch = error
-            await self._sender.send(batch)
+                with TrioClock().move_on_after(ERROR_SECONDS):
+                    await self._sender.send(error)
+            else:
+                await self._sender.send(batch)
 
     async def _receive(self) -> T:
         try:

@@ -40,7 +40,7 @@ def _data_or_gap(outbox: "Outbox", declaration: Declaration, message: object) ->
     try:
         data = declaration.message_codec.encode(message)
     except TypeError:
-        problem = f"does not fit its message_type. {_GAP}. Declare that type, and call the command in a unit test"
+        problem = f"does not fit its message_type, by default JSON. {_GAP}. Declare the type, and try it in a unit test"
     else:
         if len(data) <= outbox.longest:
             return data
