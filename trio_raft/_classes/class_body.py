@@ -5,8 +5,10 @@ This runs when the class is defined.  Annotations may name classes that do not e
 
 import dataclasses
 import functools
+import inspect
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, ClassVar, Final, TypeVar, cast, get_origin
 
 import attrs
@@ -23,7 +25,10 @@ FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
 
 
 class LaterMethod:
-    """A method of ``Replicated`` whose name programs may have used before.  Theirs wins, also in a mixin after it."""
+    """A method of ``Replicated`` whose name programs may have used before.  Theirs wins.
+
+    It may be in a mixin that comes after ``Replicated``, or come from the class's ``__getattr__``.
+    """
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._function = function
@@ -34,7 +39,19 @@ class LaterMethod:
 
     def __get__(self, instance: object, cls: type) -> Any:
         later = cast("object", super(self._owner, cls if instance is None else instance))
-        return getattr(later, self._name, self._function.__get__(instance, cls))
+        found = getattr(later, self._name, attrs.NOTHING)
+        if found is not attrs.NOTHING:
+            return found
+        if instance is not None and (fallback := getattr(cls, "__getattr__", None)):
+            with suppress(AttributeError):
+                return fallback(instance, self._name)
+        return self._function.__get__(instance, cls)
+
+    def give_way(self, cls: type) -> None:
+        """To a mixin's property in this new class.  An assignment would not reach its setter through ``__get__``."""
+        member = _member(cls, self._name)
+        if inspect.isdatadescriptor(member) and inspect.getattr_static(cls, self._name) is self:
+            setattr(cls, self._name, member)
 
 
 def later_method(function: FunctionT) -> FunctionT:

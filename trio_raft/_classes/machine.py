@@ -116,6 +116,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
+        vars(Replicated)["publish"].give_way(cls)
         cls.__raft_body__ = read_class(cls)
         cls.__raft_declaration__ = None
 
@@ -290,8 +291,11 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
         return recorder
 
     def _raft_checking(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
-        is_command = self.__raft_declaration__.methods[name].method.kind is Command
-        return self._raft_publishing_at_end(method) if is_command else method
+        definitions = self.__raft_body__.methods.get(name)  # A test may have added the method to the class later.
+        if definitions is None or definitions[0][1].kind is not Command:
+            return method
+        has_slots = hasattr(self, "_raft_recorder")  # Not if ``object.__new__`` has made the instance.
+        return self._raft_publishing_at_end(method) if has_slots else method
 
     def _raft_publishing_at_end(self, command: Callable[..., Any]) -> Callable[..., Any]:
         """In a unit test too, a command that raises publishes nothing."""

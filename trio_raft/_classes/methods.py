@@ -11,6 +11,7 @@ import attrs
 from trio_raft._calls.machine_kinds import MachineKind
 from trio_raft._runtime.topics import is_applying, is_off_limits
 from trio_raft._values.annotations import signature_of
+from trio_raft._values.classes import type_of
 from trio_raft._values.method_calls import Command, Query
 
 P = ParamSpec("P")
@@ -63,7 +64,7 @@ class Method:
         self.call_class = self._make_call_class(base or kind)
         self._by_place = [each.name for each in self.parameters if each.kind is not each.KEYWORD_ONLY]
         self._by_name = [each.name for each in self.parameters if each.kind is each.KEYWORD_ONLY]
-        self._checking = self._make_checking()
+        self._checking = self._make_checking(signature)
         self.__doc__ = function.__doc__
 
     def _make_call_class(self, base: type[Any]) -> type[Any]:
@@ -106,15 +107,18 @@ class Method:
             return bound
         return MethodType(self._checking, instance)
 
-    def _make_checking(self) -> Callable[..., Any]:
+    def _make_checking(self, signature: inspect.Signature) -> Callable[..., Any]:
         """It asks again at each call, because a program may keep a bound method until a node has the instance."""
 
         @wraps(self.function)
-        def call(machine: HasMethods, /, *arguments: Any, **named: Any) -> Any:
-            bound = self.function.__get__(machine, type(machine))
-            checking = machine._raft_checking(self.name, bound)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        def call(machine: Any, /, *arguments: Any, **named: Any) -> Any:
+            bound = self.function.__get__(machine, type_of(machine))
+            if HasMethods not in type_of(machine).__mro__:  # A test passes a stand-in to the method's ``__func__``.
+                return bound(*arguments, **named)
+            checking = machine._raft_checking(self.name, bound)  # noqa: SLF001
             return checking(*arguments, **named)
 
+        vars(call)["__signature__"] = signature  # ``getfullargspec`` does not follow ``__wrapped__``.
         return call
 
 

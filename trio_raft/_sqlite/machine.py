@@ -236,6 +236,7 @@ class ReplicatedSQLite(Replicated):
             as_transaction = self._raft_publishing_at_end(database.call_without_node)
             return as_transaction(self.entry, lambda: command(*arguments, **named))
 
+        vars(call).pop("__signature__", None)  # That of the unbound method, which has ``self``.
         return call
 
     # ------------------------------------------------------------------------------------ opening
