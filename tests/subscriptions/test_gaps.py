@@ -8,7 +8,8 @@ import pytest
 from tests.simulation.simulated import simulated
 from tests.sqlite.test_operator_sql import sql
 from tests.subscriptions.machines import Ledger, LedgerDatabase, Paid, again, both_ledgers, drained, paid
-from trio_raft import Limits, State
+from trio_raft import Limits, Message, State, command
+from trio_raft._server.core.outbox import COMMAND
 from trio_raft.testing import ClusterSettings, running_cluster
 
 pytestmark = pytest.mark.slow
@@ -104,3 +105,43 @@ async def client_with(cluster, machine):
             patch.setattr(cluster, "make_machine", machine)
             client = await stack.enter_async_context(cluster.open_client())
         yield client
+
+
+@simulated
+async def test_message_type_that_raises_changes_no_outcome():
+    ledger = variant(Ledger, message_type="1 / 0")
+    async with running_cluster(ledger, ALONE) as cluster:
+        node = await cluster.wait_leader()
+        assert await node.propose(ledger.pay("a", 1)) == 1
+
+
+class Broadcaster(Ledger):
+    @command
+    def tell(self, sizes: list[int]) -> int:
+        """Returns the bytes that wait for the end of the batch."""
+        for size in sizes:
+            self.publish("a", b"x" * size)
+        return sum(len(each.data) for step in self._raft_outbox.steps.values() for each in step)
+
+
+@simulated
+async def test_command_that_publishes_more_than_the_buffer_keeps():
+    limits = Limits(message_buffer_bytes=100_000)
+    async with running_cluster(Broadcaster, attrs.evolve(ALONE, limits=limits)) as cluster:
+        node = await cluster.wait_leader()
+        async with node.subscribe(Broadcaster.amounts("a"), "a") as updates:
+            assert await node.propose(Broadcaster.tell([30_000] * 20)) <= limits.message_buffer_bytes
+            assert (await drained(updates))[-1] == again()
+            await node.propose(Broadcaster.tell([30_000]))
+            assert await drained(updates) == [Message("a", b"x" * 30_000)]
+
+
+@simulated
+async def test_gap_inside_a_command_is_seen_from_a_cursor_before_it():
+    """A member with higher limits has delivered the command's first message, and then its client has moved here."""
+    async with running_cluster(Broadcaster, attrs.evolve(ALONE, limits=Limits(message_buffer_bytes=9_000))) as cluster:
+        node = await cluster.wait_leader()
+        async with node.subscribe(Broadcaster.amounts("a"), "a") as updates:
+            await node.propose(Broadcaster.tell([1, 5_000, 2]))
+            updates._cursor = updates._cursor._replace(position=(node.last_applied, COMMAND, 1))
+            assert await drained(updates) == [State([]), again()]

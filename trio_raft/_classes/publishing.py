@@ -39,7 +39,7 @@ def publish(outbox: "Outbox", declaration: Declaration, entry: Committed[Any], t
 def _data_or_gap(outbox: "Outbox", declaration: Declaration, message: object) -> bytes:
     try:
         data = declaration.message_codec.encode(message)
-    except TypeError:
+    except Exception:  # A quoted ``message_type`` is evaluated here, so it may raise anything.
         problem = f"does not fit its message_type, by default JSON. {_GAP}. Declare the type, and try it in a unit test"
     else:
         if len(data) <= outbox.longest:

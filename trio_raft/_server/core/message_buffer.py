@@ -122,8 +122,9 @@ class MessageBuffer:
         if len(self._topics) < self._most_topics:
             return
         waiters = self._server.waiters
+        needed = {ALL_TOPICS, *in_use}
         for name, topic in list(self._topics.items()):
-            if not topic.kept and name != ALL_TOPICS and name not in in_use and not waiters.waits_for(name):
+            if not topic.kept and name not in needed and not waiters.waits_for(name):
                 self._lost = max(self._lost, topic.lost)
                 del self._topics[name]
         self._most_topics = 2 * len(self._topics) + SPARE_TOPICS

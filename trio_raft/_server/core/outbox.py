@@ -54,6 +54,9 @@ class Outbox:
         self._node_id = config.node_id
         self.longest = min(config.limits.max_command_bytes, config.limits.message_buffer_bytes // 2)
         """Bytes of one message."""
+        self._most_bytes = config.limits.message_buffer_bytes
+        self._bytes = 0
+        """Of the messages that this batch has published."""
         self.steps: dict[Step, list[Published]] = {}
         self.last_expiry = LastExpiry(0, end_of(0), 0)
         self._expiry: Step | None = None
@@ -72,7 +75,7 @@ class Outbox:
                 self.last_expiry = self.last_expiry._replace(ended_at=next_moment())
 
     def add(self, entry: Committed[Any], topic: str, data: bytes) -> None:
-        """Without data, the topic has a gap before this step."""
+        """Without data, the topic has a gap.  So it has once the batch has published more than the buffer keeps."""
         step = self._step_of(entry)
         if step is None:
             return
@@ -81,7 +84,10 @@ class Outbox:
         messages = self.steps.setdefault(step, [])
         number = len(messages) + 1
         if number < MOST_MESSAGES:
-            messages.append(Published(topic, data, (*step, number if data else 0)))
+            kept = data if self._bytes + len(data) <= self._most_bytes else b""
+            self._bytes += len(kept)
+            # A gap takes its message's place, because another member may have delivered those before it.
+            messages.append(Published(topic, kept, (*step, number)))
         elif number == MOST_MESSAGES:
             messages.append(Published(ALL_TOPICS, b"", (*step, 0)))
 
@@ -93,6 +99,7 @@ class Outbox:
         """The running step has failed.  If its changes stay, each topic on which it has published has a gap."""
         step = self._step_of(entry)
         if step is not None and step in self.steps:
+            self._bytes -= sum(len(each.data) for each in self.steps[step])
             topics = dict.fromkeys(each.topic for each in self.steps[step] if keeps_changes)
             self.steps[step] = [Published(topic, b"", (*step, 0)) for topic in topics]
 
@@ -108,6 +115,7 @@ class Outbox:
 
     def take(self, index: int) -> list[Published]:
         """The messages of the entries up to this one, in order."""
+        self._bytes = 0
         applied = [step for step in self.steps if step[0] <= index]
         messages = [each for step in applied for each in self.steps.pop(step)]
         return sorted(messages, key=lambda each: each.position)
@@ -115,4 +123,5 @@ class Outbox:
     def begin_after(self, index: int) -> None:
         """The machine has the whole state of this entry, from its own storage or from a snapshot."""
         self.steps.clear()
+        self._bytes = 0
         self.last_expiry = LastExpiry(index, end_of(index), next_moment())
