@@ -14,10 +14,17 @@ import attrs
 import trio
 
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
+from trio_raft._runtime.environment import Clock
 from trio_raft._runtime.topics import EVERY_TOPIC
 
 WOKEN_AT_ONCE = 256
 """Waiters that are woken in one turn of the event loop (X5)."""
+
+REST_FACTOR = 4
+"""While commands queue, the next heavy waiters, which are subscribers, wait so many times as long as the last turn."""
+
+LONGEST_REST = 0.005
+"""Seconds."""
 
 
 @attrs.define(eq=False)
@@ -138,13 +145,22 @@ class Waiters:
         while self._due:
             self._wake_some()
 
-    async def run(self) -> None:
-        """Wake those that are left, until cancelled."""
+    async def run(self, clock: Clock, is_busy: Callable[[], bool]) -> None:
+        """Wake those that are left, until cancelled.  ``is_busy``: do many commands wait to be applied?"""
         while True:
             while not self._due:
                 await self._due_lot.park()
+            began = clock.stopwatch()
             await trio.lowlevel.checkpoint()
+            if self._is_heavy_one_next() and is_busy():
+                await clock.sleep(min(REST_FACTOR * (clock.stopwatch() - began), LONGEST_REST))
             self._wake_some()
+
+    def _is_heavy_one_next(self) -> bool:
+        if not self._due:
+            return False
+        group, _ = self._due[0]
+        return group[-1].weight > 1
 
     def _queue(self, waiters: Iterable[Waiter], problem: Exception | None) -> None:
         if group := list(waiters):

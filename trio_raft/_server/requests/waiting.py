@@ -5,6 +5,7 @@ them, as a linearizable read does.  If that fails, they are woken with the error
 """
 
 from contextlib import suppress
+from functools import partial
 
 import trio
 
@@ -14,12 +15,15 @@ from trio_raft._errors import RaftError
 from trio_raft._server.core.server import Server
 from trio_raft._server.requests.forwarding import ask_leader, wait_until_current
 
+MANY_ENTRIES = 8
+"""With so many that are not applied yet, subscribers give way to the commands."""
+
 
 async def serve_waiters(server: Server) -> None:
     """Runs until cancelled."""
     waiters = server.waiters
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(waiters.run)
+        nursery.start_soon(waiters.run, server.environment.clock, partial(_is_busy, server))
         while True:
             while not waiters:
                 await waiters.first_lot.park()
@@ -27,6 +31,10 @@ async def serve_waiters(server: Server) -> None:
                 while_waiting.start_soon(_hear_of_commits, server)
                 await _confirm_now_and_then(server)
                 while_waiting.cancel_scope.cancel()
+
+
+def _is_busy(server: Server) -> bool:
+    return server.state.log.last_index - server.state.last_applied >= MANY_ENTRIES
 
 
 async def _confirm_now_and_then(server: Server) -> None:
