@@ -86,7 +86,7 @@ def test_architecture_names_exist() -> None:
     [
         ("See `_server/nowhere.py`.", "_server/nowhere.py does not exist"),
         ("`_node.py`: `Node.propose`, `Server.transition`", "_node.py does not define Server.transition"),
-        ("`Server.nothing` is in `_server/core/server.py`", "nothing defines Server.nothing"),
+        ("`Server.nothing` is in `_server/raft/core/server.py`", "nothing defines Server.nothing"),
     ],
 )
 def test_architecture_check_complains(page: str, complaint: str) -> None:
@@ -96,9 +96,11 @@ def test_architecture_check_complains(page: str, complaint: str) -> None:
 
 def test_packages_list_their_modules() -> None:
     """The docstring of each inner package names all of its modules, so that a reader finds them in a useful order."""
+    packages = {*PACKAGE.rglob("_*/__init__.py"), PACKAGE / "store" / "__init__.py"}
+    packages |= {each for name in ("_server", "_sqlite") for each in (PACKAGE / name).rglob("__init__.py")}
     missing = [
         f"{module.relative_to(PACKAGE)}"
-        for package in [*PACKAGE.rglob("_*/__init__.py"), PACKAGE / "store" / "__init__.py"]
+        for package in packages
         for module in sorted(package.parent.glob("*.py"))
         if module != package and not re.search(rf"\b{module.stem}\b", package.read_text(encoding="utf-8"))
     ]

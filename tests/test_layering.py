@@ -31,14 +31,29 @@ USE_REAL_FILES = (
     *("_cli/worker/processes/", "_recovery/streams.py"),  # Pipes and /proc.
     "_cli/serve/outlet.py",  # The standard streams.
     # SQLite's files are real, also in a simulation.
-    *("_sqlite/database.py", "_sqlite/snapshots.py", "_sqlite/owned_file.py", "_sqlite/descriptors.py"),
-    *("_sqlite/backfill.py", "_sqlite/room.py", "_sqlite/temporary_directory.py", "_sqlite/unwritable.py"),
-    *("_sqlite/full_disks.py", "_sqlite/offline.py", "_sqlite/importing.py", "_sqlite/exporting.py"),
+    *(
+        "_sqlite/database.py",
+        "_sqlite/snapshots.py",
+        "_sqlite/file/owned_file.py",
+        "_sqlite/connections/descriptors.py",
+    ),
+    *(
+        "_sqlite/file/backfill.py",
+        "_sqlite/file/room.py",
+        "_sqlite/connections/temporary_directory.py",
+        "_sqlite/connections/unwritable.py",
+    ),
+    *(
+        "_sqlite/connections/full_disks.py",
+        "_sqlite/tools/offline.py",
+        "_sqlite/tools/importing.py",
+        "_sqlite/tools/exporting.py",
+    ),
     "testing/_faults/database_files.py",
 )
 READ_REAL_FILES = (
     *("_settings/config.py", "_transport/credentials.py", "monitoring/_application.py"),
-    "_sqlite/migration_files.py",
+    "_sqlite/migrations/migration_files.py",
 )
 
 USE_TRIOS_CLOCK = (

@@ -76,7 +76,7 @@ To learn more:
 To read the source, begin here::
 
     _rules/                Figure 2 of the Raft paper, without I/O
-    _server/replication/   a nursery for each follower
+    _server/raft/replication/   a nursery for each follower
     _classes/, _sqlite/    Replicated and ReplicatedSQLite
     store/                 a machine built on the engine
 """

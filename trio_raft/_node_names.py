@@ -6,11 +6,11 @@ House rule: this imports and prepares all that a node needs, so nothing is left 
 from trio_raft._deprecated import add_old_node_names
 from trio_raft._errors import show_public_names
 from trio_raft._node import Node, open_node, serve_node
-from trio_raft._server.core.statistics import PeerStatistics, Statistics
+from trio_raft._server.applying.changes import Changes
+from trio_raft._server.applying.history import Expired
 from trio_raft._server.leader_jobs import LeadershipScope
-from trio_raft._server.machine.changes import Changes
-from trio_raft._server.machine.history import Expired
-from trio_raft._server.membership.reconfiguration import Member
+from trio_raft._server.raft.membership.reconfiguration import Member
+from trio_raft._server.statistics import PeerStatistics, Statistics
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemoryLogStore, MemorySnapshotStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore

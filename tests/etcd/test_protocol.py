@@ -15,7 +15,7 @@ from trio_raft._etcd import pages
 from trio_raft._etcd.gateway import Gateway
 from trio_raft._etcd.keys import range_of
 from trio_raft._etcd.replies import Refusal
-from trio_raft._server.core.member_vocabularies import MemberVocabularies
+from trio_raft._server.members.member_vocabularies import MemberVocabularies
 from trio_raft.store import Delete, Put, StoreMachine, use_store
 from trio_raft.store._machine import history, transactions
 from trio_raft.store.raw import RawStore

@@ -6,7 +6,7 @@ import trio_raft
 from tests.support.extent import extent
 from tests.support.ports import held_ports
 from tests.tasks.conftest import without_syncs
-from trio_raft._server.membership import bootstrap
+from trio_raft._server.raft.membership import bootstrap
 from trio_raft.testing._machine_check import other_processes
 
 __all__ = ["without_syncs"]

@@ -9,7 +9,7 @@ import trio_raft
 from tests.replicated.deploys import DEARER, OLD, three_members
 from tests.replicated.test_fences import make_differ
 from trio_raft._server import guard
-from trio_raft._server.machine import record
+from trio_raft._server.applying import record
 from trio_raft.events import Fenced, SnapshotFailed
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ import trio
 import trio_raft
 from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, make_past, three_members
 from trio_raft import recovery
-from trio_raft._server.machine import record
+from trio_raft._server.applying import record
 from trio_raft._server.status import verifying
 from trio_raft.monitoring._readiness import readiness
 from trio_raft.testing import ClusterSettings

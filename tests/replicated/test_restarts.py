@@ -14,7 +14,7 @@ import trio
 import trio_raft
 from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, lose_closing_snapshot, make_past
 from trio_raft import recovery
-from trio_raft._server.machine import record
+from trio_raft._server.applying import record
 from trio_raft.store import StoreMachine, use_store
 
 

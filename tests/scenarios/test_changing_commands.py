@@ -8,7 +8,7 @@ import trio_raft
 from tests.support.extent import extent
 from tests.support.scenario import SavedJournal, running_scenario
 from trio_raft import IncompatibleVersion, testing
-from trio_raft._server.core import member_vocabularies
+from trio_raft._server.members import member_vocabularies
 from trio_raft._types.messages import Heartbeat, HelloReply
 
 Add = attrs.make_class("Add", {"amount": attrs.field(type=int)})

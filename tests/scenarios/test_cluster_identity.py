@@ -284,7 +284,7 @@ async def test_founder_does_not_dial_itself(autojump_clock, monkeypatch):
     async def look_at(_server, address):
         dialled.append(address)
 
-    monkeypatch.setattr("trio_raft._server.core.rivals._look_at", look_at)
+    monkeypatch.setattr("trio_raft._server.members.rivals._look_at", look_at)
     async with running_scenario(1, start=False) as cluster:
         await cluster.start()
         await cluster.elected()

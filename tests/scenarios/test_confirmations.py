@@ -14,9 +14,9 @@ from tests.scenarios.test_clients import Store, client_of
 from tests.scenarios.test_membership_safety import versions  # noqa: F401
 from tests.support.extent import extent
 from tests.support.scenario import running_scenario
-from trio_raft._server.core.confirmations import MOST_ROUNDS, READ_GAP
-from trio_raft._server.core.server import Server
-from trio_raft._server.reads.confirming import PATIENCE
+from trio_raft._server.raft.core.confirmations import MOST_ROUNDS, READ_GAP
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.reads.confirming import PATIENCE
 from trio_raft._server.requests import client_queries
 from trio_raft._transport.handshake import FEATURES
 from trio_raft._types.messages import Feature

@@ -11,7 +11,7 @@ from tests.scenarios.test_stored_machines import STORED, feed, restarted, runnin
 from tests.support.extent import extent
 from tests.support.scenario import SavedJournal, limits_with, running_scenario
 from trio_raft import DiskFull, LeadershipLost, NoLeader, Snapshots, SnapshotUnavailable, StorageFull
-from trio_raft._server.machine import machine_notes
+from trio_raft._server.applying import machine_notes
 from trio_raft.events import DiskHasRoom, SnapshotFailed
 
 OPENING = ("create", "open", "sync_directory")

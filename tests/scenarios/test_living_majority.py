@@ -12,7 +12,7 @@ from tests.scenarios.test_membership import THREE, ends_removed, join, start_thr
 from tests.scenarios.test_overlapping_changes import FOUR, start_with_learner
 from tests.support.extent import extent
 from tests.support.scenario import running_scenario
-from trio_raft._server.elections import transfer
+from trio_raft._server.raft.elections import transfer
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft.testing import InvariantViolation, Latency, TooSlow
 from trio_raft.testing._mutants import MUTANTS

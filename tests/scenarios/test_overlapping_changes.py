@@ -14,7 +14,7 @@ from tests.scenarios.test_transfer import failure_of
 from tests.support.scenario import Scenario, running_scenario
 from trio_raft import Node
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.elections.transfer import answer_timeout_now
+from trio_raft._server.raft.elections.transfer import answer_timeout_now
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.messages import TimeoutNow
 from trio_raft.abc import SaveVote

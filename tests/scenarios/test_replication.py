@@ -15,7 +15,7 @@ import trio_raft
 from tests.support.extent import extent, seeds
 from tests.support.scenario import Journal, Scenario, limits_with, running_scenario
 from trio_raft import LeadershipLost, Node, NoLeader, NotLeader, PeerLostData, ReplicationRestarted
-from trio_raft._server.replication import pipeline
+from trio_raft._server.raft.replication import pipeline
 from trio_raft._transport import frames as frame_format
 from trio_raft._transport.channel import Channel
 from trio_raft._transport.frames import EncodedMessage

@@ -11,7 +11,7 @@ import trio
 from tests.support.extent import extent
 from tests.support.scenario import SETTINGS, running_scenario
 from trio_raft import DiskSlow, Limits, Snapshots, TransferAbandoned
-from trio_raft._server.elections import transfer
+from trio_raft._server.raft.elections import transfer
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings, Latency, running_cluster
 

@@ -8,7 +8,7 @@ import trio
 from tests.scenarios.test_clients import running_stores
 from tests.support.extent import extent
 from tests.support.scenario import limits_with
-from trio_raft._server.core import peers
+from trio_raft._server.raft.core import peers
 from trio_raft._types.messages import Purpose
 from trio_raft.testing import Latency
 from trio_raft.testing._world.network import MemoryListener

@@ -12,7 +12,7 @@ import trio_raft
 from tests.support.extent import extent
 from tests.support.scenario import limits_with, running_scenario
 from trio_raft import Expired, LogCompacted, NoLeader, Rejected, SessionExpired, Snapshots
-from trio_raft._server.machine import history, machine_notes
+from trio_raft._server.applying import history, machine_notes
 from trio_raft.testing import OwnStorage
 from trio_raft.testing._world.member import DIRECTORY
 

@@ -9,7 +9,7 @@ import trio_raft
 from tests.support.extent import extent
 from tests.support.scenario import Scenario, running_scenario
 from trio_raft import LeadershipLost, Node, NotLeader, ProposalDropped, RoleChanged, TransferAbandoned, TransferFailed
-from trio_raft._server.elections.transfer import answer_timeout_now
+from trio_raft._server.raft.elections.transfer import answer_timeout_now
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import ServerId, TimeoutNow
 

@@ -6,8 +6,8 @@ import trio
 
 from tests.golden.sample import Write
 from tests.support.scenario import SavedJournal, running_scenario
-from trio_raft._server.core.features import MemberFeatures
-from trio_raft._server.replication import heartbeat
+from trio_raft._server.members.features import MemberFeatures
+from trio_raft._server.raft.replication import heartbeat
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._transport import handshake
 from trio_raft._types.messages import Feature, Heartbeat

@@ -14,7 +14,7 @@ import trio_raft
 from tests.support.extent import extent
 from trio_raft import ConfigurationError, IncompatibleVersion, MembershipRefused, Snapshots, StateMachineError, recovery
 from trio_raft._cli.cluster.output import status_lines
-from trio_raft._server.core import snapshot_io
+from trio_raft._server.raft.core import snapshot_io
 from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings

@@ -28,8 +28,8 @@ from tests.store.simulated import main
 from trio_raft import RaftError, StateMachineError, Timeouts
 from trio_raft._rules import trust
 from trio_raft._rules.trust import Trust
-from trio_raft._server.core.notes import kept_state_name
-from trio_raft._server.machine.record import RECORD_SECONDS
+from trio_raft._server.applying.record import RECORD_SECONDS
+from trio_raft._server.notes import kept_state_name
 from trio_raft._storage.snapshot_format import FOOTER, FOOTER_MAGIC
 from trio_raft.testing import _cluster, run
 from trio_raft.testing._checks import observed_server

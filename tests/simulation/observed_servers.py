@@ -11,7 +11,7 @@ import attrs
 
 from tests.tasks.parts import N1, N2, N3, THREE, incarnation, make_config, make_server, store_of
 from trio_raft._rules.state import Role
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import Limits
 from trio_raft._types.entry import Entry, LogIndex, Term
 from trio_raft._types.messages import AppendEntries, Incarnation, RequestVote, ServerId

@@ -5,7 +5,7 @@ import trio
 
 from tests.simulation.hotels import INN, RIGHT, WRONG, hotel
 from trio_raft import NoLeader, Snapshots, StateMachineError, TransferFailed
-from trio_raft._server.core.trust import MemberTrust, Saved
+from trio_raft._server.trust.member_trust import MemberTrust, Saved
 from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, SimulationFailed
 from trio_raft.testing._mutants.mutant import replaced, returning
 

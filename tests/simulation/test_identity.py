@@ -12,7 +12,7 @@ from tests.simulation.simulated import Counter, simulated, total
 from tests.support.extent import seeds
 from trio_raft import DataLost, DataRegained, NoLeader, OutcomeUnknown, PeerLostData, PeerRefused, Snapshots
 from trio_raft._errors import HandshakeRefused
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.channel import Channel, dial
 from trio_raft._types.messages import Purpose
 from trio_raft.testing import ClusterSettings, running_cluster

@@ -16,7 +16,7 @@ from tests.tasks.parts import command, incarnation, make_config, make_server
 from trio_raft._errors import Rejected
 from trio_raft._rules.progress import InFlight
 from trio_raft._rules.state import Role
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import Limits
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex, Term, make_entry

@@ -11,9 +11,9 @@ import trio
 from tests.simulation.observed_servers import Words
 from trio_raft import OutcomeUnknown
 from trio_raft._calls.tickets import EndedCalls
-from trio_raft._server.core.journal import Journal
-from trio_raft._server.core.server import Server
-from trio_raft._server.replication.heartbeat import HeartbeatTask
+from trio_raft._server.raft.core.journal import Journal
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.replication.heartbeat import HeartbeatTask
 from trio_raft._types.messages import Heartbeat, HeartbeatReply
 from trio_raft.testing import Cluster, InvariantViolation, run, running_cluster
 from trio_raft.testing._world.disk import SimDisk

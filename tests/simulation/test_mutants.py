@@ -11,7 +11,7 @@ import attrs
 import pytest
 
 from tests.support.extent import extent
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft.testing import _progress_check
 from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._swarm import plan

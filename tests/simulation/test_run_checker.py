@@ -7,7 +7,7 @@ import pytest
 from tests.simulation.simulated import simulated
 from tests.simulation.test_snapshots_cluster import SMALL, Remembered, files_of, write
 from trio_raft import LogCorrupt, SnapshotCorrupt
-from trio_raft._server.core.notes import Notes
+from trio_raft._server.notes import Notes
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import StoreIdentity
 from trio_raft.testing import InvariantViolation, NodeFailed, SimDisk, run, running_cluster

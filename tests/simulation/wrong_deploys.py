@@ -19,12 +19,12 @@ from tests.simulation.hotels import PROGRAMS, WRONG, changes_of
 from tests.store.simulated import main
 from trio_raft._errors import ReplayDiffers
 from trio_raft._rules.trust import Condition, Trust, permissions
-from trio_raft._server.core.replay_record import ReplayRecord
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.trust import MemberTrust
-from trio_raft._server.machine.record import RECORD_SECONDS
-from trio_raft._server.replication.exchange import Exchange
+from trio_raft._server.applying.record import RECORD_SECONDS
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.replication.exchange import Exchange
 from trio_raft._server.snapshots.closing import ClosingSnapshots
+from trio_raft._server.trust.member_trust import MemberTrust
+from trio_raft._server.trust.replay_record import ReplayRecord
 from trio_raft.testing import run
 from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._mutants.mutant import Mutant, replaces, wraps

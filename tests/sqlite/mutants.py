@@ -11,12 +11,12 @@ import trio
 
 from trio_raft import _node
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.tenancy import Tenancy
-from trio_raft._server.machine.apply import Applier
+from trio_raft._server.applying.apply import Applier
+from trio_raft._server.machine.tenancy import Tenancy
 from trio_raft._server.machine.tenant import Tenant
 from trio_raft._server.services import Services
 from trio_raft._sqlite.database import Database
-from trio_raft._sqlite.owned_file import OwnedFile
+from trio_raft._sqlite.file.owned_file import OwnedFile
 from trio_raft._sqlite.writer import Writer
 from trio_raft.testing._mutants.mutant import Mutant, patches, replaced, replaces, wrapped, wraps
 

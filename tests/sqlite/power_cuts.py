@@ -6,7 +6,7 @@ from itertools import count
 import trio
 
 import trio_raft
-from trio_raft._server.machine.machine_notes import MachineNotes
+from trio_raft._server.applying.machine_notes import MachineNotes
 from trio_raft._sqlite.writer import Writer
 from trio_raft.testing import run, running_cluster
 from trio_raft.testing._mutants.mutant import wrapped

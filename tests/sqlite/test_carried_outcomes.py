@@ -8,8 +8,8 @@ from tests.sqlite.machines import plain_rows
 from tests.sqlite.power_cuts import BATCHES, LONG, Orders, after_each_write, run_batch
 from tests.sqlite.test_exactly_once import kill
 from trio_raft import StorageFull
-from trio_raft._server.core.features import FORMAT_FEATURES
-from trio_raft._server.core.notes import Notes
+from trio_raft._server.members.features import FORMAT_FEATURES
+from trio_raft._server.notes import Notes
 
 __all__ = ["kill"]
 

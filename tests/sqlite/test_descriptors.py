@@ -9,8 +9,9 @@ import trio
 import trio_raft
 from tests.support.ports import held_ports
 from tests.support.without_descriptors import no_descriptors
-from trio_raft._sqlite import descriptors, reads
+from trio_raft._sqlite.connections import descriptors
 from trio_raft._sqlite.host import DatabaseHost
+from trio_raft._sqlite.queries import reads
 
 ROWS = 100
 

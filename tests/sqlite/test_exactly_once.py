@@ -15,7 +15,7 @@ import trio
 
 import trio_raft
 from tests.sqlite.machines import plain_rows
-from trio_raft._sqlite.owned_file import OwnedFile
+from trio_raft._sqlite.file.owned_file import OwnedFile
 from trio_raft._storage.files import OsFiles
 
 REBUILT = "the node builds it again"

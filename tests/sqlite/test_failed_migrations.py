@@ -7,7 +7,7 @@ import trio
 
 import trio_raft
 from tests.sqlite.machines import Sql, with_migrations
-from trio_raft._sqlite.write_connection import WriteConnection
+from trio_raft._sqlite.connections.write_connection import WriteConnection
 from trio_raft.testing import ClusterSettings
 
 USERS = "create table users (email); insert into users values ('ada')"

@@ -13,7 +13,7 @@ import trio
 
 import trio_raft
 from tests.sqlite.machines import Bank, Sql, plain_rows, with_migrations
-from trio_raft._sqlite import owned_file
+from trio_raft._sqlite.file import owned_file
 from trio_raft.testing import ClusterSettings
 
 Blobs = with_migrations("create table t (n integer primary key, data)")

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import trio_raft
-from trio_raft._server.core.rejected_entries import RejectedEntries
+from trio_raft._server.machine.rejected_entries import RejectedEntries
 from trio_raft.testing import MachineCheckFailed, check_machine
 
 TABLE = """

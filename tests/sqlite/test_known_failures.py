@@ -7,7 +7,7 @@ import trio
 
 import trio_raft
 from trio_raft._runtime.environment import Worker
-from trio_raft._sqlite.own_tables import STORE_INDEX_AND_TIME
+from trio_raft._sqlite.connections.own_tables import STORE_INDEX_AND_TIME
 from trio_raft.testing import ClusterSettings
 from trio_raft.testing._faults.interception import intercepted
 

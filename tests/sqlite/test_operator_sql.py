@@ -11,8 +11,8 @@ from tests.replicated.conftest import SMALL_LOG
 from tests.sqlite.machines import Sql
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._server.machine.host import SqlRequest
-from trio_raft._sqlite import operator_statements
-from trio_raft._sqlite.operator_command import WRITE
+from trio_raft._sqlite.operator_sql import operator_statements
+from trio_raft._sqlite.operator_sql.operator_command import WRITE
 from trio_raft._transport import handshake
 from trio_raft._types.messages import Feature
 from trio_raft.testing import ClusterSettings

@@ -20,8 +20,8 @@ from tests.sqlite.test_queries import ENDLESS, PATIENCE, PATIENT, config, has_se
 from tests.support.scenario import running_scenario
 from trio_raft._rules.trust import Finding
 from trio_raft._runtime.environment import TrioClock
-from trio_raft._sqlite import loop_reads
-from trio_raft._sqlite.quick import QuickConnection
+from trio_raft._sqlite.queries import loop_reads
+from trio_raft._sqlite.queries.quick import QuickConnection
 
 __all__ = ["config"]
 

@@ -10,7 +10,7 @@ import trio_raft
 from tests.sqlite.machines import Sql, with_migrations
 from tests.sqlite.test_migrations import refusal_of
 from trio_raft._calls.versions import SECOND_FORMAT
-from trio_raft._sqlite.migrations import MigrationFailed
+from trio_raft._sqlite.migrations.migrations import MigrationFailed
 from trio_raft._transport import handshake
 from trio_raft._types.messages import Feature
 

@@ -15,7 +15,8 @@ import trio.testing
 
 import trio_raft
 from tests.sqlite.machines import Sql, plain_rows
-from trio_raft._sqlite import room, temporary_directory
+from trio_raft._sqlite.connections import temporary_directory
+from trio_raft._sqlite.file import room
 from trio_raft._storage.files import OsFiles
 
 FILL = Sql.script(
@@ -259,7 +260,7 @@ async def test_closing_waits_for_the_connection_that_measures_the_database(one_n
         may_go_on.wait(10)
         return 0
 
-    monkeypatch.setattr("trio_raft._sqlite.compaction.used_bytes", measure_slowly)
+    monkeypatch.setattr("trio_raft._sqlite.file.compaction.used_bytes", measure_slowly)
 
     async def go_on_when_idle():
         await trio.testing.wait_all_tasks_blocked(cushion=0.1)

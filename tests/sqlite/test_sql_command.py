@@ -18,7 +18,7 @@ from tests.sqlite.test_operator_sql import ENDLESS
 from tests.support.manual import opening
 from tests.tools.conftest import shared_parser
 from trio_raft.__main__ import main
-from trio_raft._sqlite import operator_statements
+from trio_raft._sqlite.operator_sql import operator_statements
 
 __all__ = ["shared_parser"]
 

@@ -5,7 +5,7 @@ import trio
 
 import trio_raft
 from tests.sqlite.machines import Sql, plain_rows, with_migrations
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._transport import handshake
 from trio_raft._types.messages import Feature
 from trio_raft.testing import check_machine

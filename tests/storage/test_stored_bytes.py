@@ -30,11 +30,11 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._calls.session_table import Sessions, encode_lifetime, encode_sessions
-from trio_raft._server.core.features import MemberFeatures
-from trio_raft._server.core.member_limits import MemberLimits
-from trio_raft._server.core.notes import Notes
-from trio_raft._server.machine.history import MachineHistory
-from trio_raft._server.machine.machine_notes import MachineNotes
+from trio_raft._server.applying.history import MachineHistory
+from trio_raft._server.applying.machine_notes import MachineNotes
+from trio_raft._server.members.features import MemberFeatures
+from trio_raft._server.members.member_limits import MemberLimits
+from trio_raft._server.notes import Notes
 from trio_raft._storage.log_format import encode_item, encode_segment_header, first_segment_header
 from trio_raft._storage.memory import MemoryLogStore
 from trio_raft._storage.snapshot_format import SnapshotEncoder

@@ -4,7 +4,7 @@ import pytest
 
 from tests.store.styles import PATIENCE
 from tests.support.shortcuts import shorten_final_check
-from trio_raft._server.membership import bootstrap
+from trio_raft._server.raft.membership import bootstrap
 from trio_raft.store._client import renewal
 
 

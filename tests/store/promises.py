@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import Any
 
 from tests.store.workload import ATTEMPTS, BACKOFF, COUNTERS, ENDED, FAILED_QUEUE, LOCKS, QUEUE, TTL, Note
-from trio_raft._server.core.log_time import RESOLUTION, SLEW
+from trio_raft._server.applying.log_time import RESOLUTION, SLEW
 from trio_raft.store._format.records import number_of
 from trio_raft.testing import UNKNOWN, History, Model, check_linearizable
 

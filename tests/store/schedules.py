@@ -26,7 +26,7 @@ from tests.store.schedule_bounds import TIMEOUTS, TTL, bounds_for, instant_after
 from tests.store.simulated import main, plan_of
 from tests.support import outcomes
 from trio_raft import RaftError, Snapshots, Timeouts, testing
-from trio_raft._server.core.log_time import LogClock
+from trio_raft._server.applying.log_time import LogClock
 from trio_raft._types.entry import seconds_of
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.store._background.shutdown import LAST_SECONDS

@@ -13,9 +13,9 @@ from tests.store.driving import MEDIUM, SETTINGS, client_store
 from tests.store.test_background import Runs
 from trio_raft._client import crowd, link, members
 from trio_raft._client.probes import Probes
-from trio_raft._server.core.waiters import Waiters
 from trio_raft._server.requests import client_queries, client_service
 from trio_raft._server.requests.beats import Beats
+from trio_raft._server.requests.waiters import Waiters
 from trio_raft._types.messages import ClientReply
 from trio_raft.store import Put, StoreMachine, Timeouts, use_store
 from trio_raft.store._background.mirror_task import CURRENT_SECONDS

@@ -9,7 +9,7 @@ import trio
 
 from tests.store.limited import SETTINGS, caught_up, limited_client
 from trio_raft import NoLeader
-from trio_raft._server.core import roster
+from trio_raft._server.requests import roster
 from trio_raft._types.rights import Rights
 from trio_raft.store import StoreMachine, use_store
 

@@ -9,8 +9,8 @@ from tests.store.neighbours import run_seed
 from tests.store.promises import BrokenPromise
 from tests.support.extent import extent
 from trio_raft._client.crowd import FEW
-from trio_raft._server.core.late_commands import LateCommands
-from trio_raft._server.core.pace import Pace
+from trio_raft._server.pacing.pace import Pace
+from trio_raft._server.requests.late_commands import LateCommands
 
 pytestmark = pytest.mark.slow
 

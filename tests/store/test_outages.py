@@ -12,7 +12,7 @@ from tests.store.driving import LARGE, MEDIUM, SETTINGS, in_turn
 from tests.support.extent import extent
 from trio_raft import NoLeader, OutcomeUnknown, Timeouts, open_client
 from trio_raft._calls import session
-from trio_raft._server.core.member_vocabularies import MemberVocabularies
+from trio_raft._server.members.member_vocabularies import MemberVocabularies
 from trio_raft._server.requests import forwarding
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft.store import Conflict, InvalidArgument, StoreMachine, use_store

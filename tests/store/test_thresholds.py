@@ -6,7 +6,7 @@ import trio
 
 from tests.store.driving import MEDIUM, Driver, commit_v2, put
 from trio_raft import Snapshots
-from trio_raft._server.snapshots.taking import SPACING_BYTES_PER_SECOND
+from trio_raft._server.raft.snapshots.taking import SPACING_BYTES_PER_SECOND
 from trio_raft.store import Put, StoreMachine, use_store
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._machine import keys

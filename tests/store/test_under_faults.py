@@ -18,9 +18,9 @@ from tests.store.workload import ENDED
 from tests.support.extent import SOAK
 from trio_raft._client.link import Link
 from trio_raft._client.members import Members
-from trio_raft._server.core.standing import Standing
-from trio_raft._server.core.waiters import Waiters
+from trio_raft._server.raft.core.standing import Standing
 from trio_raft._server.requests import waiting
+from trio_raft._server.requests.waiters import Waiters
 from trio_raft.store import HistoryGone, Lock, StoreMachine
 from trio_raft.store._client.lease_renewer import LeaseRenewer
 from trio_raft.store._client.renewal import RELEASE_SECONDS, HeldLeases

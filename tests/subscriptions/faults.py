@@ -18,7 +18,7 @@ import trio
 import trio_raft
 from tests.store.simulated import main
 from trio_raft import RaftError, Rejected, State, command, query
-from trio_raft._server.machine.expiry import Expiry
+from trio_raft._server.applying.expiry import Expiry
 from trio_raft.testing import SIMULATION_LIMITS, ClusterSettings, run, running_cluster
 from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._mutants.mutant import wrapped

@@ -9,7 +9,7 @@ from tests.simulation.simulated import simulated
 from tests.sqlite.test_operator_sql import sql
 from tests.subscriptions.machines import Ledger, LedgerDatabase, Paid, again, both_ledgers, drained, paid
 from trio_raft import Limits, Message, State, command
-from trio_raft._server.core.outbox import COMMAND
+from trio_raft._server.applying.outbox import COMMAND
 from trio_raft.testing import ClusterSettings, running_cluster
 
 pytestmark = pytest.mark.slow

@@ -16,9 +16,9 @@ from tests.replicated.conftest import config, one_node, short_first_start, witho
 from tests.simulation.simulated import simulated
 from tests.subscriptions.machines import LedgerDatabase, again, drained, paid
 from trio_raft import RaftError, State, command
-from trio_raft._server.core.log_time import RESOLUTION
-from trio_raft._server.core.message_buffer import MessageBuffer
-from trio_raft._sqlite.readers import QueryRun
+from trio_raft._server.applying.log_time import RESOLUTION
+from trio_raft._server.applying.message_buffer import MessageBuffer
+from trio_raft._sqlite.queries.readers import QueryRun
 from trio_raft.testing import ClusterSettings, running_cluster
 from trio_raft.testing._mutants.mutant import wrapped
 

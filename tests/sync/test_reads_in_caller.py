@@ -26,8 +26,8 @@ from tests.sync.support import in_thread, plain_node
 from trio_raft import sync
 from trio_raft._rules.trust import Finding
 from trio_raft._runtime.environment import QUERIES_AT_ONCE, Worker, no_work
-from trio_raft._server.reads import lease
-from trio_raft._sqlite import kept_pin
+from trio_raft._server.raft.reads import lease
+from trio_raft._sqlite.queries import kept_pin
 
 STEADY = trio_raft.Timeouts(heartbeat_timeout=STEADY_SECONDS, election_timeout=STEADY_SECONDS)
 

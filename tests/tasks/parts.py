@@ -14,13 +14,13 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Environment
 from trio_raft._runtime.event_hub import EventReceiver
-from trio_raft._server.core.election_timer import ElectionTimer
-from trio_raft._server.core.server import Server
-from trio_raft._server.elections.election import campaign, follow
 from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.peer_service import PeerService
-from trio_raft._server.snapshots.receiving import SnapshotInstaller
+from trio_raft._server.raft.core.election_timer import ElectionTimer
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections.election import campaign, follow
+from trio_raft._server.raft.snapshots.receiving import SnapshotInstaller
 from trio_raft._server.startup import recover
 from trio_raft._server.stores import Stores, open_stores
 from trio_raft._settings.config import Config, Limits, Snapshots, Timeouts

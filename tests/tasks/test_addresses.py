@@ -5,8 +5,8 @@ import trio
 from trio.testing import MockClock
 
 from tests.tasks.parts import N1, N2, acknowledge, connect, lead_term, listen_for, make_config, make_server
-from trio_raft._server.core.addresses import ADDRESSES_PER_SERVER, STRANGERS, AddressBook
-from trio_raft._server.core.peers import dial_peer
+from trio_raft._server.raft.core.addresses import ADDRESSES_PER_SERVER, STRANGERS, AddressBook
+from trio_raft._server.raft.core.peers import dial_peer
 from trio_raft._transport.channel import ChannelBroken, ConnectionRefused
 from trio_raft._types.messages import JoinReply, JoinRequest, Purpose, ServerId
 from trio_raft.testing._world.network import MemoryNetwork

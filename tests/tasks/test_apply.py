@@ -34,9 +34,9 @@ from trio_raft._errors import (
     StorageError,
 )
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.server import Server
-from trio_raft._server.machine.apply import TURN_SECONDS, Applier
+from trio_raft._server.applying.apply import TURN_SECONDS, Applier
 from trio_raft._server.machine.host import host_of
+from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import Limits
 from trio_raft._types.entry import NO_TIME, Entry, LogIndex, Term, log_time, seconds_of
 from trio_raft.abc import Committed, StateMachine, StoredSnapshot

@@ -7,7 +7,7 @@ from trio.testing import MockClock
 import trio_raft
 from tests.support.scenario import running_scenario
 from tests.tasks.parts import N1, N2, N3, ScriptedPeer, incarnation, make_config, make_server, record, settle, store_of
-from trio_raft._server.membership.bootstrap import learn, settle_first_configuration
+from trio_raft._server.raft.membership.bootstrap import learn, settle_first_configuration
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._types.messages import BootstrapReply, BootstrapStatement, Incarnation, Purpose, ServerId
 from trio_raft.abc import SaveBootstrap

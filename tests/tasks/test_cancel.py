@@ -18,7 +18,7 @@ from tests.tasks.parts import N1, about, commands, make_config, make_server, sto
 from tests.tasks.saving import Saving, SnapshotsUnderControl
 from tests.tasks.test_open_node import Machine, NodeParts
 from trio_raft import Node, open_node
-from trio_raft._server.membership.bootstrap import settle_first_configuration
+from trio_raft._server.raft.membership.bootstrap import settle_first_configuration
 from trio_raft._types.entry import LogIndex, Term
 
 

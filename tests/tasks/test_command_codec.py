@@ -22,7 +22,7 @@ from tests.support.extent import extent
 from tests.tasks.parts import N1, lead_term, make_config, make_server
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import StateMachineError
-from trio_raft._server.machine.apply import Applier
+from trio_raft._server.applying.apply import Applier
 from trio_raft._server.machine.host import host_of
 from trio_raft.abc import Committed, StateMachine
 

@@ -11,8 +11,8 @@ import trio
 from tests.tasks.parts import CLUSTER, N1, N2, N3, THREE, commands, idle_host, incarnation, make_config
 from trio_raft import FileLogStore, LogCorrupt, MemoryLogStore
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._server.core.server import Server
 from trio_raft._server.machine.lifetime import MachineInfo
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.startup import recover
 from trio_raft._server.stores import Stores, open_stores
 from trio_raft._storage.memory import MemorySnapshotStore

@@ -25,8 +25,8 @@ from tests.tasks.parts import (
 )
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.server import Server
-from trio_raft._server.elections.election import campaign, follow
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections.election import campaign, follow
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._types.entry import Term
 from trio_raft._types.messages import Heartbeat, Purpose, RequestVote, RequestVoteReply, ServerId

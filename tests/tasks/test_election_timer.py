@@ -3,7 +3,7 @@
 import trio
 from trio.testing import MockClock
 
-from trio_raft._server.core.election_timer import ElectionTimer
+from trio_raft._server.raft.core.election_timer import ElectionTimer
 from trio_raft._settings.config import Timeouts
 from trio_raft._types.entry import Term
 from trio_raft.testing._world.environment import test_environment

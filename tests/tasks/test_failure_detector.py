@@ -25,7 +25,7 @@ from tests.tasks.parts import (
 )
 from trio_raft._errors import HandshakeRefused
 from trio_raft._rules.state import Role
-from trio_raft._server.core.server import NO_PROCESS, Server
+from trio_raft._server.raft.core.server import NO_PROCESS, Server
 from trio_raft._transport.channel import Channel, ChannelBroken, accept
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.entry import Term

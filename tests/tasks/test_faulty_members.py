@@ -13,12 +13,12 @@ from tests.tasks.parts import N1, N2, N3, connect, handshake_of, incarnation, le
 from tests.tasks.saving import make_snapshot
 from trio_raft._errors import NotLeader, ProtocolError
 from trio_raft._rules.state import Role
-from trio_raft._server.core.server import Server
-from trio_raft._server.elections.election import campaign, follow
-from trio_raft._server.leader import lead
-from trio_raft._server.membership.bootstrap import settle_first_configuration
 from trio_raft._server.peer_service import PeerService
-from trio_raft._server.snapshots.receiving import SnapshotInstaller
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections.election import campaign, follow
+from trio_raft._server.raft.leader import lead
+from trio_raft._server.raft.membership.bootstrap import settle_first_configuration
+from trio_raft._server.raft.snapshots.receiving import SnapshotInstaller
 from trio_raft._transport.channel import Channel, ChannelBroken, accept
 from trio_raft._types.configuration import Configuration, encode_configuration
 from trio_raft._types.entry import Entry, EntryKind, LogIndex, Term, make_entry

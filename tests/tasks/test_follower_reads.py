@@ -8,9 +8,9 @@ from tests.tasks.parts import N1, N2, N3, acknowledge, connect, lead_term, settl
 from tests.tasks.test_forwarding import make_follower, make_leader
 from trio_raft._calls.leader_calls import ReadIndex, ReadIndexInTerm, TellCommits, decode_call, encode_call
 from trio_raft._calls.leader_outcomes import decode_outcome, encode_result
-from trio_raft._server.core.confirmations import READ_GAP
-from trio_raft._server.core.leader_link import CALLS_KEPT_FROM_READS, MOST_CALLS
+from trio_raft._server.raft.core.confirmations import READ_GAP
 from trio_raft._server.requests.forwarding import ask_leader, find_read_index
+from trio_raft._server.requests.leader_link import CALLS_KEPT_FROM_READS, MOST_CALLS
 from trio_raft._types.messages import ForwardedCall, ForwardedCallReply, Heartbeat, LossNotice, Purpose
 
 

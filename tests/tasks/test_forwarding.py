@@ -50,10 +50,10 @@ from trio_raft._errors import (
     StorageFull,
     TransferFailed,
 )
-from trio_raft._server.core.leader_link import MOST_UNANSWERED, RESULTS_KEPT, LeaderLink, LeaderLinks
-from trio_raft._server.core.pace import Pace
-from trio_raft._server.core.server import Server
+from trio_raft._server.pacing.pace import Pace
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.forwarding import connect_to_leaders, find_read_index, submit, wait_until_current
+from trio_raft._server.requests.leader_link import MOST_UNANSWERED, RESULTS_KEPT, LeaderLink, LeaderLinks
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.frames import encode_frame
 from trio_raft._transport.tcp import TCPTransport

@@ -16,8 +16,8 @@ from tests.tasks.parts import N3, make_config, make_server
 from trio_raft import Node
 from trio_raft._errors import HandshakeRefused
 from trio_raft._rules.bootstrap import incarnation_in, working_directories_differ
-from trio_raft._server.core.server import Server
-from trio_raft._server.membership import joining
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.membership import joining
 from trio_raft._types.messages import Incarnation, JoinReply, JoinRequest, ServerId
 from trio_raft.testing._world.environment import test_environment
 from trio_raft.testing._world.network import MemoryNetwork

@@ -15,7 +15,7 @@ from tests.tasks.parts import N1, N2, StoreUnderControl, about, command, command
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._runtime.event_hub import EventHub
-from trio_raft._server.core.journal import Journal
+from trio_raft._server.raft.core.journal import Journal
 from trio_raft._settings.config import KIBIBYTE, Limits, Timeouts
 from trio_raft._types.entry import Entry, LogIndex, Term
 from trio_raft._types.messages import Incarnation

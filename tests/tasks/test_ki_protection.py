@@ -17,9 +17,9 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.tickets import Ticket
 from trio_raft._rules.state import Role
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
-from trio_raft._server.core.server import Server
-from trio_raft._server.machine.apply import Applier
+from trio_raft._server.applying.apply import Applier
 from trio_raft._server.machine.host import host_of
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.messages import Heartbeat, Purpose
 from trio_raft.abc import Committed, StateMachine

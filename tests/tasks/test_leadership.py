@@ -19,9 +19,9 @@ from tests.tasks.parts import (
 )
 from trio_raft._errors import NotLeader
 from trio_raft._rules.state import Role
-from trio_raft._server.core.server import Server
-from trio_raft._server.leader import _quorum_append_contact, _quorum_contact, lead
-from trio_raft._server.reads.read_index import begin_reads, confirm_leadership, confirm_read_index
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.leader import _quorum_append_contact, _quorum_contact, lead
+from trio_raft._server.raft.reads.read_index import begin_reads, confirm_leadership, confirm_read_index
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.messages import Purpose
 from trio_raft.testing._world.network import MemoryNetwork

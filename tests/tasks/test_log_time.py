@@ -5,8 +5,8 @@ from trio.testing import MockClock
 
 from tests.tasks.parts import N1
 from trio_raft._runtime.environment import TrioClock
-from trio_raft._server.core.features import MemberFeatures
-from trio_raft._server.core.log_time import LogClock
+from trio_raft._server.applying.log_time import LogClock
+from trio_raft._server.members.features import MemberFeatures
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import NO_TIME, log_time, seconds_of
 from trio_raft._types.messages import Feature, ServerId

@@ -17,8 +17,8 @@ from tests.support.ports import held_ports
 from tests.sync.support import in_thread
 from trio_raft._runtime import threads
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core import quick_writes
 from trio_raft._server.machine.watchdog import Watchdog
+from trio_raft._server.pacing import quick_writes
 from trio_raft._storage.log_store import FileLogStore
 
 PATIENCE = 30
@@ -37,7 +37,7 @@ def every_disk_is_quick(monkeypatch):
     """Also on a busy machine."""
     monkeypatch.setattr(quick_writes, "INLINE_SECONDS", PATIENCE)
     monkeypatch.setattr(quick_writes, "BRIEF_SECONDS", PATIENCE)
-    monkeypatch.setattr("trio_raft._server.core.slow_disk.SLOW_WRITE", PATIENCE)
+    monkeypatch.setattr("trio_raft._server.pacing.slow_disk.SLOW_WRITE", PATIENCE)
 
 
 @pytest.fixture

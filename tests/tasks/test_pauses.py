@@ -6,8 +6,8 @@ from trio.testing import MockClock
 from tests.tasks.parts import N2, N3, command, lead_term, make_server, record, workers
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.elections.election import _Round
-from trio_raft._server.leader import lead
+from trio_raft._server.raft.elections.election import _Round
+from trio_raft._server.raft.leader import lead
 from trio_raft._types.entry import Term
 from trio_raft._types.messages import RequestVoteReply
 from trio_raft.events import DiskStalled, RoleChanged

@@ -26,10 +26,10 @@ from tests.tasks.parts import (
     workers,
 )
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.peers import Strangers
-from trio_raft._server.core.reply_queue import ReplyQueue
-from trio_raft._server.core.server import Server
 from trio_raft._server.peer_service import QUEUED_REPLIES
+from trio_raft._server.raft.core.peers import Strangers
+from trio_raft._server.raft.core.reply_queue import ReplyQueue
+from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import Limits
 from trio_raft._transport.channel import Arriving, Channel, ChannelBroken
 from trio_raft._transport.frames import Frame, encode_frame

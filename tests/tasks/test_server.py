@@ -37,8 +37,8 @@ from trio_raft._errors import (
 )
 from trio_raft._rules.state import IllegalTransition, Role
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.server import Server
-from trio_raft._server.membership.bootstrap import learn
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.membership.bootstrap import learn
 from trio_raft._server.services import Services
 from trio_raft._server.stores import Stores
 from trio_raft._settings.config import Limits, Timeouts

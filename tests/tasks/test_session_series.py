@@ -14,7 +14,7 @@ from trio_raft._calls import session_table as module
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.session_table import encode_lifetime, encode_sessions
 from trio_raft._calls.tickets import Ticket
-from trio_raft._server.machine.apply import TURN_SECONDS, Applier
+from trio_raft._server.applying.apply import TURN_SECONDS, Applier
 from trio_raft._server.machine.host import host_of
 from trio_raft._types.entry import EntryKind, LogIndex, Term, in_session, log_time, make_entry
 

@@ -31,12 +31,12 @@ from trio_raft._errors import Contradiction, StorageError, StorageFull
 from trio_raft._rules.append_entries import BadRequest
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.peers import CONNECTIONS_PER_PURPOSE
-from trio_raft._server.core.server import Server
-from trio_raft._server.machine.apply import Applier
+from trio_raft._server.applying.apply import Applier
 from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import MachineInfo
-from trio_raft._server.snapshots.receiving import CHUNKS_READ_AHEAD, SnapshotInstaller
+from trio_raft._server.raft.core.peers import CONNECTIONS_PER_PURPOSE
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.snapshots.receiving import CHUNKS_READ_AHEAD, SnapshotInstaller
 from trio_raft._settings.config import Snapshots
 from trio_raft._transport.frames import Frame, FrameDecoder, UnknownFrame
 from trio_raft._types.entry import Entry, LogIndex, LogPosition, Term

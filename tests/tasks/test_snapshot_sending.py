@@ -28,12 +28,12 @@ from trio_raft._rules.progress import Mode
 from trio_raft._rules.state import Role
 from trio_raft._rules.window import FIRST_BYTES
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core import peers
-from trio_raft._server.core.follower_progress import LONGEST_OFFER_DELAY, Follower, Offer
-from trio_raft._server.core.peers import dial_peer
-from trio_raft._server.core.server import Server
-from trio_raft._server.replication.sending import replicate_to
-from trio_raft._server.snapshots.sending import release_snapshot
+from trio_raft._server.raft.core import peers
+from trio_raft._server.raft.core.follower_progress import LONGEST_OFFER_DELAY, Follower, Offer
+from trio_raft._server.raft.core.peers import dial_peer
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.replication.sending import replicate_to
+from trio_raft._server.raft.snapshots.sending import release_snapshot
 from trio_raft._settings.config import Snapshots
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.frames import Frame

@@ -7,7 +7,7 @@ import trio
 
 import trio_raft
 from trio_raft import Snapshots
-from trio_raft._server.core import snapshot_timing
+from trio_raft._server.raft.core import snapshot_timing
 from trio_raft.testing import ClusterSettings
 
 STATE_BYTES = 12_000

@@ -26,11 +26,11 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import RaftInternalError, SnapshotUnavailable, StorageError, StorageFull
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.server import Server
-from trio_raft._server.machine.apply import Applier
+from trio_raft._server.applying.apply import Applier
 from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import MachineInfo
-from trio_raft._server.snapshots.taking import STEP_BYTES, SnapshotTaker
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.snapshots.taking import STEP_BYTES, SnapshotTaker
 from trio_raft._settings.config import Snapshots
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import StoredSnapshot
@@ -475,7 +475,7 @@ async def test_run_compacts_in_steps(
     autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A large compaction is done in many bounded steps, and is queued for the disk once at the end (K1)."""
-    monkeypatch.setattr("trio_raft._server.core.snapshot_state.FREED_AT_ONCE", 7)
+    monkeypatch.setattr("trio_raft._server.raft.core.snapshot_state.FREED_AT_ONCE", 7)
     setup = await set_up(nursery)
     await setup.write(*[b"x"] * 99)
     bases: list[int] = []

@@ -5,8 +5,8 @@ import pytest
 
 from tests.tasks.parts import N1, N2, N3, commands, lead_term, make_config, make_server, record, store_of
 from tests.tasks.saving import SnapshotsUnderControl, opened_store, save
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.snapshot_state import SnapshotTransfer
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.core.snapshot_state import SnapshotTransfer
 from trio_raft._settings.config import Snapshots
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Compact, SaveSnapshot

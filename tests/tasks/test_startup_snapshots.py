@@ -11,8 +11,8 @@ from tests.tasks.saving import Saving, SnapshotsUnderControl, opened_store, save
 from trio_raft import MemoryLogStore, Snapshots, open_node
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import ConfigurationError, LogCorrupt, SnapshotCorrupt
-from trio_raft._server.core.server import Server
 from trio_raft._server.machine.lifetime import MachineInfo
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.startup import recover
 from trio_raft._server.stores import TAIL_MEMORY_BYTES, Stores, open_stores
 from trio_raft._types.entry import EntryKind, LogIndex, Term, log_time, make_entry

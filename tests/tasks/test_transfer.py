@@ -20,8 +20,8 @@ from tests.tasks.parts import (
 )
 from trio_raft._errors import TransferFailed
 from trio_raft._rules.state import Role
-from trio_raft._server.core.server import Server
-from trio_raft._server.elections.transfer import (
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections.transfer import (
     _try_successors,
     answer_timeout_now,
     choose_successor,

@@ -7,7 +7,7 @@ import pytest
 from tests.storage.support import commands, save
 from trio_raft import FileLogStore, RecoveryRefused, recovery
 from trio_raft.__main__ import main
-from trio_raft._server.core.notes import Notes
+from trio_raft._server.notes import Notes
 from trio_raft.abc import SaveBootstrap, SaveVote, StoreIdentity
 
 

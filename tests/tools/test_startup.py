@@ -128,7 +128,7 @@ async def test_a_client_does_not_import_the_server(tmp_path, held_address, clien
     with trio.fail_after(60):
         async with trio_raft.store.open_store(config):
             imported = set((await trio.run_process(python(client, held_address), capture_stdout=True)).stdout.split())
-    unneeded = "_node", "_server.core", "_rules", "_storage", "_control", "events", "_calls.leader_calls"
+    unneeded = "_node", "_server.raft", "_rules", "_storage", "_control", "events", "_calls.leader_calls"
     server = {f"trio_raft.{name}".encode() for name in unneeded}
     assert b"trio_raft._client" in imported
     assert imported & server == set()

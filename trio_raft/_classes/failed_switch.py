@@ -16,7 +16,7 @@ from trio_raft._errors import RaftError, one_line
 from trio_raft._types.entry import LogIndex
 
 if TYPE_CHECKING:
-    from trio_raft._server.core.notes import Notes
+    from trio_raft._server.notes import Notes
 
 NOTES_NAME = "failed-switch"
 

@@ -35,10 +35,10 @@ from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
     from trio_raft._runtime.pulse import Pulse
-    from trio_raft._server.core.notes import Notes
-    from trio_raft._server.core.server import Server
     from trio_raft._server.machine.stored_data import StoredData
-    from trio_raft._server.reads.in_caller import CallerReads
+    from trio_raft._server.notes import Notes
+    from trio_raft._server.raft.core.server import Server
+    from trio_raft._server.requests.in_caller import CallerReads
 
 T = TypeVar("T")
 
@@ -118,7 +118,7 @@ class ClassHost(MachineHost):
         return partial(read_without_adding_keys, function) if self._declaration.attributes else function
 
     def caller_reads(self, server: "Server", pulse: "Pulse") -> "CallerReads | None":
-        from trio_raft._server.reads.in_caller import IdleLoopReads  # noqa: PLC0415  # A client needs no server.
+        from trio_raft._server.requests.in_caller import IdleLoopReads  # noqa: PLC0415  # A client needs no server.
 
         return None if self.machine.runs_in_thread else IdleLoopReads(server, pulse)
 

@@ -24,7 +24,7 @@ from trio_raft._values.method_calls import Command, Query, wrong_call
 from trio_raft.abc import Committed, SavedState, StateMachine
 
 if TYPE_CHECKING:
-    from trio_raft._server.core.outbox import Outbox
+    from trio_raft._server.applying.outbox import Outbox
 
 
 def _declaration_of(cls: Any) -> Declaration:

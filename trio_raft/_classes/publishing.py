@@ -15,7 +15,7 @@ from trio_raft._settings.config import Limits
 from trio_raft.abc import Committed
 
 if TYPE_CHECKING:
-    from trio_raft._server.core.outbox import Outbox
+    from trio_raft._server.applying.outbox import Outbox
 
 RECORDED_MESSAGES = 10_000
 """An instance that no node has keeps the newest so many."""

@@ -13,9 +13,9 @@ import attrs
 from trio_raft._control.quorum import require_quorum
 from trio_raft._errors import RaftError, one_line
 from trio_raft._runtime.event_hub import LONGEST_LINE, EventReceiver
-from trio_raft._server.core.statistics import Statistics
 from trio_raft._server.machine.host import SqlRequest
-from trio_raft._server.membership.reconfiguration import Member
+from trio_raft._server.raft.membership.reconfiguration import Member
+from trio_raft._server.statistics import Statistics
 from trio_raft._types.clients import ClientList
 from trio_raft._types.status import ClusterStatus, Verification
 from trio_raft.abc import StoredSnapshot

@@ -23,10 +23,10 @@ from trio_raft._recovery.snapshot_reader import CheckingReader, read_backup
 from trio_raft._recovery.snapshots import SnapshotReport, report_of
 from trio_raft._runtime.environment import random_id, seeded_by_the_system, unix_time
 from trio_raft._sqlite import snapshots
-from trio_raft._sqlite.exporting import write_plain_file
-from trio_raft._sqlite.importing import Origin, prepared
 from trio_raft._sqlite.machine import ReplicatedSQLite
-from trio_raft._sqlite.offline import refusing
+from trio_raft._sqlite.tools.exporting import write_plain_file
+from trio_raft._sqlite.tools.importing import Origin, prepared
+from trio_raft._sqlite.tools.offline import refusing
 from trio_raft._storage.files import Files, OfflineFiles, ReportProgress, no_progress
 from trio_raft._storage.snapshot_files import SnapshotFile, snapshot_path
 from trio_raft._types.entry import LogIndex, Term

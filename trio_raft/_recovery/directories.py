@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from trio_raft._errors import ConfigurationError, DirectoryInUse, IncompatibleVersion
-from trio_raft._server.core.notes import notes_in
-from trio_raft._server.core.quarantine import NOTES_NAME
+from trio_raft._server.members.quarantine import NOTES_NAME
+from trio_raft._server.notes import notes_in
 from trio_raft._settings.config import MAX_SEGMENT_HEADER_BYTES
 from trio_raft._settings.paths import as_path
 from trio_raft._storage.files import LOCK_NAME, Files, LockHeld, OfflineFiles, read_file, storage_errors

@@ -6,8 +6,8 @@ from typing import Any
 
 from trio_raft._errors import LogCorrupt
 from trio_raft._recovery.directories import names_in, owner_of, segment_headers, segments_in
-from trio_raft._server.core.notes import APPLIED_NOTES, CLOSING_NOTES, FENCE_NOTES, RECORD_NOTES, Notes, notes_in
-from trio_raft._server.core.rejected_entries import REJECTED_NOTES, marks_in, note_of
+from trio_raft._server.machine.rejected_entries import REJECTED_NOTES, marks_in, note_of
+from trio_raft._server.notes import APPLIED_NOTES, CLOSING_NOTES, FENCE_NOTES, RECORD_NOTES, Notes, notes_in
 from trio_raft._storage.files import Files, read_file, storage_errors
 from trio_raft._types.entry import LogPosition
 from trio_raft._types.messages import Incarnation

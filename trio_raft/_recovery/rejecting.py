@@ -1,4 +1,4 @@
-"""Mark one entry of a stopped member as rejected (``_server/core/rejected_entries.py``), or remove the mark.
+"""Mark one entry of a stopped member as rejected (``_server/machine/rejected_entries.py``), or remove the mark.
 
 House rule: this is the only tool that changes a data directory.  It replaces one file, after all checks.
 """
@@ -11,8 +11,8 @@ from trio_raft._errors import ConfigurationError, LogCorrupt, RecoveryRefused
 from trio_raft._recovery.atomic import write_file
 from trio_raft._recovery.guarded import read_marks, read_notes
 from trio_raft._recovery.log import OpenLog, open_log
-from trio_raft._server.core.notes import APPLIED_NOTES, CLOSING_NOTES, RECORD_NOTES, encode_notes
-from trio_raft._server.core.rejected_entries import REJECTED_NOTES, note_of
+from trio_raft._server.machine.rejected_entries import REJECTED_NOTES, note_of
+from trio_raft._server.notes import APPLIED_NOTES, CLOSING_NOTES, RECORD_NOTES, encode_notes
 from trio_raft._storage.files import OfflineFiles, ReportProgress, no_progress
 from trio_raft._types.entry import Entry, LogIndex, LogPosition, Term, has_command
 

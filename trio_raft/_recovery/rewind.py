@@ -23,7 +23,8 @@ from trio_raft._recovery.directories import names_in
 from trio_raft._recovery.guarded import read_marks, read_notes
 from trio_raft._recovery.snapshots import lineage_in, whole_snapshot, whole_snapshot_at
 from trio_raft._recovery.survey import OpenSurvivor
-from trio_raft._server.core.notes import (
+from trio_raft._server.machine.rejected_entries import REJECTED_NOTES, note_of
+from trio_raft._server.notes import (
     APPLIED_NOTES,
     CLOSING_NOTES,
     COMMAND_NOTES,
@@ -32,8 +33,7 @@ from trio_raft._server.core.notes import (
     RECORD_NOTES,
     Notes,
 )
-from trio_raft._server.core.rejected_entries import REJECTED_NOTES, note_of
-from trio_raft._server.core.replay_record import ReplayRecord
+from trio_raft._server.trust.replay_record import ReplayRecord
 from trio_raft._storage.files import Files, ReportProgress
 from trio_raft._storage.snapshot_files import newest_first
 from trio_raft._types.entry import LOG_START, NO_TIME, Entry, LogIndex, LogPosition, LogTime, seconds_of

@@ -13,7 +13,7 @@ Members exchange statements of the map that they have *durably* stored::
                  is then adopted.
     replaced     A member that is done states another incarnation for *this* server: the cluster knows it by another
                  data directory.  So this server neither votes nor acknowledges entries until the leader has admitted
-                 it as a new member (``_server/membership/joining.py``).
+                 it as a new member (``_server/raft/membership/joining.py``).
 
 Founders that have all lost their data would agree just as well, beside the cluster that they once began.  So a member
 states nothing until it has listened for such a cluster, nor while it knows a *witness* of one (O3).
@@ -61,7 +61,7 @@ class Bootstrap:
     processes: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
     """Boot id of each member's process that completed the newest handshake."""
     lost_until: LogPosition | None = None
-    """Set after this server lost entries that it had acknowledged (R6); see ``_server/replication/data_loss.py``."""
+    """Set after this server lost entries that it had acknowledged (R6); see ``_server/raft/replication/data_loss.py``."""
     has_returned: bool = False
     """Is this the process with which a founder came back, after it had lost its data directory?"""
     removed: bool = False

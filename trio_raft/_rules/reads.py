@@ -13,7 +13,7 @@ Any number of reads share a round.  A round is closed to new reads when its firs
 the commit index when a read arrives (the dissertation's *readIndex*) and answers the read after its round is
 confirmed and the state machine has applied up to that index.
 
-The same rounds travel in the smaller ``Confirm``, which goes only to a majority (``_server/reads/confirming.py``).
+The same rounds travel in the smaller ``Confirm``, which goes only to a majority (``_server/raft/reads/confirming.py``).
 
 A follower's read may need no round.  The follower states its term in its request, which it makes after the read began.
 That is all that its acknowledgement of a round would show.  If the two are a majority, no later leader had been elected

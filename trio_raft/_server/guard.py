@@ -1,7 +1,7 @@
 """What a node does at its start and its close for a machine that guards its state (``StateMachine.guards_state``).
 
 at the start      it loads its trust, the snapshot of its last close, and the record that a replay must reach
-while it runs     it keeps that record (``machine/record.py``), and compares outcomes and digests (``status/``)
+while it runs     it keeps that record (``applying/record.py``), and compares outcomes and digests (``status/``)
 at the close      it completes the record, and takes a snapshot (``snapshots/closing.py``)
 """
 
@@ -13,18 +13,18 @@ import attrs
 
 from trio_raft._rules.trust import Condition
 from trio_raft._runtime.environment import Worker, no_work
-from trio_raft._server.core.notes import FENCE_NOTES, RECORD_NOTES, Notes
-from trio_raft._server.core.replay_record import ReplayRecord
-from trio_raft._server.core.server import Server
-from trio_raft._server.machine import record
-from trio_raft._server.machine.history import MachineHistory
+from trio_raft._server.applying import record
+from trio_raft._server.applying.history import MachineHistory
+from trio_raft._server.applying.machine_notes import MachineNotes
+from trio_raft._server.applying.replay import ReplayCheck
 from trio_raft._server.machine.host import ExtraTask
-from trio_raft._server.machine.machine_notes import MachineNotes
-from trio_raft._server.machine.replay import ReplayCheck
 from trio_raft._server.machine.restoring import ClosingSnapshot
+from trio_raft._server.notes import FENCE_NOTES, RECORD_NOTES, Notes
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.snapshots import keeping
 from trio_raft._server.snapshots.closing import ClosingSnapshots
-from trio_raft._server.trust import keeping
 from trio_raft._server.trust.refusal import repair_refusals
+from trio_raft._server.trust.replay_record import ReplayRecord
 from trio_raft._types.entry import LogIndex
 
 OPENING_SECONDS = 5.0

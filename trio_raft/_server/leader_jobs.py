@@ -17,11 +17,11 @@ from typing import cast
 import trio
 
 from trio_raft._errors import LeadershipLost, NoLeader, NotLeader, OutcomeUnknown, ProposalDropped
-from trio_raft._server.core.leadership import LeaderJob, Leadership
-from trio_raft._server.core.server import Server
-from trio_raft._server.elections.transfer import renew_leadership
-from trio_raft._server.reads.lease import earlier_lease_lasts, why_no_lease
-from trio_raft._server.reads.read_index import confirm_own_entry
+from trio_raft._server.raft.core.leadership import LeaderJob, Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections.transfer import renew_leadership
+from trio_raft._server.raft.reads.lease import earlier_lease_lasts, why_no_lease
+from trio_raft._server.raft.reads.read_index import confirm_own_entry
 from trio_raft._types.entry import LogIndex
 from trio_raft.events import JobNotEnded
 

@@ -24,7 +24,7 @@ from contextlib import suppress
 import trio
 
 from trio_raft._errors import ConfigurationError
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import split_address
 from trio_raft._settings.names import canonical_host, is_wildcard
 from trio_raft._transport.names import host_name

@@ -2,9 +2,9 @@
 
 Each connection has one purpose, and ``PeerService`` looks up the service for it in a table:
 
-* *replication*: see ``replication/receiving.py``.
+* *replication*: see ``raft/replication/receiving.py``.
 * *control*: a heartbeat is answered immediately and may overtake a vote that waits for the disk.
-* *snapshot*: see ``snapshots/receiving.py``.
+* *snapshot*: see ``raft/snapshots/receiving.py``.
 * *join*: see ``admission.py``.
 * *forward*: see ``leader_service.py``.
 * *status*: see ``status/reporting.py``.
@@ -27,17 +27,17 @@ import trio
 
 from trio_raft._errors import Contradiction, HandshakeRefused, OtherProtocol, ProtocolError, leaves
 from trio_raft._rules import append_entries
-from trio_raft._server.core.peers import Connections, Strangers, check_sender, note_tls, note_vocabulary
-from trio_raft._server.core.rivals import disowns, note_hello
-from trio_raft._server.core.server import Server
-from trio_raft._server.elections.failure_detector import FailureDetector
-from trio_raft._server.elections.transfer import answer_timeout_now
-from trio_raft._server.membership.admission import serve_join
-from trio_raft._server.membership.bootstrap import answer_statement
-from trio_raft._server.replication.receiving import QUEUED_REPLIES, serve_replication
+from trio_raft._server.members.rivals import disowns, note_hello
+from trio_raft._server.raft.core.peers import Connections, Strangers, check_sender, note_tls, note_vocabulary
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections.failure_detector import FailureDetector
+from trio_raft._server.raft.elections.transfer import answer_timeout_now
+from trio_raft._server.raft.membership.admission import serve_join
+from trio_raft._server.raft.membership.bootstrap import answer_statement
+from trio_raft._server.raft.replication.receiving import QUEUED_REPLIES, serve_replication
+from trio_raft._server.raft.snapshots.receiving import SnapshotInstaller
 from trio_raft._server.requests.leader_service import serve_calls
 from trio_raft._server.requests.spares import Spares
-from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._transport.channel import Arriving, Channel, ChannelBroken, accept, name_of
 from trio_raft._transport.frames import Frame
 from trio_raft._types.messages import (

@@ -12,9 +12,9 @@ import attrs
 import trio
 
 from trio_raft._errors import ConfigurationError, ProtocolError
-from trio_raft._server.core.peers import Strangers
-from trio_raft._server.core.server import Server
 from trio_raft._server.listening import listen
+from trio_raft._server.raft.core.peers import Strangers
+from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.channel import ChannelBroken, accept, name_of
 from trio_raft._types.messages import Hello, Purpose
 

@@ -1,4 +1,4 @@
-"""Measuring the round trip to a member after a slow dial (``core/slow_links.py``).
+"""Measuring the round trip to a member after a slow dial (``pacing/slow_links.py``).
 
 The usual connections cannot tell a slow network from a dead member, because they give up first.  So this task dials
 with more patience, and times the greeting.
@@ -12,7 +12,7 @@ import attrs
 import trio
 
 from trio_raft._errors import ProtocolError
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.status.gathering import dial_for_status
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._types.messages import ServerId

@@ -28,25 +28,25 @@ from trio_raft._errors import (
 )
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Worker, no_work
-from trio_raft._server.core.notes import Notes
-from trio_raft._server.core.quarantine import save_quarantine
-from trio_raft._server.core.rivals import watch_for_rival
-from trio_raft._server.core.server import Server
-from trio_raft._server.elections.election import campaign, follow
-from trio_raft._server.elections.standing_by import keep_standbys
-from trio_raft._server.elections.transfer import hand_over_before_closing
 from trio_raft._server.guard import apply_before_closing
-from trio_raft._server.leader import lead
 from trio_raft._server.listening import watch_names
 from trio_raft._server.machine.host import ExtraTask
-from trio_raft._server.membership.bootstrap import settle_first_configuration
-from trio_raft._server.membership.joining import keep_membership
-from trio_raft._server.membership.reconfiguration import end_if_removed
+from trio_raft._server.members.quarantine import save_quarantine
+from trio_raft._server.members.rivals import watch_for_rival
+from trio_raft._server.notes import Notes
 from trio_raft._server.peer_service import PeerService
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections.election import campaign, follow
+from trio_raft._server.raft.elections.standing_by import keep_standbys
+from trio_raft._server.raft.elections.transfer import hand_over_before_closing
+from trio_raft._server.raft.leader import lead
+from trio_raft._server.raft.membership.bootstrap import settle_first_configuration
+from trio_raft._server.raft.membership.joining import keep_membership
+from trio_raft._server.raft.membership.reconfiguration import end_if_removed
+from trio_raft._server.raft.snapshots.receiving import SnapshotInstaller
 from trio_raft._server.requests.forwarding import connect_to_leaders, finish_before_closing
 from trio_raft._server.requests.waiting import serve_waiters
 from trio_raft._server.round_trips import start_measuring
-from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._server.snapshots.restarts import compact_before_closing
 from trio_raft._server.startup import keep_vocabularies
 from trio_raft._server.stores import Stores

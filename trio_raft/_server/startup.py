@@ -20,18 +20,18 @@ from trio_raft._rules.log import Log
 from trio_raft._rules.state import RaftState
 from trio_raft._runtime.environment import Environment, Worker, random_id
 from trio_raft._runtime.event_hub import EventHub
-from trio_raft._server.core.command_check import CommandCheck
-from trio_raft._server.core.journal import Journal
-from trio_raft._server.core.notes import Notes
-from trio_raft._server.core.quarantine import load_quarantine
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.snapshot_io import SnapshotIO
-from trio_raft._server.core.snapshot_state import ServerSnapshots
-from trio_raft._server.machine.history import MachineHistory
+from trio_raft._server.applying.history import MachineHistory
+from trio_raft._server.applying.machine_notes import MachineNotes
+from trio_raft._server.machine.command_check import CommandCheck
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import MachineInfo, ask_next_expiry
-from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.machine.stored_data import StoredData
+from trio_raft._server.members.quarantine import load_quarantine
+from trio_raft._server.notes import Notes
+from trio_raft._server.raft.core.journal import Journal
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.core.snapshot_io import SnapshotIO
+from trio_raft._server.raft.core.snapshot_state import ServerSnapshots
 from trio_raft._server.recall import is_recalled
 from trio_raft._server.snapshots.restarts import continue_interval
 from trio_raft._server.stores import Opened, Stores

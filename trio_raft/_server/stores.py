@@ -15,11 +15,11 @@ from trio_raft._deprecated import open_log_store
 from trio_raft._errors import ConfigurationError, DirectoryInUse, IncompatibleVersion, LogCorrupt, RaftError
 from trio_raft._rules.bootstrap import incarnation_in
 from trio_raft._runtime.environment import Environment, Worker, random_id
-from trio_raft._server.core.notes import Notes
-from trio_raft._server.core.rejected_entries import REJECTED_NOTES, RejectedEntries, marks_in
 from trio_raft._server.machine.lifetime import MachineInfo
+from trio_raft._server.machine.rejected_entries import REJECTED_NOTES, RejectedEntries, marks_in
 from trio_raft._server.machine.stored_data import Claim, Owner
 from trio_raft._server.machine.tenant import Tenant
+from trio_raft._server.notes import Notes
 from trio_raft._settings.config import Config
 from trio_raft._types.messages import Incarnation
 from trio_raft.abc import LogStore, Recovered, SnapshotsFound, SnapshotStore, StoredSnapshot, StoreIdentity

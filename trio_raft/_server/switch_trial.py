@@ -14,10 +14,10 @@ import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from trio_raft._server.core.leadership import Leadership
-from trio_raft._server.core.machine_calls import TRIAL
-from trio_raft._server.core.server import Server
 from trio_raft._server.machine.copying import Capture, machines_turn
+from trio_raft._server.machine.machine_calls import TRIAL
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex, seconds_of
 from trio_raft.abc import Committed
 

@@ -26,8 +26,8 @@ import math
 import trio
 
 from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION, switch_to, switch_to_format
-from trio_raft._server.core.leadership import Leadership
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.switch_trial import SwitchTrial
 from trio_raft._types.entry import LogIndex
 

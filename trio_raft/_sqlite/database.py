@@ -15,15 +15,18 @@ from trio_raft._calls.arguments import CONSTANTS, copy_of
 from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION
 from trio_raft._errors import ConfigurationError, MethodFailed, Rejected
 from trio_raft._server.machine.stored_data import Claim
-from trio_raft._sqlite import compaction, guards, migrations, own_tables, snapshots, temporary_directory
-from trio_raft._sqlite.connection import Connection, host_error
-from trio_raft._sqlite.descriptors import lacks_descriptors
+from trio_raft._sqlite import snapshots
+from trio_raft._sqlite.connections import own_tables, temporary_directory
+from trio_raft._sqlite.connections.connection import Connection, host_error
+from trio_raft._sqlite.connections.descriptors import lacks_descriptors
+from trio_raft._sqlite.connections.write_connection import WriteConnection
 from trio_raft._sqlite.digest import DatabaseDigest
-from trio_raft._sqlite.owned_file import OwnedFile, keeping_wal
-from trio_raft._sqlite.quick import QuickConnection, QuickReaders
-from trio_raft._sqlite.readers import LastingPin, Pin, QueryRun, ReadConnection, Readers
+from trio_raft._sqlite.file import compaction
+from trio_raft._sqlite.file.owned_file import OwnedFile, keeping_wal
+from trio_raft._sqlite.migrations import guards, migrations
+from trio_raft._sqlite.queries.quick import QuickConnection, QuickReaders
+from trio_raft._sqlite.queries.readers import LastingPin, Pin, QueryRun, ReadConnection, Readers
 from trio_raft._sqlite.switching import Hook, Switch, check_scripts
-from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft._sqlite.writer import Writer, reporting_faults
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import Committed, SavedState

@@ -10,9 +10,8 @@ from hashlib import blake2b
 
 import msgpack
 
-from trio_raft._sqlite.connection import Connection
-from trio_raft._sqlite.readers import Pin
-from trio_raft._sqlite.schema import (
+from trio_raft._sqlite.connections.connection import Connection
+from trio_raft._sqlite.connections.schema import (
     RTREE_MODULES,
     RTREE_SUFFIXES,
     SchemaRow,
@@ -21,7 +20,8 @@ from trio_raft._sqlite.schema import (
     stored_columns,
     stored_order,
 )
-from trio_raft._sqlite.scripts import quoted
+from trio_raft._sqlite.connections.scripts import quoted
+from trio_raft._sqlite.queries.readers import Pin
 from trio_raft._values.digest import StateOnDisk, Steps
 
 STEP_BYTES = 2 << 20

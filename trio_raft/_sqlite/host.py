@@ -25,20 +25,20 @@ from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import StorageUse
-from trio_raft._sqlite.script_text import normalized
+from trio_raft._sqlite.connections.script_text import normalized
 from trio_raft._types.entry import LogIndex, Term, no_op_data_in
 from trio_raft._values.method_calls import OperatorCommand
 from trio_raft.abc import Committed
 
 if TYPE_CHECKING:
     from trio_raft._runtime.pulse import Pulse
-    from trio_raft._server.core.machine_thread import MachineThread
-    from trio_raft._server.core.server import Server
-    from trio_raft._server.core.trust import Refusal
     from trio_raft._server.machine.host import BeforeCommit, ExtraTask, Propose, SqlNode, SqlRequest, Steps
+    from trio_raft._server.machine.machine_thread import MachineThread
     from trio_raft._server.machine.stored_data import Claim, StoredData
-    from trio_raft._sqlite.caller_reads import DatabaseCallerReads
+    from trio_raft._server.raft.core.server import Server
+    from trio_raft._server.trust.member_trust import Refusal
     from trio_raft._sqlite.machine import ReplicatedSQLite
+    from trio_raft._sqlite.queries.caller_reads import DatabaseCallerReads
     from trio_raft._types.messages import Problem, ServerId
 
 T = TypeVar("T")
@@ -108,7 +108,8 @@ class DatabaseHost(ClassHost):
 
     async def require_readable(self, stored: "StoredData") -> None:
         """Also refuses to build the database again with another SQLite or Python."""
-        from trio_raft._sqlite import guards, old_triggers, runtimes
+        from trio_raft._sqlite.file import old_triggers, runtimes
+        from trio_raft._sqlite.migrations import guards
 
         version = type(self._machine).state_version
         commands = [each.method.name for each in self._declaration.commands.values()]
@@ -131,10 +132,10 @@ class DatabaseHost(ClassHost):
         contents_of(pieces, type(self._machine).__name__, self._machine.migrations)
 
     def attach(self, server: "Server") -> None:
-        from trio_raft._sqlite.client_queries import DatabaseQueries
-        from trio_raft._sqlite.loop_reads import LoopReads
-        from trio_raft._sqlite.reads import DatabaseReads
-        from trio_raft._sqlite.runtimes import error_of
+        from trio_raft._sqlite.file.runtimes import error_of
+        from trio_raft._sqlite.queries.client_queries import DatabaseQueries
+        from trio_raft._sqlite.queries.loop_reads import LoopReads
+        from trio_raft._sqlite.queries.reads import DatabaseReads
 
         if self._refusal is not None:
             if server.is_alone or not self.guards_state:
@@ -256,7 +257,7 @@ class DatabaseHost(ClassHost):
         return self._reads.call(function, function.question if isinstance(function, Asking) else None)
 
     def caller_reads(self, server: "Server", pulse: "Pulse") -> "DatabaseCallerReads | None":
-        from trio_raft._sqlite.caller_reads import DatabaseCallerReads
+        from trio_raft._sqlite.queries.caller_reads import DatabaseCallerReads
 
         machine = self._machine
         database = machine._raft_database
@@ -272,7 +273,7 @@ class DatabaseHost(ClassHost):
     # ------------------------------------------------------------------------------------ the operator's SQL
 
     async def run_sql(self, node: "SqlNode", request: "SqlRequest") -> str:
-        from trio_raft._sqlite.operator_requests import OperatorRequests
+        from trio_raft._sqlite.operator_sql.operator_requests import OperatorRequests
 
         machine = self._machine
         if not machine.allows_operator_sql:

@@ -11,9 +11,10 @@ from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._classes.declaration import TypedMethod
 from trio_raft._classes.machine import Replicated
 from trio_raft._runtime.topics import is_run_by_node
-from trio_raft._sqlite import operator_command, results
+from trio_raft._sqlite import results
 from trio_raft._sqlite.host import DatabaseHost
-from trio_raft._sqlite.migration_files import scripts_in_folder
+from trio_raft._sqlite.migrations.migration_files import scripts_in_folder
+from trio_raft._sqlite.operator_sql import operator_command
 from trio_raft._sqlite.probes import guard_probes
 from trio_raft._sqlite.result_codec import DatabaseResultCodec
 from trio_raft._types.entry import LogIndex
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     import sqlite3
 
     from trio_raft._sqlite.database import Database
-    from trio_raft._sqlite.readers import Pin, QueryRun
+    from trio_raft._sqlite.queries.readers import Pin, QueryRun
 
 
 class ReplicatedSQLite(Replicated):

@@ -22,8 +22,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
 if TYPE_CHECKING:
+    from trio_raft._sqlite.connections.write_connection import WriteConnection
     from trio_raft._sqlite.database import Database
-    from trio_raft._sqlite.write_connection import WriteConnection
 
 MOST_ITEMS = 1000
 """That are taken from a generator of figures.  A node uses far fewer."""
@@ -69,7 +69,7 @@ def _next_expiry(db: "WriteConnection", call: "partial[Any]") -> Any:
     try:
         return db.probe(call, None)
     except Exception as error:
-        from trio_raft._sqlite.refused_sql import NO_WRITES_IN_PROBES  # noqa: PLC0415  # It needs sqlite3.
+        from trio_raft._sqlite.connections.refused_sql import NO_WRITES_IN_PROBES  # noqa: PLC0415  # It needs sqlite3.
 
         if error.args != (NO_WRITES_IN_PROBES,):
             raise

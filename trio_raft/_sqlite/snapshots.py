@@ -24,13 +24,13 @@ from typing import NamedTuple
 
 from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT
 from trio_raft._log_text import with_log_text
-from trio_raft._sqlite import compaction, room
-from trio_raft._sqlite.compaction import without_journal
-from trio_raft._sqlite.connection import Connection, host_error
-from trio_raft._sqlite.integrity import DamagedDatabase, passes
-from trio_raft._sqlite.migrations import scripts_in
-from trio_raft._sqlite.own_tables import PAGE_BYTES, READ_INDEX, STORE_LABEL, TABLES, Label, drop_outcomes
-from trio_raft._sqlite.readers import Pin
+from trio_raft._sqlite.connections.connection import Connection, host_error
+from trio_raft._sqlite.connections.own_tables import PAGE_BYTES, READ_INDEX, STORE_LABEL, TABLES, Label, drop_outcomes
+from trio_raft._sqlite.file import compaction, room
+from trio_raft._sqlite.file.compaction import without_journal
+from trio_raft._sqlite.file.integrity import DamagedDatabase, passes
+from trio_raft._sqlite.migrations.migrations import scripts_in
+from trio_raft._sqlite.queries.readers import Pin
 
 NAME = "trio_raft.ReplicatedSQLite"
 

@@ -20,9 +20,9 @@ import attrs
 from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._errors import StorageError
 from trio_raft._log_text import foreign_log_text, log_text, with_log_text
-from trio_raft._sqlite import migrations
-from trio_raft._sqlite.repeated_writes import RepeatedWrites
-from trio_raft._sqlite.script_statements import Unreadable
+from trio_raft._sqlite.migrations import migrations
+from trio_raft._sqlite.migrations.repeated_writes import RepeatedWrites
+from trio_raft._sqlite.migrations.script_statements import Unreadable
 from trio_raft._sqlite.writer import Writer
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Committed

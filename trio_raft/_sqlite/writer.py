@@ -26,13 +26,11 @@ from typing import Any, NoReturn, TypeVar, cast
 from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, ReplayDiffers, StorageError
 from trio_raft._server.machine.host import BeforeCommit
-from trio_raft._sqlite import compaction, full_disks, migrations, outdated_indexes, unwritable
-from trio_raft._sqlite.connection import code_of, extended_code_of, host_error, is_callers_mistake
-from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
-from trio_raft._sqlite.erasing import Erasing
-from trio_raft._sqlite.functions import Draws
-from trio_raft._sqlite.integrity import passes
-from trio_raft._sqlite.own_tables import (
+from trio_raft._sqlite.connections import full_disks, unwritable
+from trio_raft._sqlite.connections.connection import code_of, extended_code_of, host_error, is_callers_mistake
+from trio_raft._sqlite.connections.descriptors import NoTemporaryFile, patiently
+from trio_raft._sqlite.connections.functions import Draws
+from trio_raft._sqlite.connections.own_tables import (
     OUTCOME_BYTES,
     READ_INDEX,
     STORE_INDEX,
@@ -44,8 +42,12 @@ from trio_raft._sqlite.own_tables import (
     longest_outcomes,
     time_of_state,
 )
-from trio_raft._sqlite.owned_file import OwnedFile
-from trio_raft._sqlite.write_connection import WriteConnection
+from trio_raft._sqlite.connections.write_connection import WriteConnection
+from trio_raft._sqlite.file import compaction, outdated_indexes
+from trio_raft._sqlite.file.erasing import Erasing
+from trio_raft._sqlite.file.integrity import passes
+from trio_raft._sqlite.file.owned_file import OwnedFile
+from trio_raft._sqlite.migrations import migrations
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Committed
 

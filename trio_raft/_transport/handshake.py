@@ -12,10 +12,10 @@ Then the dialling side checks the reply.  The checks, in this order, by the ``re
     Both servers have the same cluster id, and their logs have the same beginning.  Two clusters may have been started
     with one id by mistake.
 ``rival``, ``namesake``
-    In place of ``cluster``, for the purpose ``join``, if the beginnings differ (``_server/core/rivals.py``).
+    In place of ``cluster``, for the purpose ``join``, if the beginnings differ (``_server/members/rivals.py``).
     ``namesake``: the listening server is its cluster's only member, and does not know the other's id.
 ``quarantined``, ``disowned``
-    The listening server is not quarantined (``_server/core/quarantine.py``).  ``disowned``: it is a founder of the
+    The listening server is not quarantined (``_server/members/quarantine.py``).  ``disowned``: it is a founder of the
     other's cluster, and has given way to a rival.
 ``receiver``
     The listening server has the id that the dialling one expects, because addresses are reused; and it is another one

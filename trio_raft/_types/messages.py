@@ -233,7 +233,7 @@ class HelloReply:
     fingerprints: tuple[int, ...] = ()
     """Of some entries up to ``commit_index``, oldest first."""
     vocabulary: bytes = b""
-    """Which commands the sender can decode (``_server/core/member_vocabularies.py``).  Only for members."""
+    """Which commands the sender can decode (``_server/members/member_vocabularies.py``).  Only for members."""
     cluster_id: str = ""
     """This and the next field are only for a client that follows restores."""
     lineage: str = ""
@@ -368,7 +368,7 @@ class Heartbeat:
     log_time: float = 0.0
     """Seconds since 1970 (C2); 0 if the sender does not know."""
     upgraded: bool = False
-    """Has the cluster finished its upgrade (``_server/core/features.py``)?"""
+    """Has the cluster finished its upgrade (``_server/members/features.py``)?"""
     vocabularies: Mapping[bytes, tuple[ServerId, ...]] = attrs.field(factory=dict[bytes, tuple[ServerId, ...]])
     """Which members have announced which ``HelloReply.vocabulary``.  Empty if this connection has told that before."""
     gives_snapshot: bool = False

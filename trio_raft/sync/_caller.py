@@ -30,7 +30,7 @@ from trio_raft.store._client.values import Duration
 from trio_raft.sync._timeouts import seconds_of
 
 if TYPE_CHECKING:
-    from trio_raft._server.reads.in_caller import CallerReads
+    from trio_raft._server.requests.in_caller import CallerReads
 
 T = TypeVar("T")
 

@@ -37,9 +37,9 @@ from trio_raft._errors import (
     error_text,
 )
 from trio_raft._node import Node
-from trio_raft._server.core.server import Server
 from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.restoring import restore_machine
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import Entry, EntryKind
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import Recovered, SnapshotStore, StateMachine, StoredSnapshot, StoreIdentity

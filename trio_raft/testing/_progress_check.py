@@ -18,7 +18,7 @@ from typing import Any
 
 from trio_raft._node import Node
 from trio_raft._rules.state import Role
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import EntryKind
 from trio_raft._types.messages import ServerId

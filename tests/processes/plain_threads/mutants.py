@@ -3,8 +3,8 @@
 import trio
 
 from trio_raft._classes.query_guard import QueryGuard
-from trio_raft._server.reads import lease
-from trio_raft._server.reads.in_caller import IdleLoopReads
+from trio_raft._server.raft.reads import lease
+from trio_raft._server.requests.in_caller import IdleLoopReads
 from trio_raft.testing._mutants.mutant import patches, replaced, returning, wraps
 
 

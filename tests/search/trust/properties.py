@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 from trio_raft._rules import trust as rules
 from trio_raft._rules.trust import Condition
-from trio_raft._server.core.trust import MemberTrust, Refusal, Saved
 from trio_raft._server.trust.advice import problems_of_trust
+from trio_raft._server.trust.member_trust import MemberTrust, Refusal, Saved
 
 
 class Broken(enum.Enum):

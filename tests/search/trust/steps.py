@@ -6,7 +6,7 @@ from typing import NamedTuple
 from tests.search.trust.properties import Broken, require
 from trio_raft._rules import trust as rules
 from trio_raft._rules.trust import Condition, Finding, Opinion, Trust
-from trio_raft._server.core.trust import Saved
+from trio_raft._server.trust.member_trust import Saved
 
 
 class Past(NamedTuple):

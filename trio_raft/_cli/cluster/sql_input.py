@@ -62,8 +62,8 @@ def _decoded(data: bytes, name: str) -> str:
 
 def _split(source: str, text: str) -> Script:
     """As a migration is read.  The imports need sqlite3, which the other commands do without."""
-    from trio_raft._sqlite.script_statements import Unreadable, as_meant  # noqa: PLC0415
-    from trio_raft._sqlite.scripts import without_comments  # noqa: PLC0415
+    from trio_raft._sqlite.connections.scripts import without_comments  # noqa: PLC0415
+    from trio_raft._sqlite.migrations.script_statements import Unreadable, as_meant  # noqa: PLC0415
 
     name = source or "the SQL"
     try:

@@ -10,7 +10,7 @@ from trio_raft._errors import ConfigurationError
 from trio_raft._recovery.databases import NOT_IN_FILE, export_to, import_to
 from trio_raft._recovery.rebuild import Target
 from trio_raft._sqlite.machine import ReplicatedSQLite
-from trio_raft._sqlite.vacuuming import vacuum
+from trio_raft._sqlite.tools.vacuuming import vacuum
 from trio_raft._storage.files import ExportFiles
 
 

@@ -23,7 +23,7 @@ from trio_raft._etcd.replies import Code, HandshakeFailed, Refusal
 from trio_raft._etcd.rights import Caller
 from trio_raft._etcd.watches import MOST_WATCHES
 from trio_raft._runtime.platform import open_file_limit
-from trio_raft._server.core.roster import Roster
+from trio_raft._server.requests.roster import Roster
 from trio_raft._settings.names import is_wildcard
 from trio_raft._transport.credentials import CurrentCredentials
 from trio_raft._transport.identity import certificate_names, host_of, is_limited, rights_in, why_not_proven

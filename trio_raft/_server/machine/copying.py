@@ -13,9 +13,9 @@ from typing import Generic, TypeVar
 import trio
 
 from trio_raft._runtime.environment import Worker, no_work
-from trio_raft._server.core.machine_thread import THREAD_SECONDS
-from trio_raft._server.core.server import Server
 from trio_raft._server.machine.host import Steps
+from trio_raft._server.machine.machine_thread import THREAD_SECONDS
+from trio_raft._server.raft.core.server import Server
 from trio_raft.events import SnapshotFailed
 
 T = TypeVar("T")

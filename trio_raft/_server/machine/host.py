@@ -36,10 +36,10 @@ from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
     from trio_raft._runtime.pulse import Pulse
-    from trio_raft._server.core.leadership import Leadership
-    from trio_raft._server.core.machine_thread import MachineThread
-    from trio_raft._server.core.server import Server
+    from trio_raft._server.machine.machine_thread import MachineThread
     from trio_raft._server.machine.stored_data import Claim, StoredData
+    from trio_raft._server.raft.core.leadership import Leadership
+    from trio_raft._server.raft.core.server import Server
 
 T = TypeVar("T")
 

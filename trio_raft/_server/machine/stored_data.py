@@ -8,8 +8,8 @@ import attrs
 
 from trio_raft._calls.session_table import take_sessions
 from trio_raft._runtime.environment import RunBlocking, Worker
-from trio_raft._server.core.notes import Notes
-from trio_raft._server.core.rejected_entries import RejectedEntries
+from trio_raft._server.machine.rejected_entries import RejectedEntries
+from trio_raft._server.notes import Notes
 from trio_raft._types.entry import COMMAND_ID_BYTES, Entry, EntryKind, LogIndex, sequence_of
 from trio_raft.abc import LogStore, Recovered, SnapshotStore, StoredSnapshot
 

@@ -1,4 +1,4 @@
-"""A state machine from the moment in which a node opens its storage, until ``node_closed`` (``core/tenancy.py``)."""
+"""A state machine from the moment in which a node opens its storage, until ``node_closed`` (``machine/tenancy.py``)."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -6,11 +6,11 @@ from typing import Any
 
 from trio_raft._errors import is_wrong_thread
 from trio_raft._runtime.environment import Environment, Worker
-from trio_raft._server.core.tenancy import Tenancy
 from trio_raft._server.machine.claims import release_machine
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.stored_data import Claim
+from trio_raft._server.machine.tenancy import Tenancy
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import StateMachine
 

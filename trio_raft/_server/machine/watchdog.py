@@ -28,13 +28,13 @@ import trio
 
 from trio_raft._runtime.environment import TrioClock, date_and_time
 from trio_raft._runtime.pulse import GRACE_SECONDS, LOOK_SECONDS, Lapse, Patience, current_pulse
-from trio_raft._server.core.machine_calls import READ, MachineCall
-from trio_raft._server.core.machine_thread import MachineThread
-from trio_raft._server.core.quick_writes import INLINE_WRITE
-from trio_raft._server.core.reject_command import reject_command
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.tenancy import Tenancy
 from trio_raft._server.machine.call_frames import SeenCall, call_in, stacks
+from trio_raft._server.machine.machine_calls import READ, MachineCall
+from trio_raft._server.machine.machine_thread import MachineThread
+from trio_raft._server.machine.reject_command import reject_command
+from trio_raft._server.machine.tenancy import Tenancy
+from trio_raft._server.pacing.quick_writes import INLINE_WRITE
+from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.variables import TRACE_VARIABLE
 from trio_raft.abc import Committed
 from trio_raft.events import DiskStalled, MachineResumed, MachineStalled

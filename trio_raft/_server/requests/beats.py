@@ -9,10 +9,10 @@ House rule: a beat never overtakes an answer, and never waits behind one.  A con
 import trio
 
 from trio_raft._calls.machine_types import PROBE_INTERVAL
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.statistics import why_no_leader
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.client_connection import Connection
 from trio_raft._server.requests.client_queries import Queries
+from trio_raft._server.statistics import why_no_leader
 from trio_raft._transport.frames import encode_frame
 from trio_raft._types.messages import ClientReply, ServerId
 

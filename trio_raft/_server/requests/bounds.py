@@ -13,7 +13,7 @@ import trio
 
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.command_encoder import MOST_STEPS, QUICK_BYTES, QUICK_STEPS, Turns
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.frames import MAX_CLIENT_BATCH
 from trio_raft._values.plain import Exhausted
 

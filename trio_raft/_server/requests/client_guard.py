@@ -10,7 +10,7 @@ from typing import Any
 
 from trio_raft._calls.session_table import with_owner
 from trio_raft._errors import NoLeader, SessionExpired
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import CommandId, in_session, split_session_command
 from trio_raft._types.rights import Rights
 

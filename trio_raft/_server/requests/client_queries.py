@@ -1,4 +1,4 @@
-"""Answering the queries of a client, also those that wait (``core/waiters.py``).
+"""Answering the queries of a client, also those that wait (``requests/waiters.py``).
 
 A query joins a round, or a request to the leader, as it arrives.  So it does not wait for the round trips of earlier
 ones, although one task answers them all, in order.
@@ -27,12 +27,12 @@ from trio_raft._errors import (
     Rejected,
     error_text,
 )
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.waiters import Waiter
-from trio_raft._server.reads.read_index import BegunReads, begin_reads
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.reads.read_index import BegunReads, begin_reads
 from trio_raft._server.requests.bounds import Bounds
 from trio_raft._server.requests.client_connection import NOT_HERE, NOWHERE, Connection
 from trio_raft._server.requests.forwarding import AskedReads, ask_for_reads, wait_until_current
+from trio_raft._server.requests.waiters import Waiter
 from trio_raft._transport.frames import BATCH_ITEM_BYTES, CLIENT_BATCH_BYTES, MAX_CLIENT_BATCH
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import (

@@ -47,16 +47,16 @@ from trio_raft._errors import (
 from trio_raft._log_text import log_text
 from trio_raft._rules import reads
 from trio_raft._rules.state import Role
-from trio_raft._server.core.distance import Distance
-from trio_raft._server.core.leader_link import ForwardedTicket, LeaderLink
-from trio_raft._server.core.pace import PERIOD_OF_LINK, Pace
-from trio_raft._server.core.peers import dial_peer
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.statistics import why_no_leader
-from trio_raft._server.elections.transfer import CLOSING_SHARE
-from trio_raft._server.reads.read_index import confirm_applied, confirm_leadership, confirm_read_index
+from trio_raft._server.pacing.distance import Distance
+from trio_raft._server.pacing.pace import PERIOD_OF_LINK, Pace
+from trio_raft._server.raft.core.peers import dial_peer
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections.transfer import CLOSING_SHARE
+from trio_raft._server.raft.reads.read_index import confirm_applied, confirm_leadership, confirm_read_index
+from trio_raft._server.raft.snapshots.sending import FRESH_SECONDS
+from trio_raft._server.requests.leader_link import ForwardedTicket, LeaderLink
 from trio_raft._server.requests.leader_service import carry_out
-from trio_raft._server.snapshots.sending import FRESH_SECONDS
+from trio_raft._server.statistics import why_no_leader
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.calls import CallTasks
 from trio_raft._transport.channel import Channel, ChannelBroken

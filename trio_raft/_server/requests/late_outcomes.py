@@ -18,10 +18,10 @@ from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._calls.session_table import checksum_of
 from trio_raft._calls.tickets import Ticket
 from trio_raft._errors import RaftError
-from trio_raft._server.core.late_commands import Watched
-from trio_raft._server.core.leader_link import MOST_CALLS
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.forwarding import ask_leader, submit
+from trio_raft._server.requests.late_commands import Watched
+from trio_raft._server.requests.leader_link import MOST_CALLS
 from trio_raft._types.entry import EntryKind, split_session_command
 
 MOST_REQUESTS = MOST_CALLS // 2

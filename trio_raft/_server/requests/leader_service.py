@@ -37,14 +37,14 @@ from trio_raft._calls.leader_outcomes import TRANSFERABLE, OutcomePart, Result, 
 from trio_raft._calls.tickets import Ticket, WaitingCommand
 from trio_raft._errors import IncarnationRefused, NotLeader, ProtocolError, Rejected, twin_of
 from trio_raft._rules.reads import Asker
-from trio_raft._server.core.digests import MARK
-from trio_raft._server.core.leader_link import MOST_CALLS, MOST_UNANSWERED
-from trio_raft._server.core.leadership import Leadership
-from trio_raft._server.core.server import Server
-from trio_raft._server.elections.transfer import transfer_leadership
-from trio_raft._server.membership.reconfiguration import add_member, change_members, remove_member, replace_member
-from trio_raft._server.reads.read_index import confirm_own_entry, confirm_read_index, read_index_for
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections.transfer import transfer_leadership
+from trio_raft._server.raft.membership.reconfiguration import add_member, change_members, remove_member, replace_member
+from trio_raft._server.raft.reads.read_index import confirm_own_entry, confirm_read_index, read_index_for
 from trio_raft._server.requests.bounds import Bounds, Share
+from trio_raft._server.requests.leader_link import MOST_CALLS, MOST_UNANSWERED
+from trio_raft._server.trust.digests import MARK
 from trio_raft._transport.channel import Channel
 from trio_raft._transport.frames import MAX_FORWARDED_COMMANDS, MAX_HEADER_BYTES, encode_frame
 from trio_raft._types.entry import COMMAND_ID_BYTES, CommandId, EntryKind

@@ -13,7 +13,7 @@ import trio
 
 from trio_raft._errors import ProtocolError
 from trio_raft._runtime.platform import are_files_scarce
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.channel import Channel, ChannelBroken, expect
 from trio_raft._types.messages import ClientAsks, ClientCall, ClientReply
 from trio_raft._types.rights import namespace_of

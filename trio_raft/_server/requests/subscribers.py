@@ -14,7 +14,7 @@ from trio_raft._calls.machine_types import Asking, CallCodecs
 from trio_raft._calls.published import GAP, Cursor, MessageBatch, checked_topics
 from trio_raft._calls.subscriber_calls import MessagesReply, MessagesRequest, subscriber_codecs
 from trio_raft._errors import NotYet
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.bounds import Bounds
 from trio_raft._server.requests.client_connection import NOWHERE, Connection
 from trio_raft._server.requests.client_queries import ClientQuery, Outcome, Queries, SharedAnswers

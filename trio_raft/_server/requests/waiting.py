@@ -1,4 +1,4 @@
-"""Keeping a server current while queries wait on it (``core/waiters.py``).
+"""Keeping a server current while queries wait on it (``requests/waiters.py``).
 
 A waiter makes no calls, so it cannot notice that its server is cut off, or applies nothing.  One task asks for all of
 them, as a linearizable read does.  If that fails, they are woken with the error (Q6).
@@ -12,7 +12,7 @@ import trio
 from trio_raft._calls.leader_calls import TellCommits
 from trio_raft._calls.machine_types import PROBE_INTERVAL
 from trio_raft._errors import RaftError
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.forwarding import ask_leader, wait_until_current
 
 MANY_ENTRIES = 8

@@ -10,8 +10,8 @@ from trio_raft._calls.session_table import encode_sessions
 from trio_raft._calls.versions import SECOND_FORMAT
 from trio_raft._errors import SnapshotUnavailable, error_text
 from trio_raft._log_text import foreign_log_text, with_log_text
-from trio_raft._server.core.machine_thread import THREAD_SECONDS
-from trio_raft._server.core.server import Server
+from trio_raft._server.machine.machine_thread import THREAD_SECONDS
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex, LogPosition
 from trio_raft.abc import SnapshotMeta, StateMachine
 

@@ -21,12 +21,12 @@ from trio_raft._calls.versions import FIRST_FORMAT
 from trio_raft._errors import LogCorrupt, RaftError, StorageError, StorageFull
 from trio_raft._log_text import log_text
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.notes import CLOSING_NOTES, Notes
-from trio_raft._server.core.server import Server
+from trio_raft._server.applying.history import MachineHistory
+from trio_raft._server.applying.replay import has_entry
 from trio_raft._server.machine.copying import Capture
-from trio_raft._server.machine.history import MachineHistory
-from trio_raft._server.machine.replay import has_entry
 from trio_raft._server.machine.restoring import ClosingSnapshot
+from trio_raft._server.notes import CLOSING_NOTES, Notes
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.snapshots.capturing import capture_pieces, meta_at, next_step
 from trio_raft._server.snapshots.restarts import count_skipped
 from trio_raft._types.entry import LogIndex, LogPosition, LogTime, Term

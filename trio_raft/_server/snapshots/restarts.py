@@ -7,7 +7,7 @@
 A process may also live shorter than a snapshot takes.  So its close waits a moment for the first one that is due.
 """
 
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import NO_TIME, LogIndex, LogTime, seconds_of, times_in
 
 CLOSING_SHARE = 0.25

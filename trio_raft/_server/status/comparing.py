@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from trio_raft._rules.trust import Finding, Opinion, finding, permissions
-from trio_raft._server.core.digests import indexes_in, report_key
 from trio_raft._server.status.gathering import Answers
 from trio_raft._server.trust.advice import tie_of, trust_of
+from trio_raft._server.trust.digests import indexes_in, report_key
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import Problem, ServerId
 from trio_raft._values.digest_parts import comparable_groups, totals, unpacked

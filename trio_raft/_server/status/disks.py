@@ -7,8 +7,8 @@ import attrs
 
 from trio_raft._errors import is_about_descriptors
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.server import Server
 from trio_raft._server.machine.host import StorageUse
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.messages import Problem
 
 DISK_SECONDS = 0.2

@@ -21,8 +21,8 @@ import attrs
 import trio
 
 from trio_raft._errors import one_line
-from trio_raft._server.core.server import Server
 from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.figure import MOST_SHARES, NEARLY_FULL, Figure, amount_text, percent_text, words_of
 from trio_raft._types.messages import Problem, ServerId
 

@@ -14,8 +14,8 @@ import attrs
 import trio
 
 from trio_raft._errors import HandshakeRefused, ProtocolError
-from trio_raft._server.core.server import Server
-from trio_raft._server.membership.reconfiguration import Member, members_of
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.membership.reconfiguration import Member, members_of
 from trio_raft._server.status.reporting import Reporter
 from trio_raft._settings.config import Timeouts
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused, dial

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import attrs
 
-from trio_raft._server.core.server import Server
-from trio_raft._server.membership.reconfiguration import Member
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.membership.reconfiguration import Member
 from trio_raft._server.status.client_limits import problems_of_clients
 from trio_raft._server.status.comparing import diverged, what_differs
 from trio_raft._server.status.figures import problems_of

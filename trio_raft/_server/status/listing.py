@@ -8,7 +8,7 @@ import math
 import trio
 
 from trio_raft._errors import PermissionDenied, ProtocolError
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.status.gathering import dial_for_status
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._transport.client_list import GATHER_SECONDS, request_list

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from trio_raft._errors import RefusedByPeer
 from trio_raft._runtime.environment import unix_time
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.status.gathering import Answers
 from trio_raft._server.status.reporting import EMPTIED
 from trio_raft._transport.channel import HandshakeBroken

@@ -13,15 +13,15 @@ from trio_raft import events
 from trio_raft._errors import NO_INCARNATION, one_line, shown_id
 from trio_raft._rules.trust import Trust
 from trio_raft._runtime.environment import date_of, unix_time
-from trio_raft._server.core.digests import Digest, report_key
-from trio_raft._server.core.follower_progress import Follower
-from trio_raft._server.core.machine_calls import TRIAL
-from trio_raft._server.core.quick_writes import INLINE_WRITE
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.statistics import Statistics, take_statistics, why_no_leader
+from trio_raft._server.machine.machine_calls import TRIAL
+from trio_raft._server.pacing.quick_writes import INLINE_WRITE
+from trio_raft._server.raft.core.follower_progress import Follower
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.statistics import Statistics, take_statistics, why_no_leader
 from trio_raft._server.status import disks
 from trio_raft._server.status.figures import Figures
 from trio_raft._server.trust.advice import problems_of_trust
+from trio_raft._server.trust.digests import Digest, report_key
 from trio_raft._transport.chain import Validity
 from trio_raft._transport.channel import Channel, expect
 from trio_raft._transport.client_list import send_list

@@ -1,7 +1,7 @@
-"""Finding replicas that have diverged: all members hash their state at one mark in the log (``core/digests.py``).
+"""Finding replicas that have diverged: all members hash their state at one mark in the log (``trust/digests.py``).
 
 The leader compares the digests now and then, and at once if outcomes differ.  Any member does when its program asks.
-A member whose machine guards its state compares its own at every mark, and fences itself (``core/trust.py``).
+A member whose machine guards its state compares its own at every mark, and fences itself (``trust/member_trust.py``).
 
 House rule: a missing digest is no mismatch.  Equal states never raise an alarm (V1).
 """
@@ -17,7 +17,6 @@ from trio_raft._calls.leader_calls import MarkForDigest
 from trio_raft._errors import RaftError
 from trio_raft._log_text import foreign_log_text
 from trio_raft._rules.trust import Condition, Finding, after_comparison, permissions
-from trio_raft._server.core.digests import indexes_in, report_key
 from trio_raft._server.machine.copying import check_saveable, report_unsaveable
 from trio_raft._server.machine.hashing import hash_state
 from trio_raft._server.requests.forwarding import ask_leader
@@ -30,6 +29,7 @@ from trio_raft._server.status.comparing import (
 )
 from trio_raft._server.status.gathering import Answers, Gatherer
 from trio_raft._server.trust.advice import trust_of
+from trio_raft._server.trust.digests import indexes_in, report_key
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
 from trio_raft._types.status import Verification

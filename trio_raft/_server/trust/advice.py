@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 import attrs
 
 from trio_raft._rules.trust import Condition, Trust, permissions
-from trio_raft._server.core.trust import MemberTrust, trust_named
+from trio_raft._server.trust.member_trust import MemberTrust, trust_named
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Problem, ServerId, StatusReply
 

@@ -1,7 +1,7 @@
 """A member whose replay has failed its check asks for the leader's state in its place (V2).
 
 Its own record proves that replay wrong, so no majority has to say so.  It asks in its replies to heartbeats.  A leader
-that may give its state says in its heartbeats that a snapshot will come, and sends one (``replication/replicate.py``).
+that may give its state says in its heartbeats that a snapshot will come, and sends one (``raft/replication/replicate.py``).
 
 Meanwhile calls wait, as during any restore.  If no leader promises a snapshot, the member is fenced, but still asks.
 
@@ -11,8 +11,8 @@ House rule: it votes and stores entries all the time.  It applies none, and save
 import logging
 
 from trio_raft._rules.trust import may_ask
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.trust import Refusal
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.trust.member_trust import Refusal
 from trio_raft._types.entry import LogIndex
 
 PATIENCE = 4

@@ -1,6 +1,6 @@
 """The namespaces that an operator has blocked, as the store's machine on this server has them.
 
-The machine does not know who has sent a command.  So the member enforces a block (``_server/core/roster.py``).
+The machine does not know who has sent a command.  So the member enforces a block (``_server/requests/roster.py``).
 """
 
 import logging

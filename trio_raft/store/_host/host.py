@@ -29,9 +29,9 @@ from trio_raft.store._machine.state import OWN, unpacked
 from trio_raft.store._machine.with_own import StoreWithOwn
 
 if TYPE_CHECKING:
-    from trio_raft._server.core.leadership import Leadership
-    from trio_raft._server.core.server import Server
     from trio_raft._server.machine.stored_data import StoredData
+    from trio_raft._server.raft.core.leadership import Leadership
+    from trio_raft._server.raft.core.server import Server
 
 T = TypeVar("T")
 

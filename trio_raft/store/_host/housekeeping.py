@@ -18,8 +18,8 @@ from trio_raft.store._host.calendar_watch import CalendarReading, CalendarWatch,
 from trio_raft.store._machine.apply import PlainStore
 
 if TYPE_CHECKING:
-    from trio_raft._server.core.leadership import Leadership
-    from trio_raft._server.core.server import Server
+    from trio_raft._server.raft.core.leadership import Leadership
+    from trio_raft._server.raft.core.server import Server
 
 PAUSE_SECONDS = 2.0
 """After a command has failed."""

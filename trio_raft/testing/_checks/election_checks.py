@@ -7,8 +7,8 @@ import math
 from collections.abc import Callable, Iterable
 
 from trio_raft._rules.state import HIGHEST_JUMP, Role
-from trio_raft._server.elections.election import PATIENCE
-from trio_raft._server.reads import lease
+from trio_raft._server.raft.elections.election import PATIENCE
+from trio_raft._server.raft.reads import lease
 from trio_raft._types.messages import RequestVote, RequestVoteReply
 from trio_raft.testing._checks.ground_truth import Identity, Leadership
 from trio_raft.testing._checks.majorities import is_majority

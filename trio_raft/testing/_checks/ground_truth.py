@@ -17,7 +17,7 @@ from typing import Any, Protocol
 import attrs
 
 from trio_raft._calls.versions import FIRST_VERSION, switch_in
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.configuration import Configuration, decode_configuration
 from trio_raft._types.entry import Entry, EntryKind, seconds_of, time_in
 from trio_raft._types.lineage import Lineage

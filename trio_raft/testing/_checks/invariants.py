@@ -38,7 +38,7 @@ from trio_raft._errors import Rejected, error_text
 from trio_raft._node import Node
 from trio_raft._runtime.environment import TrioClock
 from trio_raft._runtime.stack import call_at_depth, stack_depth
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import InstallSnapshot, Message, ServerId, TimeoutNow
 from trio_raft.abc import Committed, SavedState, StateMachine

@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable
 
 from trio_raft._rules.reads import Asker, ReadRounds
-from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.testing._checks.ground_truth import Slot

@@ -21,7 +21,7 @@ Pre-votes, heartbeat replies, and replies to a part of a snapshot promise nothin
 House rule: a message is checked when the node gives it to the transport, because it cannot be taken back later.
 """
 
-from trio_raft._server.reads import lease
+from trio_raft._server.raft.reads import lease
 from trio_raft._types.messages import (
     AppendEntries,
     AppendEntriesReply,

@@ -17,7 +17,7 @@ from typing import Any
 import attrs
 
 from trio_raft._calls.tickets import Ticket
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.events import (

@@ -14,7 +14,7 @@ from typing import Any
 from trio_raft._errors import LogCorrupt, Removed, ReplayDiffers, SnapshotCorrupt, StorageError, StorageFull, error_text
 from trio_raft._node import Node
 from trio_raft._runtime.environment import Clock
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import MAX_SEGMENT_HEADER_BYTES
 from trio_raft._storage.snapshot_format import MAX_META_BYTES, PIECE_BYTES
 from trio_raft._types.messages import Message

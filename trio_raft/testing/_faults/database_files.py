@@ -11,9 +11,9 @@ import attrs
 import trio
 
 from trio_raft._errors import ConfigurationError, RaftError, StorageError
+from trio_raft._sqlite.connections.own_tables import PAGE_BYTES
 from trio_raft._sqlite.database import Database
-from trio_raft._sqlite.own_tables import PAGE_BYTES
-from trio_raft._sqlite.readers import Pin
+from trio_raft._sqlite.queries.readers import Pin
 from trio_raft.testing._checks.equality import close_connections
 from trio_raft.testing._faults.interception import (
     PATIENCE_SECONDS,

@@ -10,7 +10,7 @@ import attrs
 
 from trio_raft._errors import RaftInternalError, StateMachineError, StorageError
 from trio_raft._runtime.environment import Worker
-from trio_raft._sqlite.write_connection import WriteConnection
+from trio_raft._sqlite.connections.write_connection import WriteConnection
 from trio_raft.testing._checks.sqlite_rows import database_of
 from trio_raft.testing._faults.interception import PATIENCE_SECONDS, expecting, intercepted
 from trio_raft.testing._faults.nemesis import Nemesis

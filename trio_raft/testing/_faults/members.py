@@ -23,7 +23,7 @@ from trio_raft._errors import (
     StorageFull,
 )
 from trio_raft._node import Node
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.configuration import Configuration
 from trio_raft.testing._faults.disks import wiped_disk
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis

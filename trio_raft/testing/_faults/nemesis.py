@@ -22,7 +22,7 @@ import trio
 
 from trio_raft._errors import Removed
 from trio_raft._rules.state import Role
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft.testing._checks.majorities import voter_sets
 from trio_raft.testing._cluster import Cluster
 from trio_raft.testing._faults.fault_plan import AT_THE_END, IN_TURNS, STRIKES, WEIGHTS, FaultPlan

@@ -10,7 +10,7 @@ import trio
 from trio_raft._errors import ProtocolError
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import random_id
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.channel import Channel, ChannelBroken, dial
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.entry import Term

@@ -10,7 +10,7 @@ import trio
 
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._storage.snapshot_files import is_partial, newest_first, snapshot_path
 from trio_raft._types.entry import CommandId, EntryKind, LogIndex, Term, in_session
 from trio_raft.testing._faults.disks import choose_disk_to_damage, is_bootstrapped_without

@@ -13,7 +13,7 @@ import attrs
 import trio
 
 from trio_raft._errors import ProtocolError
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._transport.frames import Frame, FrameDecoder, encode_frame
 from trio_raft._types.entry import LogIndex, Term

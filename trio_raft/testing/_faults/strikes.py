@@ -24,7 +24,7 @@ from functools import partial
 import attrs
 import trio
 
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import InstallSnapshotReply, Message, RequestVoteReply, SnapshotStatus
 from trio_raft.testing._faults.members import add_voter, change_members, demote_voter, remove_member, replace_member

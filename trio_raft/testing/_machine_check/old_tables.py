@@ -18,9 +18,9 @@ from types import CodeType
 from typing import NamedTuple
 
 from trio_raft._errors import Rejected, error_text
-from trio_raft._sqlite.connection import Connection
-from trio_raft._sqlite.guards import MissingGuard, linked, texts_in
-from trio_raft._sqlite.scripts import quoted
+from trio_raft._sqlite.connections.connection import Connection
+from trio_raft._sqlite.connections.scripts import quoted
+from trio_raft._sqlite.migrations.guards import MissingGuard, linked, texts_in
 from trio_raft.testing._checks.sqlite_rows import database_of
 from trio_raft.testing._machine_check.replica import ApplyOutcome, Replica, Replicas
 from trio_raft.testing._machine_check.stops import SHOWN

@@ -40,7 +40,7 @@ from trio_raft.testing._world.own_storage import MakeMachine, Storage, needs_pat
 from trio_raft.testing._world.surroundings import Surroundings, replace_sqlite_clock
 
 if TYPE_CHECKING:
-    from trio_raft._sqlite.guards import MissingGuard
+    from trio_raft._sqlite.migrations.guards import MissingGuard
 
 FIRST_TIME = 1_800_000_000.0
 """The log time of the first command.  Each further one comes a second later."""

@@ -8,9 +8,9 @@ import trio
 
 from trio_raft._calls.session import Session
 from trio_raft._client.link import Link
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.waiters import Waiters
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests import client_queries, waiting
+from trio_raft._server.requests.waiters import Waiters
 from trio_raft.testing._mutants.mutant import Patch, patches, replaced, replaces, wrapped, wraps
 
 

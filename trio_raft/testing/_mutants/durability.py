@@ -6,9 +6,9 @@ from typing import Any
 
 import attrs
 
-from trio_raft._server.core.journal import Journal
-from trio_raft._server.core.reply_queue import ReplyQueue
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.journal import Journal
+from trio_raft._server.raft.core.reply_queue import ReplyQueue
+from trio_raft._server.raft.core.server import Server
 from trio_raft._storage import log_segments, log_store
 from trio_raft._storage.log_recovery import _Scanner
 from trio_raft._types.entry import LogIndex

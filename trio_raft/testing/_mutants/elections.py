@@ -9,14 +9,15 @@ import attrs
 from trio_raft._rules import request_vote
 from trio_raft._rules.request_vote import Tally
 from trio_raft._rules.state import RaftState, Role
-from trio_raft._server import leader, services
-from trio_raft._server.core.election_timer import ElectionTimer
-from trio_raft._server.core.leadership import Leadership
-from trio_raft._server.core.server import Server
-from trio_raft._server.elections import election
-from trio_raft._server.elections.election import _Round, campaign
-from trio_raft._server.elections.failure_detector import FailureDetector
-from trio_raft._server.replication.heartbeat import HeartbeatTask
+from trio_raft._server import services
+from trio_raft._server.raft import leader
+from trio_raft._server.raft.core.election_timer import ElectionTimer
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections import election
+from trio_raft._server.raft.elections.election import _Round, campaign
+from trio_raft._server.raft.elections.failure_detector import FailureDetector
+from trio_raft._server.raft.replication.heartbeat import HeartbeatTask
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._types.configuration import Configuration

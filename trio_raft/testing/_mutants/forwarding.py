@@ -3,9 +3,9 @@
 from typing import Any, cast
 
 from trio_raft._calls.tickets import Ticket
-from trio_raft._server.core.leader_link import ForwardedTicket, LeaderLink, LeaderLinks
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests import forwarding
+from trio_raft._server.requests.leader_link import ForwardedTicket, LeaderLink, LeaderLinks
 from trio_raft._types.entry import LogIndex
 from trio_raft.testing._mutants.mutant import Patch, patches, replaces, wrapped, wraps
 

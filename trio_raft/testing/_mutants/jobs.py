@@ -1,9 +1,9 @@
 """Mistakes about jobs that run only on the leader."""
 
 from trio_raft._server import leader_jobs
-from trio_raft._server.core.leadership import Jobs, Leadership
-from trio_raft._server.core.server import Server
 from trio_raft._server.leader_jobs import LeadershipScope
+from trio_raft._server.raft.core.leadership import Jobs, Leadership
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.testing._mutants.mutant import replaces
 

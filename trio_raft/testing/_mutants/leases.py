@@ -2,12 +2,12 @@
 
 import math
 
-from trio_raft._server.core.election_timer import ElectionTimer
-from trio_raft._server.core.follower_progress import Follower
-from trio_raft._server.core.leadership import Leadership
-from trio_raft._server.core.server import Server
-from trio_raft._server.reads import lease
-from trio_raft._server.replication import heartbeat
+from trio_raft._server.raft.core.election_timer import ElectionTimer
+from trio_raft._server.raft.core.follower_progress import Follower
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.reads import lease
+from trio_raft._server.raft.replication import heartbeat
 from trio_raft._types.entry import Term
 from trio_raft.testing._mutants.mutant import replaces
 

@@ -2,11 +2,11 @@
 
 from trio_raft._calls.session_table import NO_RESULT, Sessions
 from trio_raft._rules.state import RaftState
-from trio_raft._server.core import command_check
-from trio_raft._server.core.proposals import Proposals
-from trio_raft._server.machine.expiry import Expiry
-from trio_raft._server.machine.machine_notes import MachineNotes
-from trio_raft._server.snapshots.taking import SnapshotTaker
+from trio_raft._server.applying.expiry import Expiry
+from trio_raft._server.applying.machine_notes import MachineNotes
+from trio_raft._server.machine import command_check
+from trio_raft._server.raft.core.proposals import Proposals
+from trio_raft._server.raft.snapshots.taking import SnapshotTaker
 from trio_raft._types.entry import CommandId, LogIndex, LogPosition, Term
 from trio_raft.testing._mutants.mutant import node_fails_with, replaces
 

@@ -8,13 +8,13 @@ import attrs
 
 from trio_raft._rules import commit, membership, request_vote
 from trio_raft._rules.state import RaftState
-from trio_raft._server.core.follower_progress import Follower
-from trio_raft._server.core.leadership import Leadership
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.standing import Standing
-from trio_raft._server.membership import admission, change_guard
-from trio_raft._server.membership import reconfiguration as membership_tasks
-from trio_raft._server.snapshots import taking
+from trio_raft._server.raft.core.follower_progress import Follower
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.core.standing import Standing
+from trio_raft._server.raft.membership import admission, change_guard
+from trio_raft._server.raft.membership import reconfiguration as membership_tasks
+from trio_raft._server.raft.snapshots import taking
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex

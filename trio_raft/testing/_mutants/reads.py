@@ -10,10 +10,10 @@ from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.progress import Progress
 from trio_raft._rules.reads import Asker, ReadRounds
 from trio_raft._rules.state import RaftState
-from trio_raft._server.core.leadership import Leadership
-from trio_raft._server.core.server import Server
-from trio_raft._server.reads import read_index as linearizable_reads
-from trio_raft._server.replication.heartbeat import HeartbeatTask
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.reads import read_index as linearizable_reads
+from trio_raft._server.raft.replication.heartbeat import HeartbeatTask
 from trio_raft._server.requests import forwarding
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.configuration import Configuration

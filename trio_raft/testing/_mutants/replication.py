@@ -12,9 +12,9 @@ from trio_raft._rules.log import Log
 from trio_raft._rules.progress import Progress
 from trio_raft._rules.state import RaftState
 from trio_raft._server import startup
-from trio_raft._server.core.leadership import Leadership
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.standing import Standing
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.core.standing import Standing
 from trio_raft._types.entry import EntryKind, LogIndex, Term, make_entry
 from trio_raft._types.messages import AppendEntries, AppendEntriesReply, ServerId
 from trio_raft.abc import Recovered

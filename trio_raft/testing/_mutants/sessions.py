@@ -3,10 +3,10 @@
 from typing import Any
 
 from trio_raft._calls.session_table import Sessions
-from trio_raft._server.core.leadership import Leadership
-from trio_raft._server.core.log_time import LogClock
-from trio_raft._server.core.server import Server
-from trio_raft._server.machine.apply import Applier
+from trio_raft._server.applying.apply import Applier
+from trio_raft._server.applying.log_time import LogClock
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import CommandId, LogTime, log_time
 from trio_raft.testing._mutants.mutant import replaces, wraps

@@ -10,13 +10,13 @@ from trio_raft._rules import install_snapshot
 from trio_raft._rules.install_snapshot import Installed
 from trio_raft._rules.log import Log
 from trio_raft._rules.state import RaftState
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.snapshot_state import ServerSnapshots
-from trio_raft._server.machine.apply import Applier
-from trio_raft._server.snapshots import taking
-from trio_raft._server.snapshots.receiving import SnapshotInstaller
-from trio_raft._server.snapshots.sending import _SnapshotSender
-from trio_raft._server.snapshots.taking import SnapshotTaker
+from trio_raft._server.applying.apply import Applier
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.core.snapshot_state import ServerSnapshots
+from trio_raft._server.raft.snapshots import taking
+from trio_raft._server.raft.snapshots.receiving import SnapshotInstaller
+from trio_raft._server.raft.snapshots.sending import _SnapshotSender
+from trio_raft._server.raft.snapshots.taking import SnapshotTaker
 from trio_raft._storage import log_recovery, snapshot_store
 from trio_raft._storage.log_format import NO_VOTE
 from trio_raft._storage.log_index import EntryMap

@@ -6,8 +6,8 @@ They are not in ``MUTANTS``, because the simulator's own runs have no subscriber
 from collections.abc import Callable
 
 from trio_raft._calls.published import Position, Published
-from trio_raft._server.core.message_buffer import MessageBuffer
-from trio_raft._server.core.outbox import COMMAND, Outbox, end_of
+from trio_raft._server.applying.message_buffer import MessageBuffer
+from trio_raft._server.applying.outbox import COMMAND, Outbox, end_of
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.testing._mutants.mutant import Mutant, replaces, wraps
 

@@ -4,9 +4,9 @@ from typing import Any
 
 from trio_raft._rules import request_vote
 from trio_raft._rules.state import RaftState
-from trio_raft._server.core.leadership import Leadership
-from trio_raft._server.core.server import Server
-from trio_raft._server.elections import transfer
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections import transfer
 from trio_raft._types.messages import RequestVote, TimeoutNow
 from trio_raft.testing._mutants.mutant import replaces, wraps
 

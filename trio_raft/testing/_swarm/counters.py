@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._storage.log_segments import Removal
 from trio_raft._types.entry import Entry
 from trio_raft._types.messages import Hello, InstallSnapshot, Message

@@ -5,8 +5,8 @@ House rule: a waiter is judged by the state of the machine, not by the topics th
 
 from typing import Any
 
-from trio_raft._server.core.server import Server
-from trio_raft._server.core.waiters import Waiter
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.requests.waiters import Waiter
 from trio_raft._types.entry import LogIndex
 from trio_raft.testing._cluster import Cluster
 from trio_raft.testing._swarm.workload import KeyedStore, Look

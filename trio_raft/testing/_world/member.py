@@ -19,7 +19,7 @@ import trio
 from trio_raft._errors import StorageError
 from trio_raft._node import Node, serve_node
 from trio_raft._runtime.environment import Environment, Rest
-from trio_raft._server.core.server import Server
+from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import Config
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore

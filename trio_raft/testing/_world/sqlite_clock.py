@@ -1,4 +1,4 @@
-"""Gives the SQLite connections of a program another clock, as ``_sqlite/functions.py`` does for our own."""
+"""Gives the SQLite connections of a program another clock, as ``_sqlite/connections/functions.py`` does for our own."""
 
 import sqlite3
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
-from trio_raft._sqlite.functions import KEYWORDS, TIME_ARGUMENTS, with_present
+from trio_raft._sqlite.connections.functions import KEYWORDS, TIME_ARGUMENTS, with_present
 
 Now = Callable[[], float | None]
 """Seconds since 1970; None for the real time."""

@@ -1,0 +1,222 @@
+"""The committed commands of a server, one after the other, for programs that follow them (``Node.changes``).
+
+A reader has no queue.  It reads the log at its own pace, so a slow reader needs no more memory than a fast one.  If the
+log is shortened before a reader has read it, the reader gets an error.
+
+House rules: after every await, ask the log again what it holds.  Never guess what ``history.py`` does not know.
+"""
+
+import math
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Generic, Self, TypeVar
+
+import trio
+
+from trio_raft._calls.session_table import Sessions
+from trio_raft._calls.versions import Switch, switch_in
+from trio_raft._errors import LogCompacted, NoLeader
+from trio_raft._server.applying.history import Expired, MachineHistory
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.statistics import why_no_leader
+from trio_raft._types.entry import (
+    LogIndex,
+    commands_in,
+    index_and_term,
+    is_in_session,
+    seconds_of,
+    session_command_in,
+    time_in,
+)
+from trio_raft._types.lost_indexes import lost_around, was_rebuilt
+from trio_raft.abc import Committed
+
+CommandT = TypeVar("CommandT")
+ChangeT = TypeVar("ChangeT")
+
+
+class ChangeFeed(Generic[ChangeT]):
+    """An iterator over changes.  Made by ``Node.changes``.  One task may use it at a time."""
+
+    def __init__(
+        self,
+        server: Server,
+        history: MachineHistory,
+        decode: Callable[[bytes], Any],
+        after: int | Expired | None,
+        *,
+        expiries: bool,
+        require_leader: bool,
+    ) -> None:
+        self._server = server
+        self._history = history
+        self._decode = decode
+        self._wants_expiries = expiries and history.has_expiry
+        self._requires_leader = require_leader
+        if after is None:
+            # After a start, the node first applies its log again.
+            index = max(server.state.last_applied, server.start_index)
+        else:
+            index = after.index if isinstance(after, Expired) else LogIndex(after)
+        self._given = None if after is None or index == server.state.last_applied else index
+        """The position that the program gave, which may be from before a recovery."""
+        self._known_expiry = (index, after.time if isinstance(after, Expired) else -math.inf)
+        """The reader knows the expiries up to this index and time."""
+        self._is_resuming = self._wants_expiries and after is not None
+        """May the reader lack an expiry that followed the command at which it begins?"""
+        self._read_through = self._done_through = index
+        """The last entry that was read, and the last whose changes were found."""
+        self._records: deque[bytes] = deque()
+        """Records that were read, but not looked at yet."""
+        self._found: deque[Any] = deque()
+        """Changes of one entry that were not returned yet."""
+        self._sessions: Sessions | None = None
+        """This reader's own table, if the history does not reach back far enough."""
+        self._cut_off_since = math.inf
+
+    def __aiter__(self) -> Self:
+        return self
+
+    # Protected: Ctrl-C between two steps could skip a change.
+    @trio.lowlevel.enable_ki_protection
+    async def __anext__(self) -> ChangeT:
+        """The next change.  Raises what ``Node.changes`` says.  Cancelled: no change is skipped."""
+        while not self._found:
+            await self._search()
+        change: ChangeT = self._found.popleft()
+        return change
+
+    async def _next_if_applied(self) -> ChangeT:
+        """``__anext__``, but raises ``trio.WouldBlock`` where that would wait for a new entry."""
+        while not self._found:
+            self._server.check_open()
+            needed = self._done_through if self._is_resuming else self._read_through + 1
+            if not self._records and self._server.state.last_applied < needed:
+                raise trio.WouldBlock
+            await self._search()
+        return await anext(self)
+
+    @trio.lowlevel.enable_ki_protection
+    async def _search(self) -> None:
+        """Take one step towards the next change."""
+        if self._is_resuming:
+            await self._wait_until_applied(self._done_through)
+            self._found.extend(self._expiries(self._done_through, after_command=True))
+            self._is_resuming = False
+        elif self._records:
+            self._look_at_next()
+        else:
+            await self._read()
+
+    def _look_at_next(self) -> None:
+        """Find the changes of the next record.  After LogCompacted it is still the next one."""
+        record, history = self._records[0], self._history
+        index, term = index_and_term(record)
+        before, after = self._expiries(index, after_command=False), self._expiries(index, after_command=True)
+        if self._wants_expiries and self._done_through < index <= history.expiries_after:
+            raise _forgotten(history.expiries_after, "where the state expired")
+        data = _command_in(record)
+        if self._sessions is not None:
+            was_applied = self._sessions.replay(record)
+        else:
+            was_applied = index not in history.not_applied
+            if data is not None and is_in_session(record) and index <= history.commands_after:
+                self._rebuild_sessions()
+                return
+        self._records.popleft()
+        if data is None and (version := switch_in(record)):
+            self._server.versions.note([Switch(index, version)])  # A snapshot may have passed over it.
+        if index > self._done_through:
+            self._done_through = index
+            self._found.extend(before)
+            try:
+                if data is not None and was_applied and not self._server.rejected.has(index, term):
+                    time, version = seconds_of(time_in(record)), self._server.versions.at(index)
+                    seed = self._server.host.seed
+                    self._found.append(Committed(index, term, self._decode(data), time, version, seed))
+            finally:
+                # A command that cannot be decoded raises once, so that the reader can go on.
+                self._found.extend(after)
+
+    def _expiries(self, index: LogIndex, *, after_command: bool) -> list[Expired]:
+        found = self._history.expiries.get((index, after_command)) if self._wants_expiries else None
+        if found is None:
+            return []
+        expired = Expired(*found)
+        return [expired] if (expired.index, expired.time) > self._known_expiry else []
+
+    def _rebuild_sessions(self) -> None:
+        """Read the log from its first entry: a whole log says which commands were applied."""
+        if self._server.state.log.base_index:
+            raise _forgotten(self._history.commands_after, "which commands of sessions were applied")
+        self._sessions, self._read_through = Sessions(), LogIndex(0)
+        self._records.clear()
+
+    async def _read(self) -> None:
+        """Wait until more is applied, and read some of it."""
+        server, limits, first = self._server, self._server.config.limits, LogIndex(self._read_through + 1)
+        await self._wait_until_applied(first)
+        log = server.state.log
+        if first <= log.base_index:
+            raise self._compacted()
+        last = LogIndex(min(server.state.last_applied, self._read_through + limits.apply_batch_entries))
+        records = log.records(first, last, max_bytes=limits.max_batch_bytes)
+        if records is None:
+            records = await server.journal.read_records_back(first, last, max_bytes=limits.max_batch_bytes)
+        if records and self._read_through == self._given and self._read_through in (lost := lost_around(records[0])):
+            rollback = f"the cluster was recovered and rolled back: the entries after {lost.start - 1} were lost"
+            raise LogCompacted(lost.stop, rollback=rollback)
+        self._records.extend(records)
+        self._read_through = LogIndex(self._read_through + len(records))
+
+    def _compacted(self) -> LogCompacted:
+        """A snapshot does not say where a rollback was, so any stored position before it may name a lost entry."""
+        state = self._server.state
+        if not (self._given and self._read_through == self._given and was_rebuilt(state.current_term)):
+            return LogCompacted(state.log.first_index)
+        rollback = (
+            f"the log begins at index {state.log.first_index}, and the cluster was restored or recovered: if position "
+            f"{self._given} is from before that, changes up to it may have been rolled back"
+        )
+        return LogCompacted(state.log.first_index, rollback=rollback)
+
+    async def _wait_until_applied(self, index: LogIndex) -> None:
+        server = self._server
+        interval = server.config.timeouts.heartbeat_interval if self._requires_leader else math.inf
+        await trio.lowlevel.checkpoint()
+        server.check_open()
+        while server.state.last_applied < index:
+            if self._requires_leader:
+                self._check_leader()
+            # Silence changes no state, so nothing would wake this task.
+            with server.environment.clock.move_on_after(interval):
+                await server.change_lot.wait_for(lambda: server.state.last_applied >= index)
+            server.check_open()
+        self._cut_off_since = math.inf
+
+    def _check_leader(self) -> None:
+        """Raise NoLeader if this server has neither led nor heard a leader for as long as a read would wait."""
+        server, now = self._server, self._server.environment.clock.now()
+        self._cut_off_since = since = math.inf if server.is_sticky() else min(self._cut_off_since, now)
+        if now >= max(since, server.election_timer.silent_until) + 2 * server.config.timeouts.election_timeout:
+            self._cut_off_since = now
+            raise NoLeader(now - since, why_no_leader(server) or f"{server.state.leader} is silent")
+
+
+class Changes(ChangeFeed[Committed[CommandT]]):
+    """An iterator over committed commands.  Made by ``Node.changes``.  One task may use it at a time."""
+
+
+def _command_in(record: bytes) -> bytes | None:
+    """None for entries without a command, such as those that open and close sessions."""
+    if is_in_session(record):
+        (_, _, sequence, _), command = session_command_in(record)
+        return command if sequence else None
+    [data] = commands_in([record])
+    return data
+
+
+def _forgotten(through: LogIndex, what: str) -> LogCompacted:
+    error = LogCompacted(through + 1)
+    error.add_note(f"The log has earlier entries, but this server no longer knows {what}.")
+    return error

@@ -1,0 +1,205 @@
+"""What a restart must know about a machine with its own storage, beyond its ``applied_index`` (S8).
+
+**Outcomes.**  A restart rebuilds the table of sessions from the log, but does not call the machine for entries that it
+has stored.  So each outcome is noted right after ``apply``, and is durable before a caller gets it.
+
+That sync is saved if the machine's transactions *carry* the outcomes that the notes lack, so that one is lost only
+together with its command.  Only when they outgrow their room there do they move to the notes, before the commit.
+
+**Expiries.**  ``expire`` may change the stored state without storing an index, and a rejected command stores none
+either.  Applied again to the state after the expiry, that command might succeed.  So each expiry is noted durably
+*before* the call, with the last command that changed ``next_expiry``.  If a machine has stored that command, and its
+``next_expiry`` is later than the expiry, then it has stored the expiry, and so everything before it.  The note alone
+proves nothing: the machine may have lost its last transactions.
+
+A note cannot wait in the middle of an entry, and only an append needs no new file descriptor.  So the notes are
+rewritten before a batch, which can wait (``is_rewrite_due``).
+
+House rule: notes are written where the machine is called, like the machine's own writes.
+"""
+
+from contextlib import suppress
+
+import msgpack
+
+from trio_raft._calls.session_table import NO_RESULT
+from trio_raft._errors import StorageError, StorageFull, is_about_descriptors
+from trio_raft._server.applying.history import MOST_EXPIRIES, ExpiryArguments, ExpiryPlace, MachineHistory
+from trio_raft._server.notes import Notes
+from trio_raft._server.raft.core.server import Server
+from trio_raft._types.entry import LogIndex
+
+SPARE_BYTES = 1 << 20
+"""The notes are compacted when they have doubled, and grown by this much more."""
+
+_OUTCOME, _EXPIRY, _RANGE = range(3)
+
+
+class MachineNotes:
+    """The notes about one machine.  Methods that write raise StorageError."""
+
+    def __init__(self, notes: Notes, server: Server, history: MachineHistory) -> None:
+        self._notes = notes
+        self._server = server
+        self._history = history
+        self._outcomes: dict[tuple[int, int, int], bytes] = {}
+        """From before the start, by session and number, until the table of sessions is rebuilt."""
+        self._carried: dict[tuple[int, int, int], bytes] = {}
+        """The packed notes of the outcomes that each commit must keep."""
+        self._expiries: dict[ExpiryPlace, tuple[ExpiryArguments, LogIndex]] = {}
+        """Each with the last command that had changed ``next_expiry``."""
+        self._noted_through = LogIndex(0)
+        """No expiry up to this entry runs without a note."""
+        self._room = 0
+        """Bytes that may be appended until a rewrite is due."""
+        self._may_append = False
+        """Not at the start and after a failure, because the last note may be torn."""
+        self._is_synced = True
+        self.has_failed = False
+        """Has a write ever failed?  Otherwise a StorageError is the machine's own (X4)."""
+        self.applied_index = LogIndex(0)
+        """What the machine said at the start."""
+        self.stored_through = LogIndex(0)
+        """The last entry that its state included then."""
+
+    def load(self, applied_index: LogIndex, next_expiry: float) -> LogIndex:
+        """Read the notes, given the machine's answers.  Returns the last entry that has affected its state."""
+        history = self._history
+        for kind, key, value in self._notes.read(appended=True):
+            if kind == _OUTCOME:
+                self._outcomes[key] = value
+            elif kind == _EXPIRY:
+                self._keep_expiry(key, *value)
+                history.note_expiry(key, value[0])
+            else:
+                history.expiries_after = max(history.expiries_after, key)
+                history.expiries_through = max(history.expiries_through, value)
+        for _, key, outcome in _unpacked(self._server.host.carried_outcomes()):
+            self._outcomes[key] = outcome
+            self.carry_outcome(key, outcome)
+        self._noted_through = history.expiries_through
+        self.applied_index = applied_index
+        self.stored_through, affected_by = self._reached(applied_index, next_expiry)
+        history.note_skipped(self.stored_through)
+        return affected_by
+
+    def _reached(self, applied: LogIndex, next_expiry: float) -> tuple[LogIndex, LogIndex]:
+        """The last entry that the state includes, and the last that has affected it, perhaps only by its time."""
+        done = [
+            (index, entry)
+            for (entry, _), ((index, _, time), changed_at) in self._expiries.items()
+            if changed_at <= applied and time < next_expiry
+        ]
+        return max([(applied, applied), *done])
+
+    def outcome(self, command_id: tuple[int, int, int, int]) -> bytes:
+        """The outcome of a command that the machine had stored before the start."""
+        return self._outcomes.get(command_id[:3], NO_RESULT)
+
+    @property
+    def is_rewrite_due(self) -> bool:
+        """Must ``rewrite`` come before the next batch?"""
+        if self._may_append:
+            return self._room <= 0
+        return self._history.has_expiry or self._history.has_sessions
+
+    def rewrite(self) -> None:
+        """Compact the notes.  Raises StorageFull if descriptors are lacking.  On a full disk, a later write does it."""
+        self._may_append = False
+        try:
+            self._write(sync=False)
+        except StorageFull as error:
+            if is_about_descriptors(error):
+                raise
+
+    def begin_batch(self, applied: LogIndex, last: LogIndex) -> None:
+        """The entries after ``applied``, up to ``last``, are applied next."""
+        if applied >= self.stored_through:
+            self._outcomes.clear()
+        if self._history.has_expiry and last > self.stored_through:
+            # So a restart notices entries that were applied without notes, by an earlier release.
+            self._noted_through = last
+            with suppress(StorageFull):
+                self._write(self._range(), sync=False)
+
+    def note_outcome(self, command_id: tuple[int, int, int, int], outcome: bytes) -> None:
+        """A command of a session was applied.  After StorageFull, a later write makes up for this one."""
+        self._is_synced = False
+        with suppress(StorageFull):
+            self._write((_OUTCOME, command_id[:3], outcome), sync=False)
+
+    def carry_outcome(self, key: tuple[int, int, int], outcome: bytes) -> None:
+        """In place of ``note_outcome``, if the host ``carries_outcomes``."""
+        self._carried[key] = msgpack.packb((_OUTCOME, key, outcome))
+
+    def before_commit(self, room: int) -> bytes:
+        """What the transaction must carry.  More than ``room`` bytes only if the disk of the notes is full."""
+        if self._carried_bytes() > room:
+            self._carried = {key: note for key, note in self._carried.items() if self._is_needed(key)}
+        if self._carried_bytes() > room:
+            with suppress(StorageFull):
+                self._write(sync=True)
+        return b"".join(self._carried.values())
+
+    def _carried_bytes(self) -> int:
+        return sum(map(len, self._carried.values()))
+
+    def _is_needed(self, key: tuple[int, int, int]) -> bool:
+        return key in self._outcomes or self._server.sessions.is_unacknowledged(*key)
+
+    def note_expiry(self, place: ExpiryPlace, arguments: ExpiryArguments, changed_at: LogIndex) -> None:
+        """``expire`` is about to be called.  Raises StorageFull; then it must not be."""
+        self._write((_EXPIRY, place, (arguments, changed_at)), sync=True)
+        self._keep_expiry(place, arguments, changed_at)
+
+    def end_batch(self) -> None:
+        """Make the outcomes durable."""
+        if not self._is_synced:
+            with suppress(StorageFull):
+                self._write(sync=True)
+
+    def _keep_expiry(self, place: ExpiryPlace, arguments: ExpiryArguments, changed_at: LogIndex) -> None:
+        self._expiries[place] = arguments, changed_at
+        if len(self._expiries) > MOST_EXPIRIES:
+            oldest = next(iter(self._expiries))
+            self._history.forget_expiry(oldest)
+            del self._expiries[oldest]
+
+    def _range(self) -> object:
+        return _RANGE, self._history.expiries_after, self._noted_through
+
+    def _write(self, *notes: object, sync: bool) -> None:
+        if sync:
+            notes = (*_unpacked(b"".join(self._carried.values())), *notes)
+        may_append, self._may_append = self._may_append, False
+        try:
+            if may_append:
+                self._room -= self._notes.append(*notes, sync=sync)
+            else:
+                self._room = SPARE_BYTES + self._notes.replace([*self._still_needed(), *notes])
+        except (StorageError, StorageFull):
+            self.has_failed = True
+            raise
+        self._may_append = True
+        self._is_synced |= sync
+        if sync:
+            self._carried.clear()
+
+    def _still_needed(self) -> list[object]:
+        outcomes = self._outcomes | {
+            (index, term, sequence): outcome
+            for index, term, _, _, _, kept, *_ in self._server.sessions.capture()
+            for sequence, (_, outcome) in kept.items()
+        }
+        return [
+            *((_OUTCOME, *item) for item in outcomes.items()),
+            *((_EXPIRY, *item) for item in self._expiries.items()),
+            self._range(),
+        ]
+
+
+def _unpacked(carried: bytes) -> list[tuple[int, tuple[int, int, int], bytes]]:
+    """The last note may be cut off, and is then left out."""
+    unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=0)
+    unpacker.feed(carried)
+    return list(unpacker)

@@ -1,0 +1,141 @@
+"""The record of what a machine has done, in the notes.  A replay must reach the same (V2, ``replay.py``).
+
+    a note has                                             it is written
+    the checksums of the changes of some entries           every second
+    the digest of the state after one entry                as often as that is cheap; never for a machine with storage
+
+Both are also written at an orderly close.
+
+House rule: nothing is recorded before the replay has passed its check.
+"""
+
+from contextlib import suppress
+
+from trio_raft._errors import StorageError, StorageFull
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.machine.copying import check_saveable, let_commands_pass, machines_turn
+from trio_raft._server.machine.hashing import capture_now, hash_state
+from trio_raft._server.notes import Notes
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.trust.digests import Digest
+from trio_raft._server.trust.replay_record import RecordedState, ReplayRecord, note_of_changes
+from trio_raft._types.entry import LogIndex, LogPosition
+
+RECORD_SECONDS = 1.0
+
+DIGEST_SHARE = 0.005
+"""Of the CPU time.  The digests at marks count too, so in a cluster those take over as the state grows."""
+
+SPARE_BYTES = 256 << 10
+"""The notes are compacted when they have doubled, and grown by this much more."""
+
+
+class Recorder:
+    """Keeps the record of one server.  A write that fails is left out, so the next replay is checked less."""
+
+    def __init__(self, server: Server, notes: Notes, earlier: ReplayRecord, *, has_digests: bool) -> None:
+        """``earlier``: what is still valid of the notes."""
+        self._server = server
+        self._notes = notes
+        self._earlier: ReplayRecord | None = earlier
+        """Until the first write."""
+        self._has_digests = has_digests
+        self._changes_through = earlier.last.index if earlier.changes else 0
+        self._state_at = 0 if earlier.state is None else earlier.state.position.index
+        self._digest_due_at = 0.0
+        self._room = 0
+        """Bytes that may be appended.  None at the start and after a failure, because the last note may be torn."""
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        server = self._server
+        while True:
+            await server.environment.clock.sleep(RECORD_SECONDS)
+            if self._has_state():
+                await self._record_changes(server.state.last_applied)
+
+    async def run_digests(self) -> None:
+        """Runs until cancelled.  A task of its own, because hashing may take long."""
+        server = self._server
+        clock = server.environment.clock
+        while self._has_digests:
+            await clock.sleep(RECORD_SECONDS)
+            # The digest at a mark has cost its time already.
+            index, digest = server.digests.newest()
+            if digest is not None and self._has_state():
+                await self._record_digest(index, digest)
+            if clock.now() >= self._digest_due_at and not server.digests.is_busy:
+                await self._take_digest()
+            await check_saveable(server)
+
+    async def _take_digest(self) -> None:
+        server = self._server
+        await let_commands_pass(server)
+        async with machines_turn(server):
+            index = server.state.last_applied
+            if index <= self._state_at or not self._has_state():
+                return
+            state = await capture_now(server)
+        await self._record_digest(index, await hash_state(server, state))
+
+    def _has_state(self) -> bool:
+        server = self._server
+        is_checked = server.state.last_applied >= server.start_index
+        return is_checked and server.outcomes.has_state and not server.snapshots.restore_due and server.trust.may.apply
+
+    async def begin_anew(self) -> None:
+        """The operator has accepted a replay that differs from the record.  Raises StorageError and StorageFull."""
+        await self._server.environment.run_blocking(Worker.PREPARE, self._notes.clear)
+        self._changes_through = 0
+        self._state_at = 0
+
+    async def at_close(self, index: LogIndex) -> None:
+        """The machine has the state of this entry, and no task runs any more."""
+        await self._record_changes(index)
+
+    async def digest_at_close(self, index: LogIndex) -> None:
+        """After ``at_close``."""
+        if self._has_digests and index > self._state_at:
+            state = await capture_now(self._server)
+            await self._record_digest(index, await hash_state(self._server, state, share=1.0))
+
+    async def _record_changes(self, last: LogIndex) -> None:
+        outcomes = self._server.outcomes
+        scheme = self._server.host.checksum_scheme
+        first = max(self._changes_through + 1, outcomes.first)
+        if first <= last:
+            note = note_of_changes(self._position(last), outcomes.changes(first, last), scheme)
+            if await self._write(note):
+                self._changes_through = last
+
+    async def _record_digest(self, index: LogIndex, digest: Digest | Exception) -> None:
+        server = self._server
+        if index <= self._state_at or index < server.state.log.base_index:
+            return
+        self._state_at = index
+        seconds = server.digests.capture_seconds + server.digests.seconds
+        self._digest_due_at = server.environment.clock.now() + seconds / DIGEST_SHARE
+        if isinstance(digest, Digest):
+            await self._write(RecordedState(self._position(index), digest, server.host.code_key).note())
+
+    def _position(self, index: LogIndex) -> LogPosition:
+        return LogPosition(index, self._server.state.log.term_at(index))
+
+    async def _write(self, note: object) -> bool:
+        server = self._server
+        with suppress(StorageError, StorageFull):
+            await server.environment.run_blocking(Worker.PREPARE, self._store, note, server.state.log.base_index)
+            return True
+        return False
+
+    def _store(self, note: object, log_base: LogIndex) -> None:
+        """Runs in a thread."""
+        room = self._room
+        self._room = 0
+        if room > 0:
+            self._room = room - self._notes.append(note, sync=True)
+            return
+        record = self._earlier or ReplayRecord.read(self._notes)
+        record.forget_through(log_base)
+        self._room = SPARE_BYTES + self._notes.replace([*record.notes(), note])
+        self._earlier = None

@@ -1,0 +1,155 @@
+"""The check of a replay: after a start, the machine must do again what it had recorded (V2, ``record.py``).
+
+    up to the recorded digest      a change that differs is only remembered, and the digest decides
+    after it                       a change that differs refuses the replay at its last entry
+    with the machine's storage     it does so at once, before more is stored
+
+A refused replay stops a node that is alone.  For a member of a cluster, see ``trust/refusal.py``.
+
+House rule: ``Server.start_index`` is the last recorded entry, and ``last_applied`` reaches no checked entry before its
+check has passed.  So nothing is read from a state that differs, and no snapshot is taken of it.
+"""
+
+import logging
+from collections import Counter
+
+from trio_raft._errors import ReplayDiffers
+from trio_raft._server.machine.hashing import capture_now, hash_state
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.trust.digests import Digest
+from trio_raft._server.trust.outcomes import UNKNOWN
+from trio_raft._server.trust.replay_record import RecordedState, ReplayRecord
+from trio_raft._types.entry import LogIndex, LogPosition
+from trio_raft._values.digest_parts import Parts, changed_attributes, retyped_attributes, without_attributes
+
+
+class ReplayCheck:
+    """Of one start."""
+
+    def __init__(self, server: Server, record: ReplayRecord, *, begins_after: LogIndex, is_stored: bool) -> None:
+        """``begins_after``: the entry of the snapshot, or of the machine's own storage, if that ``is_stored``."""
+        self._is_stored = is_stored
+        self._server = server
+        self._record = record
+        self._first = LogIndex(begins_after + 1)
+        _forget_invalid(server, record)
+        state = record.state
+        self._state = state if state is not None and state.position.index > begins_after else None
+        self.last = max(record.last.index if record.changes else LogIndex(0), self._digest_index)
+        """The last entry that is checked."""
+        self._passed = begins_after
+        self._first_changed = 0
+
+    @property
+    def _digest_index(self) -> LogIndex:
+        return LogIndex(0) if self._state is None else self._state.position.index
+
+    @property
+    def next_check(self) -> LogIndex:
+        """The entry after which ``check`` is due; 0 if there is none."""
+        is_due = self._passed < self.last and not self._is_stored
+        return self._digest_index or LogIndex(self.last if is_due else 0)
+
+    def note_restored(self, index: LogIndex) -> None:
+        """Perhaps from a leader's snapshot."""
+        self._first = LogIndex(index + 1)
+        self._passed = index
+        self._first_changed = 0
+        if index >= self._digest_index:
+            self._state = None
+
+    def accept(self) -> None:
+        """The operator has accepted whatever this replay does."""
+        self._record.forget_through(self.last)
+        self._state = None
+        self._first_changed = 0
+
+    def check_change(self, index: int, change: int) -> None:
+        """Runs where the machine is called.  Raises ReplayDiffers."""
+        if self._record.change_at(index) in (UNKNOWN, change):
+            return
+        if self._is_stored:
+            raise self._error(f"entry {index} has another outcome than before")
+        self._first_changed = self._first_changed or index
+
+    def difference_before(self, failed: LogIndex) -> ReplayDiffers | None:
+        """The machine has failed at this entry.  If an earlier one has differed, that is the likely cause."""
+        if not self._first_changed:
+            return None
+        return self._error(f"entry {self._first_changed} has another outcome than before, and entry {failed} fails")
+
+    async def check(self, index: LogIndex) -> None:
+        """The machine has reached ``next_check``, and the caller has its turn.  Raises ReplayDiffers."""
+        difference = None
+        if (recorded := self._state) is not None:
+            server = self._server
+            digest = await hash_state(server, await capture_now(server), share=1.0)
+            difference = self._difference(recorded, digest)
+        first_changed = self._first_changed and f"entry {self._first_changed} has another outcome than before"
+        if difference:
+            raise self._error(difference + (f", and {first_changed}" if first_changed else ""))
+        if difference is None and first_changed:
+            raise self._error(first_changed)
+        self._state = None
+        self._passed = index
+        self._first_changed = 0
+
+    def _difference(self, recorded: RecordedState, digest: Digest | Exception) -> str | None:
+        """In words; empty if there is none.  None if the digests cannot be compared."""
+        server = self._server
+        is_same_code = server.host.has_digest_of_all_versions or recorded.code == server.host.code_key
+        if isinstance(digest, Exception) or digest.scheme != recorded.digest.scheme or not is_same_code:
+            return None
+        if digest.parts:
+            names = changed_attributes(recorded.digest.parts, digest.parts)
+            retyped = retyped_attributes(recorded.digest.parts, digest.parts)
+            before = without_attributes(recorded.digest.parts, retyped)
+            renamed = _changed_under_new_names(before, without_attributes(digest.parts, retyped))
+            if retyped and not names and not renamed:
+                return None
+            owner = server.versions.code.name
+            what = ", ".join(f"{owner}.{name}" if name else "the state" for name in names or renamed)
+            hint = "" if names else " under the name of an attribute or a field that is gone"
+        else:
+            what = "" if digest.hash == recorded.digest.hash else "the state"
+            hint = ""
+        return what and f"after entry {recorded.position.index}, {what} is not what it was{hint}"
+
+    def _error(self, problem: str) -> ReplayDiffers:
+        server = self._server
+        term = server.state.log.term_at(max(self.last, server.state.log.base_index))
+        if server.host.notes_changes:
+            problem += " (the check compares statements and parameters, so a harmless rewrite of SQL can be the cause)"
+        return ReplayDiffers(server.versions.code.name, self._first, self.last, term, problem)
+
+
+def _changed_under_new_names(before: Parts, now: Parts) -> list[str]:
+    """The attributes with new data, if other data is gone, and the new data is not the same under another name.
+
+    A class may drop data, as on the way back from a deploy, or compute more.  Only both at once can hide a change.
+    """
+    lost = Counter(part.hash for key, part in before.items() if key not in now and not part.is_optional)
+    gained = [part for key, part in now.items() if key not in before]
+    if lost <= Counter(part.hash for part in gained):
+        return []
+    return sorted({part.attribute for part in gained if not part.is_optional and part.hash not in lost})
+
+
+def _forget_invalid(server: Server, record: ReplayRecord) -> None:
+    """What the operator has accepted, and what is not about this log.  A repair may have cut it."""
+    accepted = server.config.accept_replay
+    record.keep_only(server.host.checksum_scheme)
+    if record.state is not None and not has_entry(server, record.state.position):
+        record.state = None
+    if not has_entry(server, record.last):
+        del record.changes[:]
+    if record.changes and record.last.index - len(record.changes) < accepted:
+        logging.getLogger("trio_raft").warning(
+            "%s replays the entries up to %d unchecked, because accept_replay is set", server.node_id, accepted
+        )
+    record.forget_through(accepted)
+
+
+def has_entry(server: Server, position: LogPosition) -> bool:
+    log = server.state.log
+    return position.index >= log.base_index and log.matches(position.index, position.term)

@@ -1,0 +1,72 @@
+"""Calls of a slow state machine, in a thread (``StateMachine.runs_in_thread``).
+
+``apply``, the functions of reads, ``snapshot`` and ``restore`` run one at a time, in the order in which they were asked
+for.  Whoever has the *turn* may use the machine.  The apply task keeps it until ``last_applied`` says what the thread
+has done, so that every other user sees a state that matches.
+
+House rule: a cancelled call may still run.  Then the worker is busy, and the next call waits for it.
+"""
+
+from collections.abc import Callable
+from typing import TypeVar, TypeVarTuple
+
+import trio
+
+from trio_raft._runtime.environment import RunBlocking, Worker
+from trio_raft._server.machine.machine_calls import READ, MachineCall, MachineCalls
+from trio_raft._server.machine.tenancy import Tenancy
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+THREAD_SECONDS = 0.05
+"""Work in the thread returns with what it has done when it has taken this long, so that callers get their results."""
+
+
+class MachineThread:
+    """The thread of one state machine."""
+
+    def __init__(self, run_blocking: RunBlocking, calls: MachineCalls) -> None:
+        self._run_blocking = run_blocking
+        self._calls = calls
+        self.tenancy = Tenancy()
+        self.turn = trio.StrictFIFOLock()
+        self._callers: dict[trio.CancelScope, None] = {}
+        """Of the callers outside the node."""
+
+    async def run(self, name: str, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        """Call the function in the thread.  If it uses the present state, the caller has the turn.
+
+        ``name``: the machine's method that is to blame if the function hangs.
+        """
+        with self._calls.waiting_for(name):
+            return await self._run_blocking(Worker.MACHINE, self.tenancy.call, function, *args)
+
+    async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        """Wait for the turn, and call the function in the thread.  Cancelled: the function may still run.
+
+        Raises ``trio.ClosedResourceError`` when the node is closed, also if the machine hangs.
+        """
+        scope = trio.CancelScope()
+        self._callers[scope] = None
+        try:
+            with scope:
+                async with self.turn:
+                    with self._calls.waiting_for(READ) as call:
+                        return await self._run_blocking(Worker.MACHINE, self.read_here, call, function, *args)
+        finally:
+            del self._callers[scope]
+        raise trio.ClosedResourceError("the node was closed before the state machine answered")
+
+    def read_here(self, call: MachineCall, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        """The part of ``call`` that runs in the thread."""
+        self._calls.running_read = call
+        try:
+            return function(*args)
+        finally:
+            self._calls.running_read = None
+
+    def close(self) -> None:
+        """The node is closed: end the calls from outside."""
+        for scope in self._callers:
+            scope.cancel()

@@ -1,0 +1,116 @@
+"""The entries that the operator has rejected on this member.  Their commands are neither decoded nor run (X4).
+
+    a mark is   since                                     then
+    new         ``trio-raft reject`` has written it       the operator may still remove it
+    used        the member has reached the entry          the entry is committed, and followers get a snapshot instead
+
+A mark names the term, so it does not hold for an entry that replaces an uncommitted one.
+
+House rule: a mark is noted as used before the state passes its entry.  So a machine that has stored the entry of a new
+mark has applied it.
+"""
+
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NoReturn
+
+from trio_raft._errors import ConfigurationError, LogCorrupt, RejectedByOperator, StorageFull
+from trio_raft._log_text import foreign_log_text
+from trio_raft._rules.log import Log
+from trio_raft._runtime.environment import Environment, Worker
+from trio_raft._server.machine.reject_command import reject_command
+from trio_raft._server.notes import Notes, encode_notes, notes_in
+from trio_raft._types.entry import LogIndex, LogPosition, Term
+from trio_raft._types.messages import Incarnation
+from trio_raft.abc import Committed
+
+REJECTED_NOTES = "rejected"
+
+Marks = Mapping[LogPosition, bool]
+"""For each marked entry, whether its mark is used."""
+
+
+def marks_in(data: bytes, incarnation: Incarnation, path: Path) -> dict[LogPosition, bool]:
+    """Of the bytes of the notes.  Raises LogCorrupt."""
+    if data == encode_notes([], incarnation):
+        raise LogCorrupt(path, offset=len(data), index=0, problem="the file ends before its marks")
+    notes = notes_in(data, incarnation, path)
+    return {LogPosition(index, term): is_used for note in notes for index, term, is_used in note}
+
+
+def note_of(marks: Marks) -> object:
+    """One note has them all, so that a file that was cut short is noticed."""
+    return [(position.index, position.term, is_used) for position, is_used in marks.items()]
+
+
+def refuse(entry: Committed[Any]) -> NoReturn:
+    """In place of the machine's ``apply``."""
+    raise RejectedByOperator(entry.index, entry.term)
+
+
+class RejectedEntries:
+    """Of one server."""
+
+    def __init__(self, notes: Notes | None = None, marks: Marks | None = None, directory: Path | None = None) -> None:
+        """``directory``: None if the log store is the program's own."""
+        self._notes = notes
+        self._directory = directory
+        self.marks = dict(marks or {})
+        self.last_marked = max((position.index for position in self.marks), default=LogIndex(0))
+        self.last_used = LogIndex(0)
+        """Of the entries that the log had at the start, or has got since."""
+
+    def find_in(self, log: Log) -> None:
+        """At the start.  A recovery may have lost the entry of a used mark."""
+        used = (position.index for position, is_used in self.marks.items() if is_used and _is_in(log, position))
+        self.last_used = max(used, default=LogIndex(0))
+
+    def require_unapplied(self, log: Log, *, snapshot_index: int, stored_through: int) -> None:
+        """For a machine with its own storage, which the operator's command cannot read.  Raises ConfigurationError."""
+        for position, is_used in self.marks.items():
+            if not is_used and snapshot_index < position.index <= stored_through and _is_in(log, position):
+                command = reject_command(self._directory or Path(), position.index, position.term)
+                raise ConfigurationError(
+                    "",
+                    f"entry {position.index} of term {position.term} is marked as rejected, but the state machine has "
+                    f"applied and stored it. Nothing was changed. To reject it, empty the storage of the state "
+                    f"machine, and the node builds the state again. To keep it, remove the mark: {command} --undo",
+                )
+
+    def has(self, index: int, term: int) -> bool:
+        return index <= self.last_marked and LogPosition(LogIndex(index), Term(term)) in self.marks
+
+    def batch_size(self, first: LogIndex, term: Term, most: int) -> int:
+        """Of so many entries of one term.  A marked entry is alone in its batch."""
+        distances = (each.index - first for each in self.marks if each.term == term and each.index >= first)
+        return max(1, min([most, *distances]))
+
+    async def use(self, position: LogPosition, environment: Environment, pause: float) -> None:
+        """This marked entry comes next.  Waits while the disk is full, ``pause`` seconds each.  Raises StorageError."""
+        while self._notes is not None and not self.marks[position]:
+            with suppress(StorageFull):
+                note = note_of({**self.marks, position: True})
+                await environment.run_blocking(Worker.READ, self._notes.replace, [note])
+                self.marks[position] = True
+                break
+            await environment.clock.sleep(pause)
+        self.last_used = max(self.last_used, position.index)
+
+    def command_for(self, index: int, term: int) -> str:
+        """The operator's command for this entry; empty if there is no directory to run it on."""
+        return "" if self._directory is None else reject_command(self._directory, index, term)
+
+    def report_exit(self, error: BaseException, index: int, term: int) -> None:
+        """A command has raised something like SystemExit, which leaves ``open_node`` as it is."""
+        if command := self.command_for(index, term):
+            logging.getLogger("trio_raft").error(
+                "the state machine has raised %s on entry %d of term %d, so the node stops. If no member has applied "
+                "the entry, you can reject it on each node that stopped: %s",
+                *(foreign_log_text(error), index, term, command),
+            )
+
+
+def _is_in(log: Log, position: LogPosition) -> bool:
+    return position.index > log.base_index and log.matches(position.index, position.term)

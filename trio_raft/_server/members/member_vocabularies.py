@@ -1,0 +1,174 @@
+"""Which commands each member can decode, so that the program's classes can change one server at a time (C5).
+
+A member announces its vocabulary (``_values/vocabulary.py``) when it accepts the handshake of another one; a Hello has
+no room for it.  The leader dials all members, and tells its followers what it has heard.  So the next leader knows a
+member that is down, also after its own restart.
+
+A member of an earlier release announces nothing.  It is taken to know ``StateMachine.earlier_command_type``, and
+without that, every command.
+
+House rule: no command enters the log at which a member is known to stop.
+"""
+
+import logging
+import zlib
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any
+
+import msgpack
+
+from trio_raft._calls.command_codec import PREFIXES
+from trio_raft._calls.machine_types import declared_command_type
+from trio_raft._server.members.member_facts import MemberFacts
+from trio_raft._types.configuration import Configuration
+from trio_raft._types.entry import COMMAND_ID_BYTES, EntryKind, sequence_of
+from trio_raft._types.messages import ServerId
+from trio_raft._values.vocabulary import Vocabulary
+from trio_raft.abc import StateMachine
+
+MOST_BYTES, MOST_UNPACKED_BYTES = 16 << 10, 256 << 10
+"""Of one announcement, and of its terms before compression.  That is several hundred classes."""
+
+MOST_SHARED_BYTES = 40 << 10
+"""Of the announcements and ids in one heartbeat, whose header is bounded."""
+
+Shared = Mapping[bytes, tuple[ServerId, ...]]
+"""Announcements, and the members that made each."""
+
+_Readers = list[tuple[Vocabulary | None, list[ServerId]]]
+"""Members by their vocabulary; None for those that have announced nothing."""
+
+
+class MemberVocabularies(MemberFacts[bytes]):
+    """The announcements of the other members, as this server knows them."""
+
+    batches_writes = True
+
+    def __init__(self, own_id: ServerId) -> None:
+        super().__init__()
+        self.announcement = b""
+        """This server's."""
+        self.is_used = False
+        """False if commands are bytes, which every member can decode."""
+        self._own_id = own_id
+        self._own = Vocabulary([])
+        self._machine: StateMachine[Any, Any] | None = None
+        self._earlier: tuple[Any, Vocabulary | None] = None, None
+        """The last ``earlier_command_type``, and its vocabulary."""
+        self._configuration: Configuration | None = None
+        """For which ``_readers`` and ``_shared`` were computed; None after news."""
+        self._readers: _Readers = []
+        self._shared: Shared = {}
+
+    def use(self, machine: StateMachine[Any, Any]) -> None:
+        """This machine applies the log."""
+        kind = declared_command_type(machine)
+        if kind is bytes:
+            return
+        self.is_used, self._machine, self._own = True, machine, Vocabulary.of(kind)
+        terms = msgpack.packb(self._own.terms)
+        if len(terms) <= MOST_UNPACKED_BYTES and len(announcement := zlib.compress(terms)) <= MOST_BYTES:
+            self.announcement = announcement
+        else:
+            logging.getLogger("trio_raft").warning(
+                "the commands of %s have too many names to announce, so the leader cannot refuse a command that %s "
+                "lacks. Upgrade all members before you propose a new class or field",
+                type(machine).__name__,
+                self._own_id,
+            )
+
+    def note(self, member: ServerId, value: bytes) -> None:
+        """A member announced this; nothing, if it is empty."""
+        value = value if len(value) <= MOST_BYTES else b""
+        if self.is_used and member != self._own_id and self.told.get(member) != value:
+            self._configuration = None
+            super().note(member, value)
+
+    def shared(self, configuration: Configuration) -> Shared:
+        """What a leader tells its followers."""
+        self._update(configuration)
+        return self._shared
+
+    def follow_leader(self, shared: Shared) -> None:
+        """A heartbeat told what the leader has heard.  Followers seldom meet, so this is newer than what they know."""
+        for announcement, members in shared.items():
+            for member in members:
+                self.note(member, announcement)
+
+    def refusal(self, configuration: Configuration, data: bytes, kind: EntryKind) -> ValueError | None:
+        """For a leader: the error for the data of an entry that one of these members cannot decode."""
+        if configuration is not self._configuration:
+            self._update(configuration)
+        return self._refusal(self._readers, data, kind) if self._readers else None
+
+    def refusal_for(self, member: ServerId, data: bytes, kind: EntryKind) -> ValueError | None:
+        """The same for one other member."""
+        announcement = self.told.get(member, b"")
+        if not self.is_used or (announcement and announcement == self.announcement):
+            return None
+        return self._refusal([(_vocabulary_in(announcement), [member])], data, kind)
+
+    def _update(self, configuration: Configuration) -> None:
+        if configuration is self._configuration:
+            return
+        self._configuration, self._readers = configuration, []
+        if not self.is_used:
+            return
+        groups = {self.announcement: [self._own_id]} if self.announcement else {}
+        for member in sorted({*configuration.members} - {self._own_id}):
+            groups.setdefault(self.told.get(member, b""), []).append(member)
+        self._shared = self._as_many_as_fit(groups.items())
+        alike = [] if self.announcement else [self._own_id]
+        for announcement, members in groups.items():
+            vocabulary = _vocabulary_in(announcement)
+            if vocabulary is not None and vocabulary.terms == self._own.terms:
+                alike += members
+            else:
+                self._readers.append((vocabulary, members))
+        if self._readers:
+            # Such a member may also forward a command that this server lacks.
+            self._readers.append((self._own, alike))
+
+    def _as_many_as_fit(self, groups: Iterable[tuple[bytes, list[ServerId]]]) -> Shared:
+        shared: dict[bytes, tuple[ServerId, ...]] = {}
+        room = MOST_SHARED_BYTES
+        for announcement, members in groups:
+            met = tuple(member for member in members if announcement or member in self.told)
+            if met and (size := len(msgpack.packb([announcement, met]))) <= room:
+                shared[announcement], room = met, room - size
+        return shared
+
+    def _refusal(self, readers: _Readers, data: bytes, kind: EntryKind) -> ValueError | None:
+        known = [(each, members) for told, members in readers if (each := told or self._earlier_vocabulary())]
+        if not known or (kind is not EntryKind.COMMAND and not sequence_of(data)):
+            return None  # What opens or closes a session has no command.
+        command = data if kind is EntryKind.COMMAND else data[COMMAND_ID_BYTES:]
+        try:
+            plain = msgpack.unpackb(command[4:] if command[:4] in PREFIXES else command, strict_map_key=False)
+        except (ValueError, TypeError, msgpack.UnpackException):
+            return None  # It has no names.
+        lacks = [(lack, members) for vocabulary, members in known if (lack := vocabulary.lack(plain))]
+        if not lacks:
+            return None
+        names = ", ".join(sorted(member for _, members in lacks for member in members))
+        return ValueError(
+            f"the command {lacks[0][0]}, so {names} cannot decode it. First start {names} with a version of the "
+            f"program that can, or remove a member that will not return"
+        )
+
+    def _earlier_vocabulary(self) -> Vocabulary | None:
+        kind = self._machine.earlier_command_type if self._machine is not None else None
+        if kind is not self._earlier[0]:
+            self._earlier = kind, None if kind is None else Vocabulary.of(kind)
+        return self._earlier[1]
+
+
+@lru_cache(16)
+def _vocabulary_in(announcement: bytes) -> Vocabulary | None:
+    """None if it is empty or malformed."""
+    with suppress(zlib.error, ValueError, TypeError, msgpack.UnpackException):
+        terms: Any = msgpack.unpackb(zlib.decompressobj().decompress(announcement, MOST_UNPACKED_BYTES))
+        return Vocabulary(terms)
+    return None

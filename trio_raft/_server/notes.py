@@ -1,0 +1,171 @@
+"""Notes: what a server has learnt by applying entries, and could not learn again from its log after a restart.
+
+The log store keeps them by name (``LogStore.write_notes``).  They are not replicated, and earlier releases ignore them.
+Each note is a msgpack value behind its size and checksum.  The first one names the format and the log.  Among them::
+
+    NAME.notes              has
+    versions                the switches of the version (``_calls/versions.py``)
+    applied                 appended pairs of the last applied index and term
+    rejected                one note, with the index and term of each marked entry, and whether it has been reached
+    closing-1, closing-2    a header, and a snapshot's chunks (``snapshots/closing.py``)
+    replay                  appended checksums of changes, and digests (``applying/record.py``)
+    fence                   how far the member's state is trusted (``trust.py``)
+    fenced-state[-N]        no notes, but the snapshot file of a state that a leader's has replaced
+    class                   the outline of the last class (``_classes/evolution.py``)
+    database                two pairs of an index and a ``schema_version``, which are equal once a checkpoint is
+                            finished (``_sqlite/file/owned_file.py``)
+    failed-switch           the index, the hash of the migrations and the error of the last failed trial
+    runtimes                which SQLite and Python have applied which entries (``_sqlite/file/runtimes.py``)
+    triggers                the last entry that release 0.7.0 has applied to a database (``_sqlite/file/old_triggers.py``)
+    commands                each command's first version (``_sqlite/migrations/guards.py``)
+    failures                the statements that have failed (``_sqlite/migrations/guards.py``)
+
+House rule: a note is a fact about committed entries, so it stays true.  But it may be missing.
+"""
+
+import struct
+import zlib
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+import attrs
+import msgpack
+
+from trio_raft._errors import LogCorrupt, RaftError, StorageError, error_text, repeatable
+from trio_raft._types.messages import Incarnation
+from trio_raft.abc import LogStore
+
+T = TypeVar("T")
+
+NOTES_VERSION = 1
+
+CLOSING_NOTES = "closing-1", "closing-2"
+RECORD_NOTES = "replay"
+FENCE_NOTES = "fence"
+"""These are of a machine that guards its state.  A recovery carries them over."""
+
+COMMAND_NOTES = "commands"
+FAILURE_NOTES = "failures"
+"""These are of a database.  A rewind carries them over."""
+
+APPLIED_NOTES = "applied"
+
+_HEADER = struct.Struct("<II")
+_SECTOR_BYTES = 512
+
+
+@attrs.frozen
+class Notes:
+    """The notes under one name.  Every method blocks, and raises StorageError; those that write also StorageFull.
+
+    That may also mean a lack of file descriptors.  After it, only ``replace`` may follow.
+    """
+
+    _store: LogStore[Any, Any, Any]
+    _name: str
+    _incarnation: Incarnation
+    _directory: Path | None = None
+    """Named in errors, if it is known."""
+
+    def read(self, *, appended: bool = False) -> list[Any]:
+        """The notes; none if they belong to another log or version.
+
+        Notes that were ``appended`` end at the first torn one.  Raises LogCorrupt for any other damage (S3).
+        """
+        return self.read_with(partial(notes_in, appended=appended))
+
+    def read_with(self, decode: Callable[[bytes, Incarnation, Path], T]) -> T:
+        """What a function like ``notes_in`` finds."""
+        path = Path(self._directory or "", f"{self._name}.notes")
+        with self._errors():
+            return decode(self._store.read_notes(self._name), self._incarnation, path)
+
+    def replace(self, notes: Iterable[object]) -> int:
+        """Replace all notes, durably.  Returns the bytes written."""
+        return self._write(encode_notes(notes, self._incarnation), append=False, sync=True)
+
+    def append(self, *notes: object, sync: bool) -> int:
+        """Add to what ``replace`` wrote.  Returns the bytes written."""
+        return self._write(_encode(notes), append=True, sync=sync)
+
+    def write_part(self, data: bytes, *, is_first: bool) -> bool:
+        """Store the next bytes as they are, durably.  False if the store keeps no notes."""
+        with repeatable(), self._errors():
+            self._store.write_notes(self._name, data, append=not is_first, sync=True)
+            return not is_first or bool(self._store.read_notes(self._name))
+
+    def read_parts(self) -> bytes:
+        """All that ``write_part`` has stored."""
+        return self.read_with(lambda data, _incarnation, _path: data)
+
+    def clear(self) -> None:
+        """Give all space back, durably."""
+        self._write(b"", append=False, sync=True)
+
+    def _write(self, data: bytes, *, append: bool, sync: bool) -> int:
+        with repeatable(), self._errors():
+            self._store.write_notes(self._name, data, append=append, sync=sync)
+        return len(data)
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        """The store may be the user's own."""
+        try:
+            yield
+        except RaftError:
+            raise
+        except Exception as error:
+            raise StorageError(Path(type(self._store).__name__), "keeping notes", error_text(error)) from error
+
+
+def kept_state_name(earlier: int) -> str:
+    """For the state that a member keeps after so many others (``snapshots/keeping.py``)."""
+    return f"fenced-state-{earlier + 1}" if earlier else "fenced-state"
+
+
+def encode_notes(notes: Iterable[object], incarnation: Incarnation) -> bytes:
+    """What ``Notes.replace`` writes."""
+    return _encode([(NOTES_VERSION, incarnation), *notes])
+
+
+def _encode(notes: Iterable[object]) -> bytes:
+    packed = map(msgpack.Packer().pack, notes)
+    return b"".join(_HEADER.pack(len(note), zlib.crc32(note)) + note for note in packed)
+
+
+def notes_in(data: bytes, incarnation: Incarnation, path: Path, *, appended: bool = False) -> list[Any]:
+    """What ``Notes.read`` finds in these bytes.  Raises LogCorrupt."""
+    notes = _decode(data, path, appended=appended)
+    return list(notes) if next(notes, None) == (NOTES_VERSION, incarnation) else []
+
+
+def _decode(data: bytes, path: Path, *, appended: bool) -> Iterator[Any]:
+    offset = 0
+    while offset < len(data):
+        start = offset + _HEADER.size
+        size, checksum = _HEADER.unpack(data[offset:start].ljust(_HEADER.size, b"\0"))
+        note = data[start : start + size]
+        if not size or len(note) < size or zlib.crc32(note) != checksum:
+            if appended and offset > 0 and _is_torn(data, offset, size, checksum):
+                return
+            raise LogCorrupt(path, offset=offset, index=0, problem="a note has a wrong size or checksum")
+        yield msgpack.unpackb(note, use_list=False)
+        offset = start + size
+
+
+def _is_torn(data: bytes, offset: int, size: int, checksum: int) -> bool:
+    """Whether a crash explains this bad note: the file ends within it, or one of its sectors was not written."""
+    start = offset + _HEADER.size
+    end = start + size
+    # The checksum does not cover the size.  But msgpack knows where a value ends: if it is whole, the header is bad.
+    with suppress(msgpack.UnpackException, ValueError):
+        unpacker = msgpack.Unpacker(max_buffer_size=len(data))
+        unpacker.feed(data[start:])
+        unpacker.skip()
+        if zlib.crc32(data[start : start + unpacker.tell()]) == checksum:
+            end = start
+    sectors = range(offset - offset % _SECTOR_BYTES, end, _SECTOR_BYTES)
+    return end > len(data) or not all(any(data[max(offset, sector) : sector + _SECTOR_BYTES]) for sector in sectors)

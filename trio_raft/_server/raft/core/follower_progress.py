@@ -1,0 +1,316 @@
+"""One follower as its leader sees it: the state that the leader's tasks for it share.
+
+``Progress`` (``_rules/progress.py``) is the part on which the rules decide.
+"""
+
+import math
+
+import attrs
+import trio
+
+from trio_raft._rules.progress import NEVER, Progress
+from trio_raft._rules.window import Window
+from trio_raft._server.pacing.distance import Distance
+from trio_raft._settings.config import Config
+from trio_raft._transport.frames import EncodedMessage
+from trio_raft._types.entry import LogIndex
+from trio_raft._types.histogram import Histogram
+from trio_raft._types.messages import AppendEntries, Incarnation, InstallSnapshotReply, ServerId, SnapshotStatus
+from trio_raft.abc import SnapshotReader, StoredSnapshot
+
+FREE_REFUSALS = 2
+"""Snapshots that a follower may refuse before the next offer is delayed: it may be starting, or still install another
+one."""
+
+LONGEST_OFFER_DELAY = 30.0
+"""Longest delay in seconds between two offers to a follower that refuses them."""
+
+LONGEST_STALL = 6
+"""The log, or a snapshot, is kept for a follower that makes no progress for this many times
+``replication_stall_timeout``."""
+
+CHUNKS_IN_FLIGHT = 4
+"""Chunks of a snapshot that may be in flight.  Small chunks may be more: up to so many times ``chunk_bytes`` or the
+peer's largest frame."""
+
+SMOOTHING = 0.2
+"""Weight of the newest round trip in the moving averages of the statistics."""
+
+
+@attrs.define(eq=False)
+class Offer:
+    """A snapshot that is offered to a follower.  It may take several transfers."""
+
+    snapshot: StoredSnapshot
+    began: float = 0.0
+    """When it was first offered; seconds on the leader's clock."""
+    acknowledged: int = 0
+    """The most bytes that the follower ever reported to have."""
+    finishing_since: float | None = None
+    """When it first reported to have all bytes; seconds on the leader's clock."""
+    refusal: str = ""
+    """The last reason for a refusal, so that an event reports each reason once."""
+    advanced_at: float = NEVER
+    """When the follower first answered the offer, or last got farther with it than ever before; seconds on the leader's
+    clock."""
+    reader: SnapshotReader | None = None
+    """The open file.  It stays open between two tries, so that the snapshot can be read even if the store has removed
+    it meanwhile (N7)."""
+
+    def close(self) -> None:
+        """Close the file.  Calling this twice does no harm."""
+        reader, self.reader = self.reader, None
+        if reader is not None:
+            reader.close()
+
+    def is_progress(self, reply: InstallSnapshotReply, now: float, *, timeout: float) -> bool:
+        """Does this reply count as progress, like an acknowledged AppendEntries (R14)?
+
+        Yes, if the follower has more bytes than ever before, or makes them durable and has not taken too long for that.
+        Otherwise a follower that fails at the end of every transfer would hide that nothing is committed.
+        """
+        if reply.status is SnapshotStatus.FINISHING:
+            self.finishing_since = now if self.finishing_since is None else self.finishing_since
+            farther = now - self.finishing_since < timeout
+        else:
+            farther = reply.status is SnapshotStatus.INSTALLED or (
+                reply.status is SnapshotStatus.WANTED and reply.offset > self.acknowledged
+            )
+            self.acknowledged = max(self.acknowledged, reply.offset)
+        if farther or self.advanced_at == NEVER:
+            self.advanced_at = now
+        return farther
+
+
+@attrs.define(eq=False)
+class HeartbeatSchedule:
+    """When the next heartbeats leave.  All followers of a leadership share it.
+
+    So their heartbeats leave in one turn of the event loop: on an idle server, waking up costs more than sending.
+    """
+
+    due: float = NEVER
+    """Seconds on the leader's clock."""
+
+
+@attrs.define(eq=False)
+class EncodedRequest:
+    """The newest AppendEntries of a leadership.  Followers that need the same entries are sent the same bytes."""
+
+    key: tuple[LogIndex, LogIndex, LogIndex, bool] | None = None
+    """What the bytes depend on: the first index, the leader's last index and commit index, and whether the header is
+    compact."""
+    request: AppendEntries | None = None
+    encoded: EncodedMessage | None = None
+
+
+@attrs.define(eq=False)
+class Lateness:
+    """How long a follower has kept entries waiting, since the leader began to doubt its own disk (``slow_disk.py``)."""
+
+    limit: float
+    """Seconds from which a reply is late."""
+    seconds: float = 0.0
+    """The time during which a late reply was outstanding."""
+    counted_until: float = NEVER
+
+    def note_reply(self, sent_at: float, now: float) -> None:
+        """Requests overlap in the pipeline, but each moment counts once."""
+        if now - sent_at >= self.limit:
+            self.seconds += now - max(sent_at, self.counted_until)
+            self.counted_until = now
+
+
+@attrs.define(eq=False)
+class Follower:
+    """One other server during a leadership: its progress, and what the leader's tasks for it share."""
+
+    id: ServerId
+    incarnation: Incarnation
+    """Its data directory.  With another one, it would be another follower."""
+    progress: Progress
+    log_window: Window
+    """How much of the log may be in flight."""
+    snapshot_window: Window
+    """How much of a snapshot may be in flight."""
+    distance: Distance
+    """According to the heartbeats."""
+    scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
+    """Holds all tasks for this follower.  Cancelled when it is no member any more."""
+    is_member: bool = True
+    """False once a newer configuration lacks it.  Its tasks are cancelled then, but one that was awake already must not
+    send it the entry that removes it: if that is never committed, this server could not vote for one that lacks it."""
+    is_served: bool = False
+    """Were the tasks for it started?"""
+    round_end: LogIndex = LogIndex(0)
+    """The log's last index when the present round of catching up began (``has_caught_up``)."""
+    round_began: float = NEVER
+    """Seconds on the leader's clock."""
+    ready: bool = True
+    """Did its last heartbeat reply say that it may vote and acknowledge?"""
+    is_fenced: bool = False
+    """Did it say so?  Then it cannot lead, and a snapshot would replace its state."""
+    asks_to_return_since: float = NEVER
+    """Since when a server with its id and another data directory asks for its place; seconds on the leader's clock."""
+    process: str = ""
+    """Boot id of the process that answers the heartbeats; empty while there is no connection for them."""
+    state_version: int = 0
+    """What that process announces; 0 until it has answered."""
+    scripts: int = 0
+    switch_failed_at: LogIndex = LogIndex(0)
+    retry_at: LogIndex = LogIndex(0)
+    """These three are those of its last ``HeartbeatReply``."""
+    pipeline_boot_id: str = ""
+    """Identifies the process at the other end of the replication connection."""
+    pipeline_scope: trio.CancelScope | None = None
+    """Scope of the open pipeline."""
+    awaited_index: LogIndex = LogIndex(0)
+    """The newest entry for which its own callers wait.  When that is committed, the follower is told at once."""
+    entries_sent: int = 0
+    bytes_sent: int = 0
+    answered_at: float = NEVER
+    """When the newest heartbeat was sent that it answered, on the clock for leases."""
+    promised_until: float = NEVER
+    """Until then it votes for no other server; on the clock for leases."""
+    failures: int = 0
+    """Failed attempts to replicate to it in this leadership."""
+    problem: str = ""
+    """Why the last of them failed."""
+    failed_at: float = NEVER
+    """When it failed; seconds on the leader's clock.  The follower's process may have ended then."""
+    refused_at: float = NEVER
+    """When its machine last refused a connection, because no process listened; seconds on the leader's clock."""
+    advanced_at: float = NEVER
+    """When it last stored an entry or a piece of a snapshot that it had never had; seconds on the leader's clock."""
+    chunk_taken_at: float = NEVER
+    """When it last took a piece of a snapshot, also one that an earlier process of it had lost.  ``NEVER`` after a
+    refusal: it may have removed what it had received."""
+    behind_since: float = math.inf
+    """When the leader first saw that it lacks entries; infinity while it has all."""
+    excused_until: float = NEVER
+    """A stall is not measured from earlier than this, so that it leaves out the time in which the follower was away."""
+    stalled_since: float | None = None
+    """Since when it has stored nothing new, if an event reported that; None while replication goes on."""
+    round_trip: float | None = None
+    """Seconds; moving average over heartbeats."""
+    append_round_trip: float | None = None
+    """Seconds; moving average over AppendEntries, the follower's disk included."""
+    lateness: Lateness | None = None
+    """None until the leader has had a slow write."""
+    timings: dict[str, Histogram] = attrs.field(
+        factory=lambda: {name: Histogram() for name in ("append_entries", "heartbeat", "install_snapshot")}
+    )
+    offer: Offer | None = None
+    """The snapshot that was last offered to it.  After a failed transfer, the next one continues with it."""
+    is_promised_snapshot: bool = False
+    """Has it asked for the leader's state, and will it get that?"""
+    asks_for_snapshot: LogIndex = LogIndex(0)
+    """The entry that it asks for, once a snapshot covers that."""
+    refusals: int = 0
+    """Snapshots that it refused since it last connected or accepted one."""
+    offer_not_before: float = 0.0
+    """When it may be offered a snapshot again; seconds on the leader's clock."""
+    window_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
+    """Where the sender waits while the window is full."""
+
+    def has_caught_up(self, last_index: LogIndex, now: float, *, within: float) -> bool:
+        """Has this learner nearly the whole log, so that it may become a voter (dissertation 4.2.1)?
+
+        It catches up in rounds.  A round ends when it has all entries that the log had when the round began.  If that
+        took less than ``within`` seconds, it would not delay commits for longer as a voter.  Ask this now and then.
+        """
+        if not self.ready or self.progress.match_index < self.round_end or self.progress.last_contact < now - within:
+            return False
+        took, self.round_end, self.round_began = now - self.round_began, last_index, now
+        return took <= within
+
+    @property
+    def waits_since(self) -> float:
+        """Since when it lacks entries and stores nothing, without the time in which it was away (R15)."""
+        # A restarted follower takes the pieces of a snapshot again.  One that refuses it in the end gets nowhere.
+        taken_at = NEVER if self.refusals else self.chunk_taken_at
+        return max(self.behind_since, self.advanced_at, taken_at, self.excused_until)
+
+    def note_contact(self, sent_at: float, *, silence: float) -> None:
+        """It answered a heartbeat.  If it had answered none for ``silence`` seconds, it was away."""
+        before = self.progress.last_contact
+        if sent_at - before >= silence:
+            self.excused_until = sent_at - max(before - self.waits_since, 0.0)
+        self.progress.last_contact = max(before, sent_at)
+
+    def note_process(self, boot_id: str) -> None:
+        """A process of the follower accepted a connection for heartbeats.
+
+        If it is a new process, a pipeline to the old one ends.  A machine that lost its power does not close its
+        connections, and with nothing to send the leader would never notice: the follower would not learn the commit
+        index.
+        """
+        self.forget_refusals()
+        self.process = boot_id
+        if self.pipeline_scope is not None and self.pipeline_boot_id != boot_id:
+            self.pipeline_scope.cancel()
+
+    def reads_log_after(self, base_index: LogIndex, *, heard_since: float, advanced_since: float) -> LogIndex | None:
+        """The last index that it needs no more, if it lives and reads the log, which begins after ``base_index`` (N7).
+
+        Until a probe succeeded it is unknown which entries it needs, so it needs all.  If it stores nothing new for
+        long, the log is not kept: otherwise one follower with a full disk would fill the disks of the others.
+        For a fenced one it is kept also while that is away, because a snapshot would replace its state.
+        """
+        progress = self.progress
+        is_away = progress.last_contact < max(heard_since, self.refused_at)
+        if progress.lost_data or (is_away and not self.is_fenced):
+            return None
+        if self.stalled_since is not None and self.stalled_since < advanced_since:
+            return None
+        return max(progress.match_index, base_index) if progress.next_index > base_index else None
+
+    def note_refusal(self, now: float, *, pause: float) -> None:
+        """It refused a snapshot.  After repeated refusals, offer the next one later: its disk may be full.
+
+        ``pause``: the first such delay in seconds.  Each further refusal doubles it.
+        """
+        self.refusals += 1
+        if self.refusals > FREE_REFUSALS:
+            doubled = pause * 2 ** min(self.refusals - FREE_REFUSALS, 30)
+            self.offer_not_before = now + min(doubled, LONGEST_OFFER_DELAY)
+
+    def forget_refusals(self) -> None:
+        """It reconnected or accepted a snapshot, so the reason for its refusals may be gone."""
+        self.refusals, self.offer_not_before = 0, 0.0
+
+    def note_round_trip(self, seconds: float) -> None:
+        """A heartbeat was answered."""
+        self.round_trip = _smooth(self.round_trip, seconds)
+        self.timings["heartbeat"].observe(seconds)
+
+    def note_append_round_trip(self, seconds: float) -> None:
+        """An AppendEntries was answered."""
+        self.append_round_trip = _smooth(self.append_round_trip, seconds)
+        self.timings["append_entries"].observe(seconds)
+
+
+def new_follower(
+    member: ServerId,
+    incarnation: Incarnation,
+    config: Config,
+    *,
+    next_index: LogIndex,
+    acknowledged: LogIndex,
+    now: float,
+) -> Follower:
+    """A follower about which nothing is known yet.
+
+    ``next_index`` is the leader's last index + 1 (paper 5.3).  ``acknowledged`` is a committed entry that the follower
+    had acknowledged to an earlier leader, or 0.
+    """
+    patience, limits = config.timeouts.request_timeout, config.limits
+    chunks = CHUNKS_IN_FLIGHT * min(config.snapshots.chunk_bytes, limits.max_frame_body)
+    progress = Progress(next_index=next_index, last_contact=now, last_append_contact=now)
+    progress.earlier_match_index = acknowledged
+    windows = Window(limits.pipeline_bytes, patience), Window(chunks, patience)
+    return Follower(member, incarnation, progress, *windows, Distance(config.timeouts.heartbeat_interval))
+
+
+def _smooth(average: float | None, newest: float) -> float:
+    return newest if average is None else average + SMOOTHING * (newest - average)

@@ -1,0 +1,575 @@
+"""The journal: an ordered queue, and the only writer of the log, the term and the vote to disk.
+
+A rule changes memory at once and queues here what must survive a crash.  Each queued item has a *position*.  A task
+that wants to promise something that depends on an item first awaits ``wait_durable(position)``.
+
+``run`` takes everything that is queued, up to a byte bound, and stores it with one write and one sync.  This is group
+commit.  The leader's disk works in parallel with replication, not before it (dissertation 10.2.1).  A lone write on a
+quick disk needs no switch to that task: ``write_lone`` starts it, and ``run`` only finishes one that lasts.
+
+House rules:
+
+* Items are written in the order in which they were queued, and all of them, even entries that were truncated while
+  they waited.  So a reply that is sent late promises exactly what it would have promised earlier.
+* ``durable_index`` is about the entries *in memory*.  Each queued ``Append`` stores the value that ``durable_index``
+  gets when its write is done.  A truncation lowers this value in all unfinished writes.  So when an older write ends,
+  it does not count for newer entries at the same index (S5).
+* A failed write is never repeated, because nobody can know what the disk holds after it (S2).  ``run`` raises and the
+  node ends.  ``wait_durable`` does not raise; it just does not return.
+
+Reading order: the queue (``append`` …), the writer (``run``), then reads, the stall watchdog and the upkeep, which run
+beside the writer.
+"""
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Protocol, TypeVar, TypeVarTuple
+
+import attrs
+import trio
+
+from trio_raft._errors import StorageError, StorageFull, is_about_descriptors
+from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
+from trio_raft._runtime.environment import Environment, Rest, Worker, sleep_until_due
+from trio_raft._runtime.event_hub import EventHub
+from trio_raft._server.pacing.quick_writes import INLINE_WRITE, QuickWrites, is_short
+from trio_raft._server.pacing.shortages import Shortages
+from trio_raft._server.pacing.slow_disk import SlowDisk
+from trio_raft._settings.config import Limits, Timeouts
+from trio_raft._types.entry import Entry, LogIndex, Term
+from trio_raft._types.histogram import Histogram
+from trio_raft._types.messages import Incarnation, ServerId
+from trio_raft.abc import (
+    Append,
+    Compact,
+    JournalItem,
+    LogPosition,
+    LogStore,
+    SaveBootstrap,
+    SaveSnapshot,
+    SaveVote,
+)
+from trio_raft.events import DiskFull, DiskHasRoom, DiskRecovered, DiskStalled, LoopBlocked
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+SMALL_ITEM_BYTES = 1024
+"""Size of any item without entries, for the byte bound of a batch.  An upper bound."""
+
+
+@attrs.define
+class JournalStatistics:
+    """Counts since the start of the node."""
+
+    way: str = "thread"
+    """Always ``thread``."""
+    batches: int = 0
+    """Writes, each with one sync."""
+    entries: int = 0
+    bytes: int = 0
+    last_write_seconds: float = 0.0
+    longest_write_seconds: float = 0.0
+
+
+@attrs.define
+class _Write:
+    """A batch on its way to the disk."""
+
+    batch: list[JournalItem]
+    started: float
+    plan: object = None
+    """None while the store has no prepared space."""
+    rest: Rest | None = None
+    """Set if it has been started on the short way, and has not ended well."""
+    is_lone: bool = False
+    """Is it short, while the event loop has no other work?"""
+    is_inline: bool = False
+    seconds: float = 0.0
+    """Measured around the store's call, so that a busy event loop is no slow disk."""
+
+
+class JournalOwner(Protocol):
+    """The server for which a journal writes."""
+
+    @property
+    def closed(self) -> bool: ...
+
+    def note_durable(self) -> None:
+        """A write is durable.  Called in the same step in which the journal records that."""
+
+    def write_starts(self) -> bool:
+        """A write starts.  Called before the disk gets it.  True if the event loop has other work meanwhile."""
+        ...
+
+    def write_ended(self) -> None:
+        """Everything is noted that follows from a write.  The last call of a fast write's step."""
+
+    def note_slow_write(self) -> None:
+        """The write that has just ended was slow.  Called before the next one starts."""
+
+    def note_removal_ended(self) -> None:
+        """``Journal.is_removing_entries`` may have become false."""
+
+    def step_down(self, reason: str) -> None:
+        """The disk is stalled."""
+
+    def hand_over(self, reason: str, *, urgent: bool) -> None:
+        """The disk is full, or there are no file descriptors."""
+
+
+@protected_from_ctrl_c
+class Journal:
+    """An ordered queue in front of a ``LogStore``."""
+
+    def __init__(
+        self,
+        store: LogStore[object, object, object],
+        environment: Environment,
+        *,
+        timeouts: Timeouts,
+        limits: Limits,
+        events: EventHub,
+        last_index: LogIndex,
+        inline_writes: bool = False,
+    ) -> None:
+        self._store = store
+        self._compacts_at = 0
+        """The position of the last compaction."""
+        self._tidied_at = 0
+        """The durable position when the upkeep last had nothing left to do."""
+        self._environment = environment
+        self._timeouts = timeouts
+        self._batch_bytes = limits.journal_batch_bytes
+        self._events = events
+        self._queue: deque[JournalItem] = deque()
+        self._batch_in_progress: Sequence[JournalItem] = ()
+        self._unfinished: _Write | None = None
+        """What ``write_lone`` has left to the writer."""
+        self._failure: BaseException | None = None
+        """An error of ``write_lone``, which the writer raises."""
+        self._wakes_writer = True
+        """False during ``write_lone``."""
+        self._open_append: Append | None = None
+        """The newest queued ``Append``, if the leader may still add entries to it."""
+        self._last_queued_index = last_index
+        self._start_times: list[float] = []
+        """When the write and the reads in progress started.
+
+        Reads count too: a leader that cannot read back the entries that it must apply keeps its callers waiting."""
+        self._stall_reported = False
+        self._closing = False
+        self._work_lot = trio.lowlevel.ParkingLot()
+        """Where the writer waits while the queue is empty."""
+        self._space_lot = trio.lowlevel.ParkingLot()
+        """Where the writer waits while the store has no prepared space."""
+        self._upkeep_lot = trio.lowlevel.ParkingLot()
+        """Where the upkeep task waits while enough space is prepared."""
+        self._durable_lot = trio.lowlevel.ParkingLot()
+        """Where tasks wait until a write is durable."""
+        self.is_writing = False
+        """Is a write in progress?"""
+        self.position = 0
+        """Position of the item that was queued last."""
+        self.durable_position = 0
+        """Everything up to this position is durable."""
+        self.durable_index = last_index
+        """The highest index at which the entry in memory, by index and term, is on disk (S5)."""
+        self.commit_index = LogIndex(0)
+        """The commit index that the next record of a vote carries.  ``Server.save_commit_index`` sets it."""
+        self.vote_to_repeat: SaveVote | None = None
+        """Is written with the next entries, so that it costs no sync of its own."""
+        self.is_upgraded: Callable[[Sequence[JournalItem]], bool] | None = None
+        """Must the store be marked as upgraded before this batch?  None once it is."""
+        self.full: StorageFull | None = None
+        """Set while the disk has no room for more log, or a task waits for file descriptors."""
+        self.shortages = Shortages(environment.clock, self._note_full, pause=timeouts.retry_backoff_cap)
+        self._owner: JournalOwner | None = None
+        """Known once the writer or the upkeep runs."""
+        self.statistics, self.write_seconds = JournalStatistics(), Histogram()
+        self.slow_disk = SlowDisk(timeouts.disk_stall_timeout, events)
+        self.quick = QuickWrites(environment, inline=inline_writes)
+
+    # ------------------------------------------------------------------------------------ the queue
+
+    def append(self, entry: Entry) -> None:
+        """Queue one entry of the leader.  It follows the last one."""
+        item = self._open_append
+        if item is None or item.size >= self._batch_bytes:
+            self._repeat_vote()
+            item = Append([entry], entry.index, len(entry.record))
+            self._enqueue(item)
+            self._open_append = item
+        else:
+            item.entries.append(entry)
+            item.new_durable_index = entry.index
+            item.size += len(entry.record)
+        self._last_queued_index = entry.index
+
+    def supersede(self, entries: list[Entry]) -> None:
+        """Queue entries of a follower.  They replace the log from the first one's index on."""
+        first = entries[0].index
+        if first <= self._last_queued_index:
+            self._lower_durable_index(LogIndex(first - 1))
+        last = entries[-1].index
+        self._repeat_vote()
+        self._enqueue(Append(entries, last, sum([len(entry.record) for entry in entries])))
+        self._last_queued_index = last
+
+    def save_vote(self, term: Term, voted_for: ServerId | None) -> int:
+        """Queue the current term and the vote in it.  Returns the position."""
+        self.vote_to_repeat = None
+        return self._enqueue(SaveVote(term, voted_for, self.commit_index))
+
+    def _repeat_vote(self) -> None:
+        vote, self.vote_to_repeat = self.vote_to_repeat, None
+        if vote is not None:
+            self._enqueue(vote)
+
+    def save_bootstrap(
+        self,
+        incarnations: Mapping[ServerId, Incarnation],
+        *,
+        done: bool,
+        lost_until: LogPosition | None = None,
+        removed: bool = False,
+    ) -> int:
+        """Queue the incarnations of the members, as far as they are known.  Returns the position."""
+        return self._enqueue(SaveBootstrap(dict(incarnations), done, lost_until, removed))
+
+    def save_snapshot(self, point: LogPosition, *, keep: bool) -> int:
+        """Queue the marker of an installed snapshot, which replaces the log up to ``point``.  Returns the position.
+
+        The snapshot is durable already, so the entries that it covers count as durable now, even those that are not yet
+        written to the log.  ``keep``: the log after ``point`` stays (N1).  If that part is removed, earlier writes must
+        not make later entries count as durable.
+        """
+        if not keep:
+            self._lower_durable_index(LogIndex(0))
+            self._last_queued_index = point.index
+        self.durable_index = max(self.durable_index, point.index)
+        return self._enqueue(SaveSnapshot(point, keep))
+
+    def compact(self, up_to: LogIndex) -> int:
+        """Queue the removal of the entries up to this index.  A durable snapshot covers them.  Returns the position."""
+        self._compacts_at = self._enqueue(Compact(up_to))
+        return self._compacts_at
+
+    @property
+    def is_removing_entries(self) -> bool:
+        """After a compaction: may files that it has freed still be on the disk?  False while the disk is full."""
+        return self._tidied_at < self._compacts_at and self.full is None
+
+    def _enqueue(self, item: JournalItem) -> int:
+        self._queue.append(item)
+        self._open_append = None
+        self.position += 1
+        if self._wakes_writer:
+            self._work_lot.unpark_all()
+        return self.position
+
+    def _lower_durable_index(self, highest: LogIndex) -> None:
+        """Entries above ``highest`` were removed from the log.  No earlier write counts for those that replace them."""
+        self.durable_index = min(self.durable_index, highest)
+        for items in (self._batch_in_progress, self._queue):
+            for item in items:
+                if isinstance(item, Append):
+                    item.new_durable_index = min(item.new_durable_index, highest)
+
+    async def wait_durable(self, position: int) -> None:
+        """Return once everything up to ``position`` is durable.  Never raises; after a failed write it never returns.
+
+        Cancelled: the write continues.
+        """
+        while self.durable_position < position:
+            await self._durable_lot.park()
+
+    def overdue(self, now: float) -> bool:
+        """Has the disk worked on one write, or on one read, for ``disk_stall_timeout``?"""
+        # This must be the same sum as the deadline of ``watch``.  A difference may be rounded the other way; then the
+        # watchdog would wake again and again without finding anything overdue.
+        return bool(self._start_times) and now >= min(self._start_times) + self._timeouts.disk_stall_timeout
+
+    # ------------------------------------------------------------------------------------ the writer
+
+    async def run(self, owner: JournalOwner) -> None:
+        """Write until ``close`` was called and the queue is empty.  Raises StorageError when a write fails.
+
+        Cancelled during a write: the thread is abandoned, and its write never counts as durable.
+        """
+        clock = self._environment.clock
+        self._owner = owner
+        while True:
+            if self._queue and self._open_append is not None:
+                # Give other callers of the leader, woken in the same turn of the event loop, time to join this batch.
+                # A follower needs no such turn: it queues at once what arrived together.  Nor is one needed after
+                # parking, since that already gave up a turn.
+                await trio.lowlevel.checkpoint()
+            while not self._queue:
+                if self._closing:
+                    return
+                await self._work_lot.park()
+                await self._finish_lone(owner)
+            if isinstance(self._queue[-1], SaveVote) and (delay := self.slow_disk.vote_delay(clock.now())):
+                await clock.sleep(delay)
+            if (write := self._start_write(owner)) is not None:
+                await self._finish_write(write, owner)
+
+    def write_lone(self, queue: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        """Call a function that queues items.  If their write takes the short way, make it in this step.
+
+        Then the owner's ``write_ended`` may run in this step, too.  Raises only what the function raises.
+        """
+        owner = self._owner
+        if not (self.quick.is_open and self._work_lot) or owner is None:
+            return queue(*args)
+        self._wakes_writer = False
+        try:
+            return queue(*args)
+        finally:
+            self._wakes_writer = True
+            self._write_if_lone(owner)
+            if self._queue or self._unfinished or self._failure:
+                self._work_lot.unpark_all()
+
+    def _write_if_lone(self, owner: JournalOwner) -> None:
+        try:
+            if self._queue and is_short(self._queue):
+                self._unfinished = self._start_write(owner)
+        except (Exception, SystemExit, KeyboardInterrupt) as error:
+            # It must end the node, not only the caller.
+            self._failure = error
+
+    async def _finish_lone(self, owner: JournalOwner) -> None:
+        if self._failure is not None:
+            raise self._failure
+        write, self._unfinished = self._unfinished, None
+        if write is not None:
+            await self._finish_write(write, owner)
+
+    def close(self) -> None:
+        """Let ``run`` return once the queue is empty."""
+        self._closing = True
+        self._work_lot.unpark_all()
+
+    def _take_batch(self) -> list[JournalItem]:
+        """Remove items from the queue, up to the byte bound, but at least one."""
+        batch: list[JournalItem] = []
+        size = 0
+        while self._queue:
+            item = self._queue[0]
+            size += item.size if isinstance(item, Append) else SMALL_ITEM_BYTES
+            if batch and size > self._batch_bytes:
+                break
+            batch.append(self._queue.popleft())
+        if not self._queue:
+            self._open_append = None
+        return batch
+
+    def _start_write(self, owner: JournalOwner) -> _Write | None:
+        """Begin to write the next batch.  None if that has ended already, on the short way."""
+        write = _Write(self._take_batch(), self._environment.clock.now())
+        self._batch_in_progress = write.batch
+        self.is_writing = True
+        self._start_times.append(write.started)
+        needs_loop = owner.write_starts()
+        write.is_lone = not needs_loop and is_short(write.batch)
+        if self.is_upgraded is not None and self.is_upgraded(write.batch):
+            self.is_upgraded = None
+            self._store.mark_upgraded()
+        write.plan = self._store.plan(write.batch)
+        if write.plan is None or not (write.is_lone and self.quick.is_open):
+            return write
+        write.is_inline = self.quick.is_inline
+        try:
+            write.rest = self.quick.start(partial(self._execute, write))
+        except Exception as error:
+            write.rest = partial(_raise, error)
+        if write.rest is not None:
+            return write
+        self._end_write(write, owner)
+        return None
+
+    async def _finish_write(self, write: _Write, owner: JournalOwner) -> None:
+        # Without prepared space, because the upkeep is behind or the disk is full, the writer waits.
+        while write.plan is None:
+            self._upkeep_lot.unpark_all()
+            await self._space_lot.park()
+            write.plan = self._store.plan(write.batch)
+        try:
+            await self._repeat(partial(self._attempt, write))
+        except OSError as error:
+            raise _storage_error("writing", error) from error
+        self._end_write(write, owner)
+
+    def _attempt(self, write: _Write) -> Awaitable[None]:
+        rest, write.rest = write.rest, None
+        return self._environment.run_blocking(Worker.JOURNAL, self._execute, write) if rest is None else rest()
+
+    def _repeat(self, attempt: Callable[[], Awaitable[None]]) -> Awaitable[None]:
+        """Wait for file descriptors.  Only with StorageFull does the store say that no write has failed (S2)."""
+        return self.shortages.wait_for_descriptors(attempt, StorageFull)
+
+    def _execute(self, write: _Write) -> None:
+        """The only part that a thread may run."""
+        stopwatch = self._environment.clock.stopwatch
+        began = stopwatch()
+        self._store.execute(write.plan)
+        write.seconds = stopwatch() - began
+
+    def _end_write(self, write: _Write, owner: JournalOwner) -> None:
+        self._store.done(write.plan)
+        self._start_times.remove(write.started)
+        self._batch_in_progress = ()
+        self.is_writing = False
+        ended = self._environment.clock.now()
+        entries_before = self.statistics.entries
+        self._update_statistics(write.batch, ended - write.started)
+        self._note_disk_answered(write.started)
+        self._note_durable(write.batch, owner)
+        # Check here, once per write: waking the upkeep task for nothing costs more.
+        if self._upkeep_lot and (self._tidied_at < self._compacts_at or self._store.plan_upkeep() is not None):
+            self._upkeep_lot.unpark_all()
+        owner.write_ended()
+        # Only entries count, because followers write the same.
+        if entries := self.statistics.entries - entries_before:
+            self._judge_disk(write, entries, ended, owner)
+
+    def _judge_disk(self, write: _Write, entries: int, now: float, owner: JournalOwner) -> None:
+        seconds = write.seconds or now - write.started  # A simulation's time stands still inside a worker.
+        if write.is_inline and seconds > self._timeouts.loop_blocked_threshold:
+            self._events.publish(LoopBlocked(INLINE_WRITE, seconds))
+        if self.slow_disk.note_write(seconds, now):
+            owner.note_slow_write()
+        self.quick.note_write(
+            seconds, entries=entries, was_lone=write.is_lone, was_slow=now < self.slow_disk.busy_until
+        )
+
+    def _note_durable(self, batch: list[JournalItem], owner: JournalOwner) -> None:
+        for item in batch:
+            if isinstance(item, Append) and item.new_durable_index > self.durable_index:
+                self.durable_index = item.new_durable_index
+        self.durable_position += len(batch)
+        if self._durable_lot:
+            self._durable_lot.unpark_all()
+        owner.note_durable()
+
+    def _update_statistics(self, batch: list[JournalItem], seconds: float) -> None:
+        statistics = self.statistics
+        statistics.batches += 1
+        for item in batch:
+            if isinstance(item, Append):
+                statistics.entries += len(item.entries)
+                statistics.bytes += item.size
+        self.write_seconds.observe(seconds)
+        statistics.last_write_seconds = seconds
+        statistics.longest_write_seconds = max(statistics.longest_write_seconds, seconds)
+
+    def _note_disk_answered(self, started: float) -> None:
+        """A write or a read that started then has ended.  It may end a stall."""
+        if self._stall_reported and not self.overdue(now := self._environment.clock.now()):
+            self._stall_reported = False
+            self._events.publish(DiskRecovered(now - started))
+
+    # ------------------------------------------------------------------------------------ beside the writer
+
+    async def read_back(self, first: LogIndex, last: LogIndex, *, max_bytes: int) -> list[Entry]:
+        """Read durable entries that memory no longer has, ``first`` up to ``last``: at least one, about ``max_bytes``.
+
+        Waits for file descriptors.  Raises LogCorrupt and StorageError.  Both are failures of this node, and end it.
+        """
+        return await self._read(self._store.execute_read, first, last, max_bytes)
+
+    async def read_records_back(self, first: LogIndex, last: LogIndex, *, max_bytes: int) -> list[bytes]:
+        """``read_back``, but it returns the encoded records."""
+        return await self._read(self._store.execute_read_records, first, last, max_bytes)
+
+    async def _read(self, execute: Callable[[object], T], first: LogIndex, last: LogIndex, max_bytes: int) -> T:
+        plan = self._store.plan_read(first, last, max_bytes=max_bytes)
+        return await self.shortages.wait_for_descriptors(partial(self._read_once, execute, plan))
+
+    async def _read_once(self, execute: Callable[[object], T], plan: object) -> T:
+        started = self._environment.clock.now()
+        self._start_times.append(started)
+        try:
+            return await self._environment.run_blocking(Worker.READ, execute, plan)
+        except OSError as error:
+            raise _storage_error("reading", error) from error
+        finally:
+            self._start_times.remove(started)
+            self._note_disk_answered(started)
+
+    async def watch(self, owner: JournalOwner) -> None:
+        """The stall watchdog: make a leader step down as soon as a write or read lasts ``disk_stall_timeout`` (S9).
+
+        The writer cannot do this itself: it waits for the write.
+        """
+        clock = self._environment.clock
+        while True:
+            # After a pause of the process, the disk may have answered long ago.  Then handle that answer first.
+            await sleep_until_due(clock, self._stall_due, interval=self._timeouts.heartbeat_interval)
+            if not self._stall_reported and self._start_times:
+                self._stall_reported = True
+                self._events.publish(DiskStalled(clock.now() - min(self._start_times)))
+                owner.step_down("the disk of the log is stalled")
+            else:
+                # This stall has been reported.
+                await clock.sleep(self._timeouts.disk_stall_timeout)
+
+    def _stall_due(self) -> float:
+        """When the work in progress becomes overdue.  If there is none, ``disk_stall_timeout`` from now."""
+        return min(self._start_times, default=self._environment.clock.now()) + self._timeouts.disk_stall_timeout
+
+    async def upkeep(self, owner: JournalOwner) -> None:
+        """Prepare space on disk ahead of the writer, so that no write waits for it.
+
+        A full disk and a lack of descriptors are waited out.  Any other failure raises StorageError.
+        """
+        self._owner = owner
+        while True:
+            work = self._store.plan_upkeep()
+            if work is None:
+                if self._tidied_at < self._compacts_at:
+                    owner.note_removal_ended()
+                self._tidied_at = self.durable_position
+                await self._upkeep_lot.park()
+                continue
+            try:
+                await self._repeat(partial(self._prepare, work))
+            except StorageFull as error:
+                self.shortages.begin(self, error)
+                await self._environment.clock.sleep(self._timeouts.retry_backoff_cap)
+                continue
+            except OSError as error:
+                raise _storage_error("preparing", error) from error
+            self._store.done_upkeep(work)
+            self.shortages.end(self)
+            self._space_lot.unpark_all()
+
+    async def _prepare(self, work: object) -> None:
+        await self._environment.run_blocking(Worker.PREPARE, self._store.execute_upkeep, work)
+
+    def _note_full(self, full: StorageFull | None) -> None:
+        owner = self._owner
+        before = self.full
+        if owner is None or owner.closed:
+            return  # A wait that the node's end has cancelled has found no room.
+        self.full = full
+        if full is None:
+            self._events.publish(DiskHasRoom())
+        elif before is None or is_about_descriptors(before) != is_about_descriptors(full):
+            self._events.publish(DiskFull(str(full)))
+            owner.note_removal_ended()
+            owner.hand_over(
+                "too many files are open" if is_about_descriptors(full) else "the disk is full", urgent=True
+            )
+
+
+async def _raise(error: Exception) -> None:
+    raise error
+
+
+def _storage_error(operation: str, error: OSError) -> StorageError:
+    return StorageError(Path(error.filename or "the log"), operation, error.strerror or str(error))

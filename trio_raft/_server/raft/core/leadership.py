@@ -1,0 +1,287 @@
+"""One leadership of this server: the state that begins with it and ends with it.
+
+``Server.transition`` creates a ``Leadership`` when this server becomes leader and drops it when the leadership ends.  A
+task of the leader keeps the object with which it started.  After every await it asks whether
+``server.leadership is leadership``; if not, it returns.
+
+The tasks are elsewhere: ``leader.py`` starts them, those in ``replication/`` serve one follower
+each.
+"""
+
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from typing import Any, Protocol
+
+import attrs
+import trio
+
+from trio_raft._calls.tickets import Ticket, WaitingCommand, WaitingCommands, wait_for_room
+from trio_raft._errors import LeadershipLost
+from trio_raft._rules.progress import NEVER
+from trio_raft._rules.reads import ReadRounds
+from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
+from trio_raft._server.pacing.pace import Pace
+from trio_raft._server.raft.core.confirmations import Confirmations
+from trio_raft._server.raft.core.follower_progress import EncodedRequest, Follower, HeartbeatSchedule
+from trio_raft._types.entry import EntryKind, LogIndex, LogTime, Term, record_size
+from trio_raft._types.messages import Incarnation, ServerId
+
+
+class Sender(Protocol):
+    """The sender of a pipeline (``raft/replication/pipeline.py``)."""
+
+    @property
+    def follower(self) -> Follower: ...
+
+    @property
+    def answered_at(self) -> float:
+        """When the last reply came."""
+        ...
+
+    def send_at(self, deadline: float) -> None:
+        """Call ``Leadership.send_now`` at this time, in place of the time that was given before."""
+
+    def send_now(self) -> bool:
+        """Send what there is without waiting.  False if only the sender's task can do the rest.  Never raises."""
+        ...
+
+    def wake(self) -> None:
+        """Let the sender's task look for work."""
+
+
+@attrs.define(eq=False)
+class Transfer:
+    """The wish that another server leads.  ``transfer.py`` carries it out."""
+
+    to: ServerId | None
+    """The server that shall lead; None: the best voter."""
+    ends: float
+    """When the leader gives up; seconds on its clock."""
+    settled_by: float
+    """Until then, the leader first waits for the results of the commands in its log."""
+    leaving: str = ""
+    """Why the leader steps down at the end in any case; empty if it leads on."""
+    problem: str = ""
+    """Why no other server has taken over yet."""
+    over: bool = False
+    """Has the leader given up?"""
+
+
+@attrs.define(eq=False)
+class LeaderJob:
+    """Code of the program that may run only while this server leads (``leader_jobs.py``)."""
+
+    term: Term
+    scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
+    """Holds the tasks of the job."""
+    why_over: str = ""
+    """Why it must end, in words; empty while it may go on."""
+
+    def end(self, reason: str) -> None:
+        """This server no longer leads, or may not lead any more: cancel the job."""
+        self.why_over = self.why_over or reason
+        self.scope.cancel()
+
+
+@protected_from_ctrl_c
+@attrs.define(eq=False)
+class Jobs:
+    """The jobs of one server."""
+
+    running: dict[LeaderJob, None] = attrs.field(factory=dict[LeaderJob, None])
+    """A job may go on for a while after its leadership."""
+    lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
+    """Where tasks wait until a job may begin."""
+    leader_replaced_at: float = NEVER
+    """When this server last learned of a new leader, on the clock for leases.  The one before may not know it yet."""
+
+    def end_all(self, reason: str) -> None:
+        """This server no longer leads, or is about to hand over: cancel all jobs."""
+        for job in self.running:
+            job.end(reason)
+
+
+@protected_from_ctrl_c
+@attrs.define(eq=False)
+class Leadership:
+    """The followers, the waiting clients, and the places where the leader's tasks wait."""
+
+    term: Term
+    """Constant.  Every entry and every request of this leadership carries it (R1)."""
+    time: LogTime
+    """The time for new entries.  ``Server.knows_log_time`` brings it up to date."""
+    most_pending_bytes: int
+    """``limits.pending_bytes``; 0 during a transfer, so that new commands wait (T1)."""
+    pace: Pace
+    """Of ``pending_bytes``."""
+    time_read_at: float = NEVER
+    """This server's date when ``time`` was read."""
+    followers: dict[ServerId, Follower] = attrs.field(factory=dict[ServerId, Follower])
+    """The other members of the configuration in force."""
+    heartbeat_schedule: HeartbeatSchedule = attrs.field(factory=HeartbeatSchedule)
+    newest_request: EncodedRequest = attrs.field(factory=EncodedRequest)
+    no_op_index: LogIndex = LogIndex(0)
+    """Index of the no-op entry that opens the term.  Until it is committed, nothing is committed or read (R2, Q3)."""
+    step_index: LogIndex = LogIndex(0)
+    """Index of the last configuration that this leader appended without a caller."""
+    reads: ReadRounds = attrs.field(factory=ReadRounds)
+    confirmations: Confirmations = attrs.field(factory=Confirmations)
+    tickets: dict[LogIndex, Ticket[Any]] = attrs.field(factory=dict[LogIndex, Ticket[Any]])
+    """The proposals that are not applied yet, by log index."""
+    pending_bytes: int = 0
+    """Size of these proposals."""
+
+    awaited_learners: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
+    """Members for which a change of the voters waits, with the reason."""
+    awaited_newcomers: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
+    """The same for servers that a call wants to add, and that do not answer."""
+
+    timed: tuple[LogIndex, float] | None = None
+    """An entry whose commit is being timed, and the stopwatch when it was appended.  One at a time costs little."""
+
+    awaited_index: LogIndex = LogIndex(0)
+    """The newest entry for which callers at other servers wait.  The highest ``Follower.awaited_index``."""
+    eager_members: list[ServerId] = attrs.field(factory=list[ServerId])
+    """Those at which queries wait, so that each commit is awaited.  One with two connections is here twice."""
+    idle_senders: list[Sender] = attrs.field(factory=list[Sender])
+    """The open pipelines that have nothing to send."""
+    heartbeat_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
+    """Where heartbeat tasks wait between two heartbeats.  ``begin_round`` wakes them."""
+    read_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
+    """Where reads wait until their index is applied, and other callers for their round."""
+    waiting: WaitingCommands = attrs.field(factory=WaitingCommands)
+    """Commands that wait for room, for the log time, or until a refusal is confirmed."""
+    queued_bytes: int = 0
+    """Size of those from ``queue_with_ticket``."""
+    transfer: Transfer | None = None
+    """The transfer of this leadership that is in progress."""
+    transfer_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
+    """Where the task for transfers waits for the next one."""
+    awaits_versions: bool = False
+    """Do commands wait, because the cluster may be about to switch its version (``version_switch.py``)?"""
+    needs_switch: bool = False
+    """Do they wait for that switch however long it takes, because the machine is of no use before it?"""
+    is_trying_switch: bool = False
+    """Do they wait for the trial of a switch (``switch_trial.py``)?"""
+    reads_after: LogIndex = LogIndex(0)
+    """Reads wait until this entry is committed, as they do for the no-op."""
+    needs_lease: bool = False
+    """Has a lease read ever asked for the promises of the voters?"""
+    lease_until: float = NEVER
+    """Until then a majority votes for no other server; on the clock for leases.  Only promises count (Q2)."""
+    successor_asked: bool = False
+    """Was another server ever asked to take over?  It may do so at any time, although voters hear this leader.  So this
+    leadership has no lease and runs no jobs any more (Q5)."""
+
+    def serves_reads(self, commit_index: LogIndex) -> bool:
+        """Before the no-op is committed, the commit index may lag behind what earlier leaders committed (Q3)."""
+        return commit_index >= self.no_op_index and commit_index >= self.reads_after
+
+    def match_indexes(self) -> dict[ServerId, LogIndex]:
+        """The match index of each follower whose acknowledgements count (R6)."""
+        return {
+            follower.id: follower.progress.match_index
+            for follower in self.followers.values()
+            if follower.progress.counts_for_quorum
+        }
+
+    def acknowledged(self, *, committed: LogIndex) -> dict[Incarnation, LogIndex]:
+        """For each follower's data directory, the last committed entry that it has ever acknowledged to a leader."""
+        return {
+            follower.incarnation: min(
+                committed, max(follower.progress.match_index, follower.progress.earlier_match_index)
+            )
+            for follower in self.followers.values()
+        }
+
+    @property
+    def has_callers(self) -> bool:
+        """Does any caller wait for a command or a read?"""
+        return any((self.tickets, self.read_lot, self.waiting, *self.confirmations.lots.values()))
+
+    async def wait_for_room(
+        self, data: bytes, kind: EntryKind = EntryKind.COMMAND, *, urgent: bool = False
+    ) -> Ticket[Any] | None:
+        """Queue a command until there is room for it, and return its ticket; None if the leadership ended first.
+
+        Raises what ``Proposals.submit_if_possible`` raises.
+        Cancelled: the command is not in the log, and never will be.
+        """
+        return await wait_for_room(self.waiting, data, kind, self.reads.next_unsent, urgent=urgent)
+
+    @property
+    def has_room_in_queue(self) -> bool:
+        """May ``queue_with_ticket`` be called?"""
+        return self.pending_bytes + self.queued_bytes < self.most_pending_bytes
+
+    def queue_with_ticket(self, data: bytes) -> Ticket[Any]:
+        """Queue a command whose caller cannot wait.  The ticket gets its index when the command is appended."""
+        ticket: Ticket[Any] = Ticket(LogIndex(0), self.term)
+        command = _TicketedCommand(
+            data, EntryKind.COMMAND, None, read_round=self.reads.next_unsent, promised=ticket, leadership=self
+        )
+        self.waiting.add(command)
+        self.queued_bytes += record_size(len(data))
+        return ticket
+
+    def begin_round(self) -> int:
+        """Send heartbeats at once.  Returns the round whose confirmation proves that this server leads now."""
+        self.heartbeat_lot.unpark_all()
+        self.confirmations.for_all = self.reads.join()
+        return self.confirmations.for_all
+
+    def wake_senders(self) -> None:
+        """There is something to send, and their tasks do it."""
+        idle = self.idle_senders
+        self.idle_senders = []
+        for sender in idle:
+            sender.wake()
+
+    def send_now(self, *, but: Collection[Sender] = ()) -> bool:
+        """Let idle pipelines send new entries in this step.  False if one cannot; it is woken."""
+        all_sent = True
+        for sender in list(self.idle_senders):
+            if sender not in but and not sender.send_now():
+                self.idle_senders.remove(sender)
+                sender.wake()
+                all_sent = False
+        return all_sent
+
+    def note_awaited(self, member: ServerId, index: LogIndex) -> None:
+        """Callers at this member wait until it has applied ``index``, so it must soon know that this is committed."""
+        follower = self.followers.get(member)
+        if follower is not None:
+            follower.awaited_index = max(follower.awaited_index, index)
+            self.awaited_index = max(self.awaited_index, index)
+
+    @contextmanager
+    def telling_commits(self, member: ServerId | None) -> Iterator[None]:
+        """During the block, this member learns of each commit at once.  None is the leader, which always does."""
+        if member is None:
+            yield
+            return
+        self.eager_members.append(member)
+        try:
+            self.send_now()
+            yield
+        finally:
+            self.eager_members.remove(member)
+
+
+@attrs.define(eq=False)
+class _TicketedCommand(WaitingCommand):
+    """A waiting command whose caller has a ticket already."""
+
+    promised: Ticket[Any] = attrs.field(kw_only=True)
+    leadership: Leadership = attrs.field(kw_only=True)
+
+    def admit(self, ticket: Ticket[Any] | None, refusal: Exception | None = None) -> None:
+        """See ``WaitingCommand``."""
+        self.leadership.queued_bytes -= record_size(len(self.data))
+        if ticket is not None:
+            self.promised.index = ticket.index
+            self.leadership.tickets[ticket.index] = self.promised
+        elif refusal is not None:
+            self.promised.fail(refusal)
+        else:
+            self.promised.fail(LeadershipLost(self.leadership.term, "the command was still waiting to be appended"))

@@ -1,0 +1,292 @@
+"""Connections to the other members: dialling them, and which of them have one open to this server.
+
+Serving what they ask over their connections is in ``peer_service.py``.
+"""
+
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+
+import attrs
+import trio
+
+from trio_raft._errors import Contradiction, HandshakeRefused, ProtocolError
+from trio_raft._rules import divergence
+from trio_raft._runtime.platform import open_file_limit
+from trio_raft._server.members.rivals import give_way
+from trio_raft._server.members.standbys import Standby
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused, dial
+from trio_raft._transport.handshake import Handshake
+from trio_raft._types.entry import LogIndex
+from trio_raft._types.messages import CLIENT, HelloReply, Incarnation, Purpose, ServerId
+from trio_raft.events import MemberContradicts, PeerRefused, Quarantined, TLSNotUsed, TLSUsed
+
+CONNECTIONS_PER_PURPOSE = 2
+"""Open connections that one peer may have for one purpose.  It uses one; the other may be its predecessor that is just
+ending.  Older ones are half open: the peer is gone, nothing will arrive on them, and no deadline would end them."""
+
+
+# ---------------------------------------------------------------------------------------------- to peers
+
+
+async def dial_peer(server: Server, peer: ServerId, purpose: Purpose) -> Channel:
+    """A new connection to a peer, past the handshake.  Raises ChannelBroken, HandshakeRefused, ProtocolError."""
+    leadership = server.leadership
+    replies: list[HelloReply] = []
+    channel = await _dial(server, peer, purpose, attrs.evolve(server.handshake, note_reply=replies.append))
+    return await _compared(server, leadership, channel, replies[-1])
+
+
+async def dial_standby(server: Server, voter: ServerId) -> Standby:
+    """A new control connection of a server that does not lead, but may soon.  Raises as ``dial_peer`` does."""
+    replies: list[HelloReply] = []
+    channel = await _dial(server, voter, Purpose.CONTROL, attrs.evolve(server.handshake, note_reply=replies.append))
+    return Standby(channel, replies[-1])
+
+
+async def _standby_or_dial(server: Server, peer: ServerId, purpose: Purpose) -> Channel:
+    """``dial_peer`` for heartbeats: a new leader goes on with the connection on which it has just asked for votes."""
+    leadership = server.leadership
+    standby = await server.standbys.take(peer, answered_within=server.config.timeouts.heartbeat_timeout)
+    if standby is None:
+        return await dial_peer(server, peer, purpose)
+    return await _compared(server, leadership, standby.channel, standby.greeting)
+
+
+async def _compared(server: Server, leadership: Leadership | None, channel: Channel, reply: HelloReply) -> Channel:
+    """The channel, after ``_compare_logs`` if this leadership still lasts.  After an error, it is dropped."""
+    try:
+        if leadership is not None and server.leadership is leadership:
+            await _compare_logs(server, leadership, reply, may_read=channel.purpose is Purpose.REPLICATION)
+    except BaseException:
+        await channel.drop()
+        raise
+    return channel
+
+
+async def _compare_logs(server: Server, leadership: Leadership, reply: HelloReply, *, may_read: bool) -> None:
+    """Raise Contradiction if the follower has committed what this leader lacks.  The minority is quarantined (O4).
+
+    ``may_read``: also compare entries that are only on disk.  Heartbeats must not wait for that.
+    """
+    state, peer, term, last = server.state, reply.sender, leadership.term, reply.commit_index
+    log, agrees = state.log, server.logs_agree
+    if max(reply.term, reply.commit_term) > term:
+        return  # A later leader may have committed anything.
+    has_met = agrees.get(peer, False)
+    differs = divergence.position_differs(log, reply, term=term, no_op_index=leadership.no_op_index, has_met=has_met)
+    if not differs and reply.fingerprints:
+        entries = divergence.entries_up_to(log, last)
+        if may_read and not entries and last > log.base_index:
+            first = LogIndex(max(last - divergence.COMPARED_ENTRIES, log.base_index) + 1)
+            entries = await server.journal.read_back(first, last, max_bytes=server.config.limits.max_batch_bytes)
+        differs = divergence.entries_differ(entries, reply)
+    agrees[peer] = not differs
+    if not differs or server.leadership is not leadership:
+        return
+    problem = f"its log, which is committed up to entry {last} of term {reply.commit_term}, differs from the leader's"
+    server.events.publish_problem(MemberContradicts(peer, problem), host=peer)
+    others = sorted(member for member in agrees if not agrees[member])
+    if state.configuration.is_quorum(others):
+        server.standing.quarantine(f"its log contradicts what {', '.join(others)} have committed")
+    elif state.commit_index >= leadership.no_op_index:
+        # A majority has this leader's log.
+        notice = await _dial(server, peer, Purpose.CONTROL, attrs.evolve(server.handshake, has_diverged=True))
+        await notice.drop()
+    raise Contradiction(peer, problem)
+
+
+async def _dial(server: Server, peer: ServerId, purpose: Purpose, handshake: Handshake) -> Channel:
+    address = server.addresses.of(peer)
+    if address is None:
+        raise ChannelBroken(peer, "no address is known for it")
+    began = server.environment.clock.now()
+    try:
+        channel = await dial(
+            server.transport,
+            address,
+            handshake,
+            receiver=peer,
+            purpose=purpose,
+            environment=server.environment,
+            timeouts=server.config.timeouts,
+        )
+    except HandshakeRefused as error:
+        server.addresses.note_failed(peer, address)
+        server.events.publish_refusal(PeerRefused(peer, error.code, error.reason))
+        if error.code == "quarantined":
+            server.events.publish_problem(Quarantined(peer, error.reason), host=peer)
+        if error.code == "disowned":
+            give_way(server, f"its founder {peer} has given way to the first one")
+        if error.code == "removed" and server.standing.was_member:
+            server.standing.note_removed()
+        raise
+    except ConnectionRefused as error:
+        server.addresses.note_failed(peer, address)
+        if server.addresses.is_certain(peer, address):
+            raise
+        raise ChannelBroken(peer, error.reason) from error
+    except ChannelBroken:
+        server.addresses.note_failed(peer, address)
+        raise
+    finally:
+        server.slow_links.note_dial(peer, server.environment.clock.now() - began)
+    server.standing.note_accepted(began)
+    server.standing.bootstrap.meet(channel.peer, channel.peer_boot_id)
+    server.features.note(channel.peer, channel.peer_features)
+    server.member_limits.note(channel.peer, channel.max_frame_body)
+    note_vocabulary(server, channel)
+    note_tls(server, channel, dialled=True)
+    return channel
+
+
+def note_vocabulary(server: Server, channel: Channel) -> None:
+    """Note what the handshake has told of the commands that a member can decode."""
+    if channel.peer_vocabulary is not None and channel.purpose is not Purpose.STATUS:
+        server.vocabularies.note(channel.peer, channel.peer_vocabulary)
+
+
+def note_tls(server: Server, channel: Channel, *, dialled: bool) -> None:
+    """While TLS is not required, tell when a member begins to use it, or why it does not."""
+    tls, problem = server.config.tls, channel.certificate_problem
+    if tls is not None and not tls.required:
+        event = TLSNotUsed(channel.peer, problem) if problem else TLSUsed(channel.peer)
+        server.events.publish_change(event, member=channel.peer, dialled=dialled)
+
+
+@asynccontextmanager
+async def connected(
+    server: Server,
+    peer: ServerId,
+    purpose: Purpose,
+    *,
+    incarnation: Incarnation = Incarnation(""),
+    may_take_standby: bool = False,
+) -> AsyncIterator[Channel]:
+    """``dial_peer`` for the length of a block.  The connection is dropped at the end of the block.
+
+    ``incarnation``: raise ChannelBroken if the peer has another data directory than this one.  What a leader knows of a
+    follower is of no use for another directory, also if the cluster has admitted that one meanwhile (M6).
+    """
+    connect = _standby_or_dial if may_take_standby else dial_peer
+    channel = await connect(server, peer, purpose)
+    try:
+        if incarnation not in ("", channel.peer_incarnation):
+            raise ChannelBroken(peer, "it has another data directory now")
+        yield channel
+    finally:
+        await channel.drop()
+
+
+# ---------------------------------------------------------------------------------------------- from peers
+
+
+class Strangers:
+    """The connections whose other end is not known to be a member.  They use at most a quarter of the open files that
+    the system allows to this process.
+
+    They have a limit of their own, and the newest one always finds room.  So strangers cannot keep members out, unless
+    they open ``limits.max_strangers`` connections in the time of one handshake (A2).  Even then, one host cannot keep
+    out others.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        # The node stops if it cannot open the next file of its log.
+        self._files = max(open_file_limit() // 4, 1)
+        self._hosts: dict[trio.CancelScope, str] = {}
+        """Where each connection comes from; the oldest comes first."""
+
+    @contextmanager
+    def admit(self, host: str, *, free_for_clients: int = 0) -> Iterator[None]:
+        """A new connection, which is served in this block.
+
+        If there are too many, the oldest block of the host that has the most is cancelled.  The free places for
+        clients count as room: a crowd of them would otherwise end each other's handshakes, again and again.  Clients
+        beyond their limit, for which that number is negative, take their files from the strangers.
+        """
+        room = min(self._limit + max(free_for_clients, 0), self._files + min(free_for_clients, 0))
+        while len(self._hosts) >= max(room, 1):
+            [(busiest, _)] = Counter(self._hosts.values()).most_common(1)
+            oldest = next(scope for scope, each in self._hosts.items() if each == busiest)
+            del self._hosts[oldest]
+            oldest.cancel()
+        scope = trio.CancelScope()
+        self._hosts[scope] = host
+        try:
+            with scope:
+                yield
+        finally:
+            self._hosts.pop(scope, None)
+
+
+@attrs.define(eq=False)
+class Connection:
+    """A connection that a peer opened, past the handshake."""
+
+    channel: Channel
+    scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
+    """Scope of the task that serves it."""
+    superseded: bool = False
+    """Has the same process of the peer opened another connection for the same purpose since?"""
+
+    @property
+    def boot_id(self) -> str:
+        """Identifies the peer's process."""
+        return self.channel.peer_boot_id
+
+
+class Connections:
+    """The open connections from peers, past the handshake."""
+
+    def __init__(self) -> None:
+        self._open: dict[tuple[ServerId, Purpose], dict[Channel, Connection]] = {}
+        """Oldest first."""
+
+    def add(self, channel: Channel) -> tuple[Connection, list[Connection]]:
+        """Record a new connection.  Returns it, and the older ones of this peer and purpose, which must be closed.
+
+        Clients are many programs with one id, so none of them replaces another.
+        """
+        connections = self._open.setdefault((channel.peer, channel.purpose), {})
+        earlier = [] if channel.peer == CLIENT else list(connections.values())
+        added = connections[channel] = Connection(channel)
+        for older in earlier:
+            # A connection from another process of the peer says nothing about this one.
+            older.superseded |= older.boot_id == added.boot_id
+        return added, [*earlier, added][:-CONNECTIONS_PER_PURPOSE]
+
+    def cancel(self, channel: Channel) -> None:
+        """End the task that serves this connection, if it is still open."""
+        if connection := self._open.get((channel.peer, channel.purpose), {}).get(channel):
+            connection.scope.cancel()
+
+    def remove(self, connection: Connection) -> None:
+        """The connection has ended."""
+        key = connection.channel.peer, connection.channel.purpose
+        connections = self._open[key]
+        del connections[connection.channel]
+        if not connections:
+            del self._open[key]
+
+    def has_successor(self, connection: Connection) -> bool:
+        """Is another connection open by which the same process of the peer replaced this one?"""
+        others = self._open.get((connection.channel.peer, connection.channel.purpose), {}).values()
+        return connection.superseded and any(other.boot_id == connection.boot_id for other in others)
+
+    def has_heartbeat_connection(self, peer: ServerId, boot_id: str) -> bool:
+        """Is the connection open on which this process of a peer would send heartbeats if it leads?
+
+        A superseded connection does not count: it may be half open for ever.  Connections for other purposes do not
+        count either: they may be idle and half open, and the peer drops them whenever it is in doubt.
+        """
+        connections = self._open.get((peer, Purpose.CONTROL), {}).values()
+        return any(other.boot_id == boot_id and not other.superseded for other in connections)
+
+
+def check_sender(channel: Channel, named: ServerId) -> None:
+    """Raises ProtocolError if a message names another sender than the handshake did."""
+    if named != channel.peer:
+        raise ProtocolError(channel.peer, f"it sent a message in the name of {named}")

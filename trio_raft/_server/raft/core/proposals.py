@@ -1,0 +1,287 @@
+"""Proposals: whether a command enters the log now, waits, goes to the leader, or is refused.
+
+A leader appends a command at once, unless too many bytes are pending (backpressure), the log time is not known, or the
+state machine's ``check`` cannot run yet.  Then the command waits in the queue of the ``Leadership``, and
+``admit_waiting`` appends it later.  A follower gives the command to its link to the leader.
+
+The commands of sessions, and so all those of clients and of the store, are also paced (``pace.py``).  Other commands
+may fill ``limits.pending_bytes``, as ``Node.submit`` promises.
+
+House rule: every write passes through ``submit_if_possible`` and ``_submit``, so each call that they make costs
+throughput.
+"""
+
+import math
+from collections.abc import Callable
+from typing import Any, Protocol
+
+import trio
+
+from trio_raft._calls.command_encoder import QUICK_BYTES
+from trio_raft._calls.session_table import Sessions
+from trio_raft._calls.tickets import ADMITTED_AT_ONCE, Ticket, WaitingCommand
+from trio_raft._errors import NotLeader, SessionExpired, twin_of
+from trio_raft._rules.state import RaftState
+from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
+from trio_raft._runtime.environment import Environment
+from trio_raft._runtime.stalls import Stalls
+from trio_raft._server.counts import Counts
+from trio_raft._server.machine.command_check import CommandCheck
+from trio_raft._server.members.features import MemberFeatures
+from trio_raft._server.members.member_limits import MemberLimits
+from trio_raft._server.members.member_vocabularies import MemberVocabularies
+from trio_raft._server.raft.core.journal import Journal
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.requests.leader_link import LeaderLinks
+from trio_raft._server.trust.member_trust import MemberTrust
+from trio_raft._settings.config import Config
+from trio_raft._types.entry import Entry, EntryKind, LogIndex, split_session_command
+from trio_raft._types.messages import ServerId
+
+_COMMAND = EntryKind.COMMAND  # Used once per command, and looking up a member of an enum is slow.
+
+
+class ProposalsOwner(Protocol):
+    """What proposals need of ``Server``."""
+
+    config: Config
+    environment: Environment
+    state: RaftState
+    journal: Journal
+    leadership: Leadership | None
+    links: LeaderLinks
+    sessions: Sessions
+    features: MemberFeatures
+    member_limits: MemberLimits
+    vocabularies: MemberVocabularies
+    counts: Counts
+    stalls: Stalls
+    trust: MemberTrust
+
+    @property
+    def is_alone(self) -> bool: ...
+    def knows_log_time(self, leadership: Leadership) -> bool: ...
+    def append(self, leadership: Leadership, kind: EntryKind, data: bytes) -> Entry: ...
+    def append_no_op(self, leadership: Leadership) -> LogIndex: ...
+    def note_blocked(self, call: str, seconds: float) -> None: ...
+    def not_leader(self) -> NotLeader: ...
+    def check_open(self) -> None: ...
+
+
+@protected_from_ctrl_c
+class Proposals:
+    """Takes the commands that are proposed to one server."""
+
+    def __init__(self, server: ProposalsOwner, command_check: CommandCheck | None) -> None:
+        self._server = server
+        self._command_check = command_check
+        """Present if the state machine defines ``check``."""
+        self._check_was_slow = False
+        """Did ``check`` take long for the last command, or for the last that waited together?  Then it may again."""
+        self.checks_rest_until = -math.inf
+        """A heartbeat interval after the last slow call of the state machine."""
+
+    def submit_nowait(self, data: bytes, is_current: Callable[[], bool] | None = None) -> Ticket[Any]:
+        """Append an encoded command, or pass it on to the leader, and return its ticket.
+
+        Raises ``trio.WouldBlock`` at the byte bound (``limits.pending_bytes``), and while there is no connection to a
+        leader; NotLeader if this server does not forward; StorageFull, and the errors of ``Server.check_open``.
+
+        A refusal by ``check`` cannot wait for heartbeats here.  It is raised if ``is_current`` vouches for the state;
+        otherwise the ticket gets it.
+        """
+        server = self._server
+        ticket = self.submit_if_possible(data)
+        if ticket is not None:
+            return ticket
+        server.trust.require_serving()
+        if server.leadership is None:
+            server.check_open()
+            if not server.config.forwarding:
+                raise server.not_leader()
+            server.links.seek()
+        elif not server.links.are_returning and server.leadership.has_room_in_queue:
+            if refusal := server.vocabularies.refusal(server.state.configuration, data, _COMMAND):
+                raise refusal
+            if self._command_check is not None and is_current is not None and is_current():
+                self._command_check.run(data, _COMMAND, server.state, server.sessions)
+            return server.leadership.queue_with_ticket(data)
+        raise trio.WouldBlock
+
+    def submit_and_write(self, data: bytes) -> Ticket[Any] | None:
+        """``submit_if_possible``.  A leader may also send a lone command in this step, and write it.
+
+        But nothing is applied in it: the caller's stack may be too deep for that.
+        """
+        server = self._server
+        if server.state.last_applied < server.state.log.last_index or server.is_alone:
+            return self.submit_if_possible(data)
+        return server.journal.write_lone(self.submit_if_possible, data)
+
+    def submit_if_possible(
+        self, data: bytes, kind: EntryKind = _COMMAND, in_turn: bool = False, urgent: bool = False
+    ) -> Ticket[Any] | None:
+        """``submit_nowait``, but returns None if there is no leader, or if the command must wait.
+
+        For a command in a session, ``kind`` is SESSION_COMMAND, and the data comes from ``in_session``.
+        ``in_turn``: the command need not wait for those of this server that return from the last leader (T3).
+        ``urgent``: it overtakes the commands that wait for room, here and at the leader.
+
+        Raises only StorageFull, SessionExpired if not all members know sessions, ValueError if one could not take the
+        entry, and whatever the machine's ``check`` raises.
+        """
+        server = self._server
+        leadership = server.leadership
+        link = server.links.current
+        if server.links.are_returning and not in_turn:
+            return None
+        if leadership is not None:
+            if self._has_no_room(leadership, kind, urgent) or leadership.waiting.has_before(urgent=urgent):
+                return None
+        elif link is None or not server.trust.may.serve:
+            return None
+        if server.journal.full is not None:
+            # A follower could not apply the command either.
+            server.counts.failed_proposals += 1
+            raise twin_of(server.journal.full)
+        if leadership is not None:
+            return self._submit(leadership, data, kind)
+        return link.submit_if_possible(data, kind, urgent) if link is not None else None
+
+    def _has_no_room(self, leadership: Leadership, kind: EntryKind, urgent: bool) -> bool:
+        """Must such a command wait?  If commands are checked, also until everything is applied that was inherited."""
+        return (
+            leadership.pending_bytes >= leadership.most_pending_bytes
+            or (kind is not _COMMAND and not urgent and not leadership.pace.has_room(leadership.pending_bytes))
+            or (self._command_check is not None and self._checks_wait(leadership))
+            or leadership.awaits_versions
+            or leadership.needs_switch
+            or leadership.is_trying_switch
+            or not self._server.knows_log_time(leadership)
+        )
+
+    def _checks_wait(self, leadership: Leadership) -> bool:
+        server = self._server
+        if server.state.last_applied < leadership.no_op_index:
+            return True
+        if not self._check_was_slow or server.is_alone:
+            return False
+        # Slow calls must not add up (K1).  The reply to a later heartbeat admits the commands.
+        return (
+            server.state.last_applied < server.state.log.last_index
+            or server.environment.clock.now() < self.checks_rest_until
+        )
+
+    def _check(self, check: CommandCheck, data: bytes, kind: EntryKind) -> None:
+        server = self._server
+        stopwatch = server.environment.clock.stopwatch
+        began = server.stalls.begin()
+        try:
+            check.run(data, kind, server.state, server.sessions)
+        finally:
+            seconds = stopwatch() - began
+            self._check_was_slow = len(data) > QUICK_BYTES and seconds > server.config.timeouts.loop_blocked_threshold
+            if self._check_was_slow:
+                server.note_blocked("check of a large command", seconds)
+
+    def _submit(
+        self, leadership: Leadership, data: bytes, kind: EntryKind, waited: WaitingCommand | None = None
+    ) -> Ticket[Any] | None:
+        """Check and append a command.  None if it is refused in a state that may be stale."""
+        server = self._server
+        if kind is not _COMMAND and not leadership.time:
+            raise SessionExpired("a member knows no sessions, because its version of trio_raft is too old")
+        if len(data) > server.member_limits.safe_bytes:
+            server.member_limits.check(leadership.followers, data)
+        if refusal := server.vocabularies.refusal(server.state.configuration, data, kind):
+            # In a session, an earlier copy may be in the log.  If it is, no member decodes this one (C1).
+            is_settled = self._has_applied_all_copies(waited)
+            if kind is _COMMAND:
+                raise refusal
+            if not is_settled or server.sessions.is_new(split_session_command(data)[0]):
+                if is_settled and self._may_refuse(leadership, waited):
+                    raise refusal
+                self._refuse_later(leadership, waited)
+                return None
+        if self._command_check is not None:
+            try:
+                self._check(self._command_check, data, kind)
+            except Exception:
+                if self._may_refuse(leadership, waited):
+                    raise
+                self._refuse_later(leadership, waited)
+                return None
+        if not server.features.codec.is_identity:
+            data = server.features.readable(leadership.followers, data, kind)
+        entry = server.append(leadership, kind, data)
+        leadership.pending_bytes += len(entry.record)
+        ticket: Ticket[Any] = Ticket(entry.index, entry.term)
+        leadership.tickets[entry.index] = ticket
+        return ticket
+
+    def _has_applied_all_copies(self, waited: WaitingCommand | None) -> bool:
+        """Urgent commands overtake the one that waits, so the whole log may never be applied."""
+        state = self._server.state
+        if waited is None or waited.refused_at is None:
+            return state.last_applied == state.log.last_index
+        return state.last_applied >= waited.refused_at
+
+    def _refuse_later(self, leadership: Leadership, waited: WaitingCommand | None) -> None:
+        if waited is not None and waited.refused_at is None:
+            waited.refused_at = self._server.state.log.last_index
+        leadership.begin_round()
+
+    def _may_refuse(self, leadership: Leadership, waited: WaitingCommand | None) -> bool:
+        """Does the state include every write that completed before this command arrived (C4, dissertation 6.4)?"""
+        server = self._server
+        state = server.state
+        if state.last_applied < state.commit_index:
+            return False
+        return server.is_alone or (
+            waited is not None
+            and leadership.reads.confirmed(state.configuration, server.config.node_id) >= waited.read_round
+        )
+
+    def admit_waiting(self, leadership: Leadership) -> None:
+        """Append commands that wait for room, as many as there is room for, up to ``ADMITTED_AT_ONCE``.
+
+        Others follow when these are applied.  On a full disk they go on waiting: this server steps down.
+        """
+        server = self._server
+        stopwatch = server.environment.clock.stopwatch
+        began = server.stalls.begin()
+        are_timed = self._command_check is not None and not server.is_alone
+        for _ in range(min(len(leadership.waiting), ADMITTED_AT_ONCE)):
+            command = leadership.waiting.first
+            ticket = None
+            refusal = None
+            if self._has_no_room(leadership, command.kind, command.is_urgent) or server.journal.full is not None:
+                return
+            if command.refused_at is not None and not self._may_refuse(leadership, command):
+                return
+            try:
+                ticket = self._submit(leadership, command.data, command.kind, command)
+                if ticket is None:
+                    return
+            except Exception as error:
+                # Its caller has to know, and not the task that happens to make room.
+                refusal = error
+            leadership.waiting.discard(command)
+            command.admit(ticket, refusal)
+            seconds = stopwatch() - began if are_timed and not self._check_was_slow else 0
+            if seconds > server.config.timeouts.loop_blocked_threshold:
+                # Quick checks add up, too (K1).
+                self._check_was_slow = True
+                server.note_blocked("check of many commands", seconds)
+        if leadership.waiting and server.state.last_applied == server.state.log.last_index:
+            # All of them were refused, so no command will be applied.  The others follow when this entry is.
+            server.append_no_op(leadership)
+
+    def check_leader_decodes(self, leader: ServerId, data: bytes, kind: EntryKind) -> None:
+        """Raise ValueError before a command is forwarded to a leader that lacks it, and might append it unread (C5)."""
+        server = self._server
+        if kind is not _COMMAND and server.vocabularies.told.get(leader):
+            return  # This leader checks it, and knows better whether it is a copy.
+        refusal = server.vocabularies.refusal_for(leader, data, kind)
+        if refusal and (kind is _COMMAND or not server.sessions.was_applied(split_session_command(data)[0])):
+            raise refusal

@@ -1,0 +1,997 @@
+"""One Raft server: its state, its journal, and the answer to each request of a peer.
+
+Everything here is synchronous.  Between two awaits a Trio program is atomic, so there is no lock.  A rule decides,
+``Server`` changes memory and queues on the journal what must survive a crash, and the tasks in the other modules wait,
+send and receive.
+
+House rules:
+
+* **Every change of term or role goes through** ``transition``.  In one step it changes the state, drops the
+  leadership with its waiting proposals, cancels the role's task, and wakes every task that waits for a change.  If the
+  proposals failed any later, a client could get another client's result: the next leader may already have put another
+  command at the same index.
+* An answer that promises something durable comes with a journal position.  The caller sends it once the journal has
+  reached that position.
+* Every method is protected from Ctrl-C, which would leave a rule half done.
+
+Reading order: ``Server`` and ``transition``; the leader's side (``append``, ``advance_commit``); the follower's side
+(``answer_…``); what both share.  ``proposals.py`` decides which commands are appended, and ``standing.py`` whether this
+server may take part in its cluster.
+"""
+
+import math
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING
+
+import attrs
+import trio
+
+from trio_raft._calls.session_table import Sessions
+from trio_raft._calls.tickets import EndedCalls
+from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION, Versions, switch_to_format
+from trio_raft._errors import ConfigurationChangeInProgress, LeadershipLost, NotLeader, twin_of
+from trio_raft._log_text import log_text
+from trio_raft._rules import append_entries, commit, divergence, membership, reads, request_vote
+from trio_raft._rules.bootstrap import Bootstrap
+from trio_raft._rules.progress import NEVER
+from trio_raft._rules.state import RaftState, Role
+from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
+from trio_raft._runtime.environment import Environment
+from trio_raft._runtime.event_hub import EventHub
+from trio_raft._runtime.stalls import Stalls
+from trio_raft._server.applying.log_time import RESOLUTION, LogClock
+from trio_raft._server.applying.message_buffer import MessageBuffer
+from trio_raft._server.counts import Counts
+from trio_raft._server.machine.command_check import CommandCheck
+from trio_raft._server.machine.copies import Copies
+from trio_raft._server.machine.machine_calls import MachineCalls
+from trio_raft._server.machine.machine_thread import MachineThread
+from trio_raft._server.machine.rejected_entries import RejectedEntries
+from trio_raft._server.members.features import MemberFeatures
+from trio_raft._server.members.member_limits import MemberLimits
+from trio_raft._server.members.member_vocabularies import MemberVocabularies
+from trio_raft._server.members.standbys import Standbys
+from trio_raft._server.pacing.late_followers import LateFollowers
+from trio_raft._server.pacing.pace import PERIOD_OF_LOG, Pace
+from trio_raft._server.pacing.slow_links import SlowLinks
+from trio_raft._server.raft.core.addresses import AddressBook
+from trio_raft._server.raft.core.candidacy import Candidacy
+from trio_raft._server.raft.core.change_lot import ChangeLot
+from trio_raft._server.raft.core.election_timer import LATE_HEARTBEATS, ElectionTimer
+from trio_raft._server.raft.core.follower_progress import LONGEST_STALL, Follower, new_follower
+from trio_raft._server.raft.core.journal import Journal
+from trio_raft._server.raft.core.leadership import Jobs, LeaderJob, Leadership, Transfer
+from trio_raft._server.raft.core.proposals import Proposals
+from trio_raft._server.raft.core.reply_queue import ReplyQueue
+from trio_raft._server.raft.core.snapshot_state import ServerSnapshots
+from trio_raft._server.raft.core.standing import Standing
+from trio_raft._server.requests.late_commands import LateCommands
+from trio_raft._server.requests.leader_link import LeaderLinks
+from trio_raft._server.requests.roster import Roster
+from trio_raft._server.requests.waiters import Waiters
+from trio_raft._server.trust.digests import Digests
+from trio_raft._server.trust.member_trust import MemberTrust, trust_named
+from trio_raft._server.trust.mismatches import Mismatches
+from trio_raft._server.trust.outcomes import Outcomes
+from trio_raft._settings.config import Config
+from trio_raft._transport.handshake import Handshake
+from trio_raft._types.configuration import Configuration, encode_configuration
+from trio_raft._types.entry import Entry, EntryKind, LogIndex, Term, make_entry, seconds_of
+from trio_raft._types.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    Confirm,
+    ConfirmReply,
+    Feature,
+    Heartbeat,
+    HeartbeatReply,
+    Incarnation,
+    Rejection,
+    RequestVote,
+    RequestVoteReply,
+    ServerId,
+)
+from trio_raft.abc import SaveVote, StoredSnapshot, Transport
+from trio_raft.events import (
+    ConfigurationChanged,
+    FamilyMissing,
+    LeaderChanged,
+    LeaderGone,
+    LoopBlocked,
+    OnlyLoopback,
+    RoleChanged,
+)
+
+if TYPE_CHECKING:
+    from trio_raft._server.machine.host import MachineHost
+
+LONGEST_EXCUSE = 3
+"""Heartbeat timeouts for which slow calls may explain that another server is silent.  In this time leader and followers
+can be blocked one after the other, each for one heartbeat timeout."""
+
+MORE_READS_SECONDS = 0.005
+"""For so long after a linearizable read, more are expected.  The event loop then blocks for no write."""
+
+NO_PROCESS = (ServerId(""), "")
+"""No server, and the boot id of no process."""
+
+
+@protected_from_ctrl_c
+class Server:
+    """State, journal and wake-ups of one server."""
+
+    family_missing: FamilyMissing | None = None
+    """Set while ``listen`` lacks the family of this server's address, and no member has connected in spite of it."""
+    only_loopback: OnlyLoopback | None = None
+    """Set if members on other machines cannot connect to this server."""
+
+    closed = False
+    crash: BaseException | None = None
+    _reads_until = -math.inf
+    vote_position = 0
+    """Journal position of the current (term, vote)."""
+    vote_process = ""
+    """Boot id of the process that got the current vote; empty if that is not known."""
+
+    def __init__(
+        self,
+        config: Config,
+        state: RaftState,
+        bootstrap: Bootstrap,
+        *,
+        environment: Environment,
+        journal: Journal,
+        transport: Transport,
+        handshake: Handshake,
+        events: EventHub,
+        snapshots: ServerSnapshots,
+        host: "MachineHost",
+        directory: str = "the data directory",
+        command_check: CommandCheck | None = None,
+        runs_in_thread: bool = False,
+        has_caught_up: bool = False,
+    ) -> None:
+        self.config = config
+        self.node_id: ServerId = config.node_id
+        self.state = state
+        self.environment = environment
+        self.journal = journal
+        self.transport = transport
+        self.vocabularies = MemberVocabularies(config.node_id)
+        self.host = host
+        """Of the state machine."""
+        self.roster = Roster(config.node_id, environment.clock, host.is_blocked, lambda: handshake.most_clients)
+        self.handshake = self._completed(handshake)
+        self.events = events
+        self.snapshots = snapshots
+        self.proposals = Proposals(self, command_check)
+        self.machine_calls = MachineCalls(environment.clock, config.timeouts)
+        self.machine_thread = MachineThread(environment.run_blocking, self.machine_calls) if runs_in_thread else None
+        """Present if the state machine is too slow for the event loop."""
+        self.directory = directory
+        """The data directory, for error messages."""
+        snapshots.log_readers = self._followers_read_after
+
+        self.standing = Standing(self, bootstrap, has_caught_up=has_caught_up)
+        self.addresses = AddressBook({self.node_id: config.own_address}, config.members, state.configuration.addresses)
+        self.committed_configuration = state.configuration_at(state.commit_index)
+        """The newest configuration that is known to be committed."""
+
+        journal.commit_index = state.commit_index if has_caught_up else LogIndex(0)
+        self.start_index = state.commit_index
+        """The last entry that was known to be committed at the start.  No read shows an earlier state."""
+        self.heartbeats_from = NO_PROCESS
+        """The leader that sent a heartbeat in this term, and the boot id of its process, while it is connected."""
+        self.acknowledged: dict[Incarnation, LogIndex] = {}
+        """For data directories of members, a committed entry that each had acknowledged to an earlier leader.  A voter
+        tells the candidate, so that the next leader notices, too, if a member has lost data since (R6)."""
+        self.logs_agree: dict[ServerId, bool] = {}
+        """For each follower that this leadership has reached: does its committed log agree with this one (O4)?"""
+        self.candidacy = Candidacy()
+        self.standbys = Standbys(environment.clock)
+        self.slow_links = SlowLinks(config)
+        self.election_timer = ElectionTimer(environment, config.timeouts, restarted=bootstrap.done)
+        self._patient_until = -math.inf
+        """Until then the silence of another server may come from a slow call (``excused_until``)."""
+        self.role_scope: trio.CancelScope | None = None
+        """Scope of the task of the current role."""
+        self.leadership: Leadership | None = None
+        """Present exactly while this server leads."""
+        self.jobs = Jobs()
+        self.ended_calls = EndedCalls()
+        self.links = LeaderLinks(self.ended_calls)
+        self.late_commands = LateCommands(environment.clock, config.timeouts)
+        self.late_followers = LateFollowers(config.node_id, state) if config.inline_writes else None
+        self.sessions = Sessions()
+        self.features = MemberFeatures(config.node_id)
+        self.member_limits = MemberLimits()
+        self.messages = MessageBuffer(self)
+        self.copies = Copies()
+        self.digests = Digests()
+        self.outcomes = Outcomes()
+        self.mismatches = Mismatches(self.outcomes, environment.clock, events.publish)
+        self.trust = MemberTrust(self)
+        self.rejected = RejectedEntries()
+        self.counts = Counts()
+        self.versions = Versions()
+        self.stalls = Stalls(environment.clock, config.timeouts.loop_blocked_threshold)
+        trusted_for = config.timeouts.heartbeat_timeout
+        self.log_clock = LogClock(config.node_id, environment.clock, self.features, trusted_for=trusted_for)
+        self._date = environment.clock.wall_time
+        self._make_places_to_wait()
+
+    def _make_places_to_wait(self) -> None:
+        self.membership_lot = trio.lowlevel.ParkingLot()
+        """Where tasks wait until a configuration is appended or committed."""
+        self.has_apply_failed = False
+        """Then a command may be half done, and the node is about to close."""
+        self.apply_lot = trio.lowlevel.ParkingLot()
+        """Where the apply task waits while there is nothing to apply."""
+        self.apply_now: Callable[[], object] = self.apply_lot.unpark_all
+        """Apply what is committed.  Called at the end of a step that raised the commit index or the durable index."""
+        self.change_lot = ChangeLot()
+        """Where callers wait for a change that is visible from outside."""
+        self.waiters = Waiters()
+        """Where queries wait for their topics."""
+        self.reply_queues: list[ReplyQueue] = []
+        """One for each open replication connection of a leader to this server."""
+
+    def _completed(self, handshake: Handshake) -> Handshake:
+        return attrs.evolve(
+            handshake,
+            named_at=lambda: max(handshake.named_at(), self.standing.bootstrap.recalled_at),
+            founders=lambda: self.standing.bootstrap.members,
+            lineage=lambda: self.standing.bootstrap.lineage,
+            quarantined_for=lambda: self.standing.quarantined_for,
+            with_committed=partial(divergence.with_committed, self.state),
+            vocabulary=lambda: self.vocabularies.announcement,
+            has_reserve_for=self.roster.has_room,
+            why_blocked=self.roster.why_blocked,
+        )
+
+    @property
+    def clients(self) -> int:
+        """Programs outside the cluster that are connected to this server."""
+        return self.roster.native_count
+
+    # ------------------------------------------------------------------------------------ term and role
+
+    def transition(self, term: Term, role: Role, reason: str) -> None:
+        """Enter ``term`` as ``role``.  Nothing else ever changes either."""
+        state = self.state
+        term_before = state.current_term
+        vote_before = state.voted_for
+        role_before = state.role
+        leader_before = state.leader
+        state.enter(term, role)
+        if (state.current_term, state.voted_for) != (term_before, vote_before):
+            self.vote_position = self.journal.save_vote(state.current_term, state.voted_for)
+        if term != term_before:
+            # A later process of the same server may lead this term, while the old connection is still half open (S12).
+            self.heartbeats_from = NO_PROCESS
+        ended = self.leadership
+        self.leadership = None
+        if ended is not None:
+            self.learn_acknowledged(ended.acknowledged(committed=state.commit_index))
+            lost = LeadershipLost(ended.term, reason)
+            lost.__cause__ = self.crash
+            self.ended_calls.add(ended.tickets.values(), lost, ended.waiting)
+            self.jobs.end_all(reason)
+        self.links.retire(is_silent=self.election_timer.leader_is_silent())
+        # Pre-votes count for the candidacy that they began, not for a later one in the same term.
+        self.candidacy.term = None
+        if role is Role.LEADER:
+            self._begin_leadership(term)
+        elif role_before is not Role.FOLLOWER:
+            # The old deadline is from before it led; with it, this server would campaign at once.
+            self.election_timer.restart() if term == term_before else self.election_timer.newer_term_seen()
+        if self.role_scope is not None:
+            self.role_scope.cancel()
+        self.events.publish(RoleChanged(role.value, term, reason))
+        if state.leader != leader_before:
+            self.events.publish(LeaderChanged(state.leader, term))
+        if ended is not None:
+            ended.read_lot.unpark_all()
+            ended.confirmations.end()
+        self.change_lot.unpark_all()
+        self.jobs.lot.unpark_all()
+
+    def job_ended(self, job: LeaderJob) -> None:
+        """All tasks of a job have ended."""
+        self.jobs.running.pop(job, None)
+        self.jobs.lot.unpark_all()
+        # A transfer waits for it, too.
+        self.change_lot.unpark_all()
+
+    def learn_acknowledged(self, acknowledged: Mapping[Incarnation, LogIndex]) -> None:
+        """Members had acknowledged these committed entries to an earlier leader.  Forgets servers that have left."""
+        known = self.acknowledged
+        none = LogIndex(0)
+        self.acknowledged = {
+            incarnation: max(acknowledged.get(incarnation, none), known.get(incarnation, none))
+            for configuration in (self.committed_configuration, self.state.configuration)
+            for incarnation in configuration.incarnations.values()
+            if incarnation in acknowledged or incarnation in known
+        }
+
+    def step_down(self, reason: str) -> None:
+        """Stop leading or campaigning, within the same term.  A follower stays as it is."""
+        if self.state.role is not Role.FOLLOWER:
+            transfer = self.leadership.transfer if self.leadership is not None else None
+            self.transition(self.state.current_term, Role.FOLLOWER, reason)
+            if transfer is not None and transfer.leaving:
+                self.election_timer.let_others_go_first()
+
+    def _begin_leadership(self, term: Term) -> None:
+        pace = Pace(self.environment.clock, self.config, PERIOD_OF_LOG)
+        self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace)
+        is_founding = not self.state.commit_index
+        may_switch = self.versions.code.announced > FIRST_VERSION
+        leadership.needs_switch = self.needs_first_switch()
+        self.logs_agree = {}
+        self.counts.leader_changes += 1
+        self.knows_log_time(leadership)
+        if term not in (1, self.candidacy.ordered_term) and not self.is_alone:
+            self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
+        self._follow_configuration(leadership)
+        may_try = not (self.versions.failed_at and leadership.followers)
+        is_ahead = self.host.prefers_switch_first and self.versions.is_ahead and may_try
+        lacks_format = self.versions.format < self.common_format(leadership)
+        leadership.awaits_versions = is_ahead or (may_switch if is_founding else lacks_format)
+        self.election_timer.elected()
+        # A new cluster has its format from its first entry on.  Its members have only just met.
+        data = switch_to_format(self.common_format(leadership)) if is_founding else b""
+        # In the same step, so that the no-op comes before every command and every read (paper section 8).
+        leadership.no_op_index = self.append_no_op(leadership, data)
+        if not self.trust.may.lead:
+            self._lead_only_to_hand_over(leadership)
+
+    def compares_outcomes(self, peer: ServerId) -> bool:
+        """Can this server's checksums of outcomes be compared with that member's now (V3)?"""
+        if not self.host.guards_state or not self.trust.may.serve or self.snapshots.restore_due:
+            return False
+        return self.host.checksum_scheme == 1 or not self.features.lacking(Feature.THIRD_FORMAT, [peer])
+
+    def common_format(self, leadership: Leadership) -> int:
+        """The latest format of the machine that all members know."""
+        return self.features.common_format(leadership.followers) if self.host.has_formats else FIRST_FORMAT
+
+    def _lead_only_to_hand_over(self, leadership: Leadership) -> None:
+        """A transfer holds back all commands.  It may take long, because the successor needs the whole log."""
+        within = self.config.timeouts.replication_stall_timeout
+        transfer = leadership.transfer or self.begin_transfer(None, within=within)
+        transfer.leaving = "it is fenced"
+        if not self.trust.may.apply:
+            transfer.settled_by = self.environment.clock.now()  # No result will come.
+        self.jobs.end_all(transfer.leaving)
+
+    def note_trust_changed(self) -> None:
+        """``trust.may`` has other permissions."""
+        may = self.trust.may
+        if may.give:
+            self.snapshots.unpin(self.node_id)
+        else:
+            self.snapshots.pin(self.node_id, LogIndex(0))  # A follower can catch up only from its log.
+        if not may.lead and self.leadership is not None:
+            self._lead_only_to_hand_over(self.leadership)
+        if not may.serve:
+            self.waiters.wake_all(self.trust.error())
+            if not may.apply:
+                self.links.retire()  # Or its forwarded commands would wait for outcomes that it never computes.
+        self.change_lot.wake_all()
+        self.apply_lot.unpark_all()
+
+    def needs_first_switch(self) -> bool:
+        """Is the first switch of the version still to come, and the machine of no use before it?"""
+        is_before_switch = self.versions.newest == FIRST_VERSION < self.versions.code.announced
+        return is_before_switch and self.host.needs_first_switch()
+
+    def knows_log_time(self, leadership: Leadership) -> bool:
+        """Bring ``leadership.time`` up to date.  False if that needs new dates of the voters, as after a pause (C2)."""
+        date = self._date()  # For each command: the cheapest clock that also notices a suspend.
+        if 0 <= date - leadership.time_read_at < RESOLUTION:
+            return True
+        time = self.log_clock.read(self.state.configuration)
+        if time is None:
+            return False
+        leadership.time = time
+        leadership.time_read_at = date
+        return True
+
+    def advance_log_time(self, leadership: Leadership) -> None:
+        """If a session or a lease has expired, and no other entry tells the servers so, append one that does (C2).
+
+        The leader calls this once per heartbeat interval.
+        """
+        self.knows_log_time(leadership)
+        busy = self.state.last_applied < self.state.log.last_index or leadership.transfer is not None
+        if busy or leadership.is_trying_switch or self.journal.full is not None:
+            return
+        if seconds_of(self.sessions.time) < self.log_clock.next_expiry() <= seconds_of(leadership.time):
+            self.append_no_op(leadership)
+
+    def _follow_configuration(self, leadership: Leadership) -> None:
+        """The followers are the other members of the configuration in force."""
+        configuration = self.state.configuration
+        followers = leadership.followers
+        for member in [*followers, *configuration.members]:
+            follower = followers.get(member)
+            incarnation = configuration.incarnations.get(member, Incarnation(""))
+            if follower is not None and (member not in configuration.members or follower.incarnation != incarnation):
+                self._stop_following(leadership, followers.pop(member))
+            if member in configuration.members and member not in followers and member != self.node_id:
+                followers[member] = self.begin_following(member, incarnation)
+        # A majority of other servers may decide now, and those have promised nothing (M2).
+        leadership.lease_until = math.inf if self.is_alone else NEVER
+
+    def begin_following(self, member: ServerId, incarnation: Incarnation) -> Follower:
+        """What a leader knows of another server when it begins to send to it.  It does not count it yet."""
+        return new_follower(
+            member,
+            incarnation,
+            self.config,
+            next_index=LogIndex(self.state.log.last_index + 1),
+            acknowledged=self.acknowledged.get(incarnation, LogIndex(0)),
+            now=self.environment.clock.now(),
+        )
+
+    def _stop_following(self, leadership: Leadership, follower: Follower) -> None:
+        follower.is_member = False
+        follower.scope.cancel()
+        leadership.reads.forget(follower.id)
+        self.snapshots.unpin(follower.id)
+
+    def _followers_read_after(self) -> list[LogIndex]:
+        """For each live follower, the last index that it needs no more: it reads the log after it (N7).
+
+        A follower lives if it was heard within two heartbeat timeouts.  So a short pause does not cost it a snapshot.
+        """
+        if self.leadership is None:
+            return []
+        now = self.environment.clock.now()
+        timeouts = self.config.timeouts
+        base_index = self.state.log.base_index
+        heard_since = now - 2 * timeouts.heartbeat_timeout
+        advanced_since = now - LONGEST_STALL * timeouts.replication_stall_timeout
+        found = [
+            follower.reads_log_after(base_index, heard_since=heard_since, advanced_since=advanced_since)
+            for follower in self.leadership.followers.values()
+        ]
+        return [index for index in found if index is not None]
+
+    def has_leader(self) -> bool:
+        """Does this server lead, or have a connection to the leader?"""
+        return self.leadership is not None or self.links.current is not None
+
+    def require_leadership(self) -> Leadership:
+        """The current leadership.  Raises NotLeader if this server does not lead."""
+        if self.leadership is None:
+            raise self.not_leader()
+        return self.leadership
+
+    # ------------------------------------------------------------------------------------ the leader's side
+
+    def begin_transfer(self, to: ServerId | None, *, within: float) -> Transfer:
+        """This leader lets another server lead, and accepts no commands meanwhile (``transfer.py``)."""
+        leadership = self.require_leadership()
+        now = self.environment.clock.now()
+        leadership.transfer = transfer = Transfer(to, ends=now + within, settled_by=now + within / 2)
+        leadership.most_pending_bytes = 0
+        leadership.transfer_lot.unpark_all()
+        return transfer
+
+    def end_transfer(self, leadership: Leadership) -> None:
+        """No other server has taken over: accept commands again."""
+        leadership.transfer = None
+        leadership.most_pending_bytes = self.config.limits.pending_bytes
+        self.proposals.admit_waiting(leadership)
+        self.change_lot.unpark_all()
+        self.jobs.lot.unpark_all()
+
+    def hand_over(self, reason: str, *, within: float | None = None, urgent: bool = False) -> None:
+        """Give up the leadership: let the best voter take over, or step down if none has done so in time.
+
+        Returns at once.  ``within``: seconds; default ``election_timeout``.  ``urgent``: do not wait for the results of
+        the commands in the log, because this server cannot give them.
+        """
+        if self.leadership is None or self.is_alone:
+            self.step_down(reason)
+            return
+        within = self.config.timeouts.election_timeout if within is None else within
+        transfer = self.leadership.transfer or self.begin_transfer(None, within=within)
+        transfer.leaving = transfer.leaving or reason
+        if urgent:
+            transfer.settled_by = self.environment.clock.now()
+            self.change_lot.unpark_all()
+
+    def append(self, leadership: Leadership, kind: EntryKind, data: bytes) -> Entry:
+        """Append a new entry to the leader's log, and queue it for the disk."""
+        log = self.state.log
+        index = LogIndex(log.last_index + 1)
+        entry = make_entry(index=index, term=leadership.term, kind=kind, data=data, time=leadership.time)
+        log.append(entry)
+        self.journal.append(entry)
+        if leadership.timed is None:
+            leadership.timed = index, self.environment.clock.stopwatch()
+        if leadership.idle_senders and self.journal.is_writing:
+            # Otherwise the journal is about to write, and sends them then.
+            leadership.wake_senders()
+        return entry
+
+    def append_configuration(self, leadership: Leadership, configuration: Configuration) -> LogIndex:
+        """Append the cluster's next configuration, which is in force from now on (M2).  Returns its index.
+
+        Raises ConfigurationChangeInProgress (M1) and StorageFull, and changes nothing then.
+        """
+        state = self.state
+        membership.check_may_change(state, no_op_index=leadership.no_op_index)
+        if leadership.transfer is not None:
+            raise ConfigurationChangeInProgress("another server is taking over the leadership")
+        if self.journal.full is not None:
+            raise twin_of(self.journal.full)
+        configuration = attrs.evolve(configuration, index=LogIndex(state.log.last_index + 1))
+        self.append(leadership, EntryKind.CONFIGURATION, encode_configuration(configuration))
+        state.append_configuration(configuration)
+        self._follow_configuration(leadership)
+        self._note_configuration()
+        # With fewer voters, earlier entries may have a majority now.
+        self.advance_commit()
+        return configuration.index
+
+    def append_no_op(self, leadership: Leadership, data: bytes = b"") -> LogIndex:
+        """Append an entry that changes nothing.  When it is committed, a majority still followed this leader."""
+        return self.append(leadership, EntryKind.NO_OP, data).index
+
+    def advance_commit(self) -> None:
+        """Compute the commit index again, after a match index or the durable index has risen (paper 5.3, 5.4.2)."""
+        state = self.state
+        leadership = self.leadership
+        if leadership is None:
+            return
+        matches = leadership.match_indexes()
+        matches[self.node_id] = self.journal.durable_index
+        index = commit.new_commit_index(state, matches)
+        if index > state.commit_index:
+            is_awaited = leadership.awaited_index > state.commit_index or leadership.eager_members
+            state.raise_commit(index)
+            if leadership.timed is not None and leadership.timed[0] <= index:
+                self.counts.commit.observe(self.environment.clock.stopwatch() - leadership.timed[1])
+                leadership.timed = None
+            self._commit_or_disk_moved()
+            if is_awaited:
+                leadership.send_now()
+        if leadership.transfer is not None:
+            # It waits for a match index.
+            self.change_lot.unpark_all()
+
+    # ------------------------------------------------------------------------------------ the follower's side
+
+    def answer_append(self, request: AppendEntries) -> tuple[AppendEntriesReply, int]:
+        """The reply to an AppendEntries, and the journal position that it must wait for."""
+        state = self.state
+        if not self.standing.ready:
+            return AppendEntriesReply(
+                term=state.current_term, success=False, rejection=Rejection.NOT_READY
+            ), self.vote_position
+        if request.term < state.current_term:
+            return append_entries.reject_stale_term(state), self.vote_position
+        self.accept_leader(request.term, request.leader)
+        commit_before = state.commit_index
+        configuration = state.configuration
+        answer = append_entries.answer(state, request)
+        if answer.new_entries:
+            self.journal.supersede(answer.new_entries)
+            self.log_clock.note_entry(answer.new_entries[-1].time)
+        if state.configuration is not configuration:
+            self._note_configuration()
+        if self.standing.caught_up_at is None:
+            self.standing.note_leader_commit(request.leader_commit)
+        if state.commit_index != commit_before:
+            self._commit_or_disk_moved()
+        reply = answer.reply
+        if self.standing.bootstrap.lost_until is not None and reply.success:
+            reply = self.standing.readmit(reply)
+        # The reply promises that every entry up to match_index is durable, also those of earlier requests (S1).
+        if reply.match_index > self.journal.durable_index:
+            return reply, self.journal.position
+        return reply, self.vote_position
+
+    def install_snapshot(self, snapshot: StoredSnapshot) -> None:
+        """A snapshot from the leader is durable: replace the log that it covers (N8)."""
+        if self.snapshots.install(snapshot):
+            self.log_clock.note_entry(snapshot.meta.time)
+            self._note_configuration()
+            self._commit_or_disk_moved()
+            self.apply_lot.unpark_all()
+            self.change_lot.unpark_all()
+
+    def raise_start_index(self, index: LogIndex) -> None:
+        """During the start.  This entry has reached the machine before, so it is committed."""
+        self.start_index = max(self.start_index, index)
+        self.state.raise_commit(self.start_index)
+        self._follow_committed_configuration()
+
+    def note_restored(self, index: LogIndex) -> None:
+        """The state machine now holds the snapshot whose last entry is ``index``."""
+        self.messages.begin_after(index)
+        self.state.restored(index)
+        self.trust.note_restored(index)
+        for link in self.links.open:
+            link.note_restored(index)
+        self.note_applied(index)
+        self.waiters.wake_all()
+
+    def answer_heartbeat(self, request: Heartbeat, process: str = "") -> HeartbeatReply:
+        """The reply to a heartbeat.  It never waits: it promises nothing that must survive a crash.
+
+        ``process`` is the boot id of the leader's process.
+        """
+        promise = 0.0
+        if request.vocabularies and request.term >= self.state.current_term:
+            self.vocabularies.follow_leader(request.vocabularies)  # Also before it is ready: they are told only once.
+        if self.standing.ready and request.term >= self.state.current_term:
+            self.accept_leader(request.term, request.leader)
+            self.heartbeats_from = request.leader, process
+            self.log_clock.follow_leader(request.log_time)
+            self.features.follow_leader(request.leader, upgraded=request.upgraded)
+            self.save_commit_index()
+            self.trust.of_leader = trust_named(request.trust)
+            if request.gives_snapshot:
+                self.snapshots.promised_at = self.environment.clock.now()
+            if self.is_behind:
+                # Applying waits for the end of a write, but not for a disk that is slow or hangs.
+                self.apply_lot.unpark_all()
+            promise = self.election_timer.promise(request.term, wanted=request.needs_lease)
+            if self.vote_position > self.journal.durable_position:
+                # After a restart in an earlier term, a late message of that term could end the promise (Q2).
+                promise = 0.0
+        clock = self.environment.clock.wall_time()
+        # A switch would close the way back.
+        version = self.versions.code.announced if self.trust.may.serve else FIRST_VERSION
+        span = self.outcomes.next_span(self.state.last_applied) if self.compares_outcomes(request.leader) else None
+        return HeartbeatReply(
+            self.state.current_term,
+            request.round,
+            self.standing.may_vote,
+            promise,
+            clock,
+            version,
+            span or (),
+            self.snapshots.asks_for,
+            not self.trust.may.lead,
+            self.versions.code.scripts if self.versions.is_ahead else 0,
+            self.versions.failed_at,
+            self.versions.retry_at,
+        )
+
+    def answer_confirm(self, request: Confirm, leader: ServerId) -> ConfirmReply:
+        """As ``answer_heartbeat``, but it changes nothing, and is no sign of the leader's life."""
+        self.note_read()
+        confirms = self.standing.may_vote and self.follows(leader, request.term)
+        return ConfirmReply(self.state.current_term, request.round if confirms else 0)
+
+    def is_confirmed_by(self, leadership: Leadership, asker: reads.Asker) -> bool:
+        """Does this member's request for a read index need no round (Q4)?"""
+        follower = leadership.followers.get(asker.id)
+        return follower is not None and reads.is_confirmed_by(self.state, asker, follower.progress)
+
+    def answer_vote(self, request: RequestVote, process: str = "") -> tuple[RequestVoteReply, int]:
+        """The reply to a RequestVote, and the journal position that it must wait for; 0 for a pre-vote.
+
+        ``process`` is the boot id of the candidate's process.
+        """
+        state = self.state
+        decision = request_vote.decide(
+            state, request, sticky=self.is_sticky(), ready=self.standing.ready, lost_data=self.standing.lost_data
+        )
+        if decision.adopt_term is not None:
+            state.check_later_term(decision.adopt_term, request.candidate)
+            doing = "takes over, as the leader asked" if request.transfer else "campaigns in a later term"
+            self.transition(decision.adopt_term, Role.FOLLOWER, f"{request.candidate} {doing}")
+            if request.transfer:
+                self.election_timer.leader_resigned()
+        if decision.by_log:
+            state.record_refusal()
+        if decision.granted and not request.pre_vote:
+            if state.voted_for is not None and self.vote_process not in ("", process):
+                # Two processes with one identity must not both win this term (S12).
+                reason = f"it voted for another process of {request.candidate} in term {state.current_term}"
+                decision = request_vote.VoteDecision(False, None, reason)
+            else:
+                self._record_vote(request.candidate, process)
+        log_time, age = self.log_clock.last_known()
+        reply = attrs.evolve(
+            request_vote.reply(state, request, decision),
+            acknowledged=dict(self.acknowledged),
+            clock=self.environment.clock.wall_time(),
+            log_time=log_time,
+            log_time_age=age,
+        )
+        return reply, 0 if request.pre_vote else self.vote_position
+
+    def _record_vote(self, candidate: ServerId, process: str) -> None:
+        self.vote_process = process
+        if self.state.voted_for is None:
+            self.state.record_vote(candidate)
+            self.vote_position = self.journal.save_vote(self.state.current_term, candidate)
+        # Give the candidate time to win (paper 5.2).
+        self.election_timer.vote_granted()
+
+    def accept_leader(self, term: Term, leader: ServerId) -> None:
+        """The sender leads ``term``, and that is the current term or a later one.
+
+        Raises Contradiction, and changes nothing, if another server leads it, or if no election can have led to it.
+        """
+        state = self.state
+        if term > state.current_term:
+            state.check_later_term(term, leader)
+            self.transition(term, Role.FOLLOWER, f"{leader} leads")
+        elif state.leader != leader:
+            state.check_leader(leader)
+            if state.role is Role.CANDIDATE:
+                self.transition(term, Role.FOLLOWER, f"{leader} leads")
+        self.election_timer.leader_heard()
+        if state.leader != leader:
+            state.follow(leader)
+            self.counts.leader_changes += 1
+            self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
+            self.events.publish(LeaderChanged(leader, term))
+            self.change_lot.unpark_all()
+        elif state.refused_candidate:
+            state.follow(leader)  # The same leader, after a silence.
+
+    def follows(self, leader: ServerId, term: Term) -> bool:
+        """Does this server follow that leader in that term?"""
+        state = self.state
+        return (state.role, state.leader, state.current_term) == (Role.FOLLOWER, leader, term)
+
+    def note_leader_gone(self, leader: ServerId, reason: str, *, took: float) -> None:
+        """The failure detector proved, in ``took`` seconds, that the leader of this server no longer leads."""
+        self.election_timer.leader_lost(f"{leader} is gone: {reason}", took=took)
+        self.events.publish(LeaderGone(leader, self.state.current_term, reason))
+        if self.role_scope is not None:
+            # ``follow`` sleeps until the old deadline.  The role loop starts it again.
+            self.role_scope.cancel()
+
+    def is_sticky(self) -> bool:
+        """Leader stickiness: a server that leads, or has just heard a leader, votes for no other (E9)."""
+        return self.leadership is not None or self.election_timer.leader_is_fresh()
+
+    def runs_elsewhere(self, peer: ServerId, process: str) -> bool:
+        """Does this server exchange heartbeats with another process of this peer than this one (S12)?"""
+        if self.leadership is not None:
+            follower = self.leadership.followers.get(peer)
+            if follower is None or follower.progress.last_contact <= follower.failed_at:
+                # The process that answered the last heartbeat may have ended since.
+                return False
+            return follower.process not in ("", process)
+        leader, other = self.heartbeats_from
+        return peer == leader == self.state.leader and self.is_sticky() and other not in ("", process)
+
+    def note_heartbeats_ended(self, leader: ServerId, process: str) -> None:
+        """The connection for heartbeats from this process has ended, so another process may take its place."""
+        if self.heartbeats_from == (leader, process):
+            self.heartbeats_from = NO_PROCESS
+
+    # ------------------------------------------------------------------------------------ what both share
+
+    def adopt_term(self, term: Term, source: ServerId) -> None:
+        """A reply carried a later term: enter that term as a follower (paper 5.1).
+
+        Raises Contradiction, and changes nothing, if no election can have led to it.
+        """
+        if term > self.state.current_term:
+            self.state.check_later_term(term, source)
+            self.transition(term, Role.FOLLOWER, f"{source} is in a later term")
+
+    def may_campaign(self) -> bool:
+        """Do the rules let this server campaign, and does its disk accept writes (E7, E10)?"""
+        return (
+            self.standing.may_vote
+            and not self.closed
+            and self.state.may_campaign
+            and self.journal.full is None
+            and not self.journal.overdue(self.environment.clock.now())
+        )
+
+    @property
+    def is_alone(self) -> bool:
+        """Is this server a majority by itself?  Then it need not wait for any other."""
+        return self.state.configuration.is_quorum([self.node_id])
+
+    @property
+    def is_behind(self) -> bool:
+        """Must the state machine still be restored, or apply entries that are known to be committed (E13)?"""
+        return self.snapshots.restore_due or self.state.last_applied < self.applicable_index
+
+    def note_blocked(self, call: str, seconds: float) -> None:
+        """This call of the state machine has just blocked the event loop for so many seconds.
+
+        The other servers make the same call next.  It may take them twice as long, and meanwhile they answer nothing.
+        """
+        timeouts = self.config.timeouts
+        lasts = 2 * min(seconds, timeouts.heartbeat_timeout) + LATE_HEARTBEATS * timeouts.heartbeat_interval
+        self._patient_until = max(self._patient_until, self.environment.clock.now() + lasts)
+        self.proposals.checks_rest_until = self.environment.clock.now() + timeouts.heartbeat_interval
+        self.events.publish(LoopBlocked(self.stalls.cause(call, seconds), seconds))
+
+    def excused_until(self, silent_since: float) -> float:
+        """Until then slow calls may explain why another server has been silent since that moment (K1).
+
+        Bounded: if one slow call follows the other, a server that is gone must be noticed, too.
+        """
+        return min(self._patient_until, silent_since + LONGEST_EXCUSE * self.config.timeouts.heartbeat_timeout)
+
+    @property
+    def applicable_index(self) -> LogIndex:
+        """The last entry that the state machine may apply: committed, and durable on this server (S11)."""
+        committed = self.state.commit_index
+        durable = self.journal.durable_index
+        return committed if committed < durable else durable  # A dozen times for each write, and ``min`` is slow.
+
+    def save_commit_index(self, *, at_once: bool = False) -> None:
+        """If the commit index has grown, queue it for the disk: a restart without a majority can then show it.
+
+        Called with each heartbeat and at the end.  It joins the next entries.  If none have come by the next heartbeat,
+        it is written by itself, unless a write was just slow.  Raft does not need it, so it may be lost.
+
+        None is saved before this server has caught up.  So the next start learns from it whether the server has.
+        """
+        state = self.state
+        journal = self.journal
+        index = self.applicable_index
+        if journal.full is not None or self.standing.caught_up_at is None:
+            return
+        is_due = journal.vote_to_repeat is not None and self.environment.clock.now() >= journal.slow_disk.busy_until
+        write_now = at_once or is_due
+        if index > journal.commit_index:
+            journal.commit_index = index
+            journal.vote_to_repeat = SaveVote(state.current_term, state.voted_for, index)
+        if write_now and journal.vote_to_repeat is not None:
+            journal.save_vote(state.current_term, state.voted_for)
+
+    def note_durable(self) -> None:
+        """The journal finished a write."""
+        if self.leadership is not None:
+            self.advance_commit()
+        # Memory need not keep durable entries, applied or not.  They are read back where they are needed.
+        self.state.log.release(self.journal.durable_index)
+        self._commit_or_disk_moved()
+
+    def write_starts(self) -> bool:
+        """The journal starts a write: send the same entries to the followers meanwhile (dissertation 10.2.1).
+
+        True if the event loop has other work meanwhile: tasks must send, or other entries or reads are under way.
+        """
+        now = self.environment.clock.now()
+        leadership = self.leadership
+        if leadership is None:
+            is_sent = True
+        elif self.late_followers is None:
+            is_sent = leadership.send_now()
+        else:
+            is_sent = self.late_followers.send(leadership, now)
+        return not is_sent or self._writes_overlap() or now < self._reads_until
+
+    def _writes_overlap(self) -> bool:
+        """Do earlier entries wait for their commit?  Without followers none does, so there a batch shows it."""
+        durable = self.journal.durable_index
+        if self.leadership is not None and not self.leadership.followers:
+            return self.state.log.last_index > durable + 1
+        return durable > self.state.commit_index
+
+    def note_read(self) -> None:
+        """This server takes part in a linearizable read."""
+        self._reads_until = self.environment.clock.now() + MORE_READS_SECONDS
+
+    def write_ended(self) -> None:
+        """The journal's step ends: do at once what waited for this write.  Replies first: ``apply`` may be slow."""
+        for queue in self.reply_queues:
+            queue.send_ready()
+        self.apply_now()
+
+    def note_removal_ended(self) -> None:
+        """A close may wait for that."""
+        self.change_lot.unpark_all()
+
+    def note_slow_write(self) -> None:
+        """Hand over if the disk stays slow and the followers are faster.  If that fails, this server leads on (S9)."""
+        now = self.environment.clock.now()
+        timeouts = self.config.timeouts
+        if self.journal.slow_disk.judge(now, self.leadership, self.state.configuration, self.journal.durable_index):
+            transfer = self.begin_transfer(None, within=timeouts.disk_stall_timeout + timeouts.election_timeout)
+            # The commands in the log need one more write for their results.
+            transfer.settled_by = now + timeouts.disk_stall_timeout
+
+    def _note_configuration(self) -> None:
+        """The configuration in force has changed."""
+        self.addresses.learn_all(self.state.configuration.addresses)
+        self.membership_lot.unpark_all()
+
+    def _follow_committed_configuration(self) -> None:
+        committed = self.state.configuration_at(self.state.commit_index)
+        if committed is not self.committed_configuration:
+            self._note_committed_configuration(committed)
+
+    def _note_committed_configuration(self, after: Configuration) -> None:
+        before = self.committed_configuration
+        self.committed_configuration = after
+        self.events.publish(ConfigurationChanged(after.index, after.voters, after.learners, after.old_voters))
+        self.standing.note_committed_configuration(before, after)
+        self.membership_lot.unpark_all()
+
+    @property
+    def configuration_with_addresses(self) -> Configuration:
+        """The configuration in force, with an address for each member for which this server knows one."""
+        configuration = self.state.configuration
+        known = {member: self.addresses.of(member) for member in configuration.members}
+        addresses = {member: address for member, address in known.items() if address}
+        return attrs.evolve(configuration, addresses={**addresses, **configuration.addresses})
+
+    def _commit_or_disk_moved(self) -> None:
+        """The commit index or the durable index has risen."""
+        if self.state.configuration is not self.committed_configuration:
+            self._follow_committed_configuration()
+        if self.standing.caught_up_at is None:
+            self.standing.check_caught_up()
+        self.change_lot.unpark_all()
+
+    def note_applied(self, index: LogIndex) -> None:
+        """The state machine has applied every entry up to ``index``."""
+        self.state.last_applied = index
+        leadership = self.leadership
+        if leadership is not None:
+            if leadership.read_lot:
+                leadership.read_lot.unpark_all()
+            if leadership.waiting:
+                self.proposals.admit_waiting(leadership)
+        elif (link := self.links.current) is not None and link.waiting:
+            link.admit_waiting()
+        self.change_lot.unpark_all()
+        self.snapshots.wake_if_due()
+        self.messages.note_applied(index)
+        self.waiters.note_applied()
+        self.host.note_applied()
+
+    def not_leader(self) -> NotLeader:
+        """The error for a call that only the leader can serve.  It names the leader, if one is known."""
+        leader = self.state.leader
+        address = self.addresses.of(leader) if leader else None
+        returned = f"{self.node_id} started without its earlier data, because {self.directory} was empty"
+        return NotLeader(self.node_id, leader, address, returned if self.standing.bootstrap.has_returned else "")
+
+    def check_open(self) -> None:
+        """Raise if this node can serve no call any more.
+
+        Raises ``trio.ClosedResourceError`` once the node is closed, from the crash if there was one, and
+        IncarnationRefused if the cluster knows this id by another data directory, or if this server is quarantined.
+        """
+        if self.closed:
+            raise trio.ClosedResourceError(f"{self.node_id} is closed") from self.crash
+        self.standing.check_not_refused()
+
+    def stop_serving(self, reason: str) -> None:
+        """Give up the role and the leader, and end every wait.  Unlike after ``close``, the node runs on."""
+        self.transition(self.state.current_term, Role.FOLLOWER, reason)
+        if self.state.leader is not None:
+            self.state.leader = None
+            self.events.publish(LeaderChanged(None, self.state.current_term))
+        self.change_lot.wake_all()
+        self.waiters.close(self.not_leader())
+        self.membership_lot.unpark_all()
+
+    def close(self, crash: BaseException | None) -> None:
+        """Refuse every call from now on, and end every wait."""
+        if self.closed:
+            return
+        self.closed = True
+        self.crash = crash
+        self.step_down("the node is closing" if crash is None else f"the node failed: {log_text(crash)}")
+        self.links.close(self.node_id, crash)
+        self.change_lot.wake_all()
+        self.waiters.close(self.not_leader())
+        if self.machine_thread is not None:
+            self.machine_thread.close()
+        self.host.detach()
+        self.jobs.lot.unpark_all()

@@ -1,0 +1,225 @@
+"""A server's standing in its cluster: whether it may take part, and if not, why.
+
+* A server is not *ready* until the first configuration is settled and durable.  It neither votes nor acknowledges (O1).
+* A server that *lost data* receives entries, but neither votes nor acknowledges until it has them all again (R6).
+* A server is *quarantined* if its data contradicts the cluster's.  It runs on, but serves nothing (O3, O4).
+* A server that was *removed* stops, and starts again only if the cluster adds it again (M6).
+* A server has *caught up* once its data directory has held all that a leader had committed when it first reached this
+  server.  Until then, its state says nothing about the cluster's.
+
+All of this survives a restart: quarantine as a note (``quarantine.py``), catching up as a saved commit index, and the
+rest in the record of ``Bootstrap``.
+"""
+
+import math
+from collections.abc import Callable
+from typing import Protocol
+
+import attrs
+import trio
+
+from trio_raft._errors import IncarnationRefused
+from trio_raft._rules.bootstrap import Bootstrap
+from trio_raft._rules.state import RaftState, Role
+from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
+from trio_raft._runtime.event_hub import EventHub
+from trio_raft._server.raft.core.change_lot import ChangeLot
+from trio_raft._server.raft.core.journal import Journal
+from trio_raft._settings.config import Config, same_address
+from trio_raft._types.configuration import Configuration
+from trio_raft._types.entry import LogIndex, LogPosition, Term
+from trio_raft._types.messages import AppendEntriesReply, LossNotice, LossNoticeReply, Rejection, ServerId
+from trio_raft.events import BootstrapDone, CannotReturn, DataLost, DataRegained, Quarantined
+
+
+class StandingOwner(Protocol):
+    """What the standing needs of ``Server``."""
+
+    node_id: ServerId
+    config: Config
+    directory: str
+    state: RaftState
+    journal: Journal
+    events: EventHub
+    committed_configuration: Configuration
+    vote_position: int
+    change_lot: ChangeLot
+    membership_lot: trio.lowlevel.ParkingLot
+
+    @property
+    def applicable_index(self) -> LogIndex: ...
+    def save_commit_index(self, *, at_once: bool = False) -> None: ...
+    def accept_leader(self, term: Term, leader: ServerId) -> None: ...
+    def stop_serving(self, reason: str) -> None: ...
+
+
+@protected_from_ctrl_c
+class Standing:
+    """Whether one server is ready, has lost data, is quarantined, or was removed."""
+
+    def __init__(self, server: StandingOwner, bootstrap: Bootstrap, *, has_caught_up: bool) -> None:
+        self._server = server
+        self.bootstrap = bootstrap
+        """The members of the first configuration, and how far all of them agree on it."""
+        self.bootstrap_position = 0
+        """Journal position of the newest change of ``bootstrap``."""
+        self.bootstrap_lot = trio.lowlevel.ParkingLot()
+        """Where tasks wait for a change of ``bootstrap``."""
+        self.ready = bootstrap.done
+        """Is the first configuration settled and durable?  If not, this server may not vote or acknowledge (O1)."""
+        self.quarantined_for = ""
+        """Why this server serves nothing (``quarantine.py``); empty if it serves."""
+        self.accepted_at = -math.inf
+        """When this process began its last successful handshake with another server, which vouches for its settings."""
+        self.caught_up_at = LogIndex(0) if has_caught_up else None
+        """The entry with which this server caught up; 0 if that was before this start, and None if it has not."""
+        self._goal = math.inf
+        """The first commit index that the leader of ``_goal_term`` told.  A server that is always a little behind would
+        never reach the latest one."""
+        self._goal_term = Term(0)
+
+    def note_leader_commit(self, index: LogIndex) -> None:
+        """The leader of the current term tells its commit index, and this server has not caught up."""
+        term = self._server.state.current_term
+        if term != self._goal_term:
+            # The last leader may have been deposed long before it told its index.
+            self._goal = index
+            self._goal_term = term
+        self.check_caught_up()
+
+    def check_caught_up(self) -> None:
+        """Call this until the server has caught up, whenever its own or the leader's commit index may have moved."""
+        server, state = self._server, self._server.state
+        index = server.applicable_index
+        # A new leader knows how far the log is committed only when it has committed an entry of its own term.
+        is_current = index > 0 and state.log.term_at(index) == state.current_term
+        has_reached_goal = self._goal_term == state.current_term and index >= self._goal
+        if is_current and (state.role is Role.LEADER or has_reached_goal):
+            self.caught_up_at = index
+            server.save_commit_index(at_once=True)
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Has this server ever caught up, and applied as much?"""
+        return self.caught_up_at is not None and self._server.state.last_applied >= self.caught_up_at
+
+    def note_accepted(self, began: float) -> None:
+        """A handshake has succeeded.  It used the certificate that this server had when it began."""
+        self.accepted_at = max(self.accepted_at, began)
+
+    def save_bootstrap(self) -> None:
+        """Queue a change of ``bootstrap`` for the disk."""
+        bootstrap = self.bootstrap
+        self.bootstrap_position = self._server.journal.save_bootstrap(
+            bootstrap.incarnations, done=bootstrap.done, lost_until=bootstrap.lost_until, removed=bootstrap.removed
+        )
+
+    def become_ready(self) -> None:
+        """The first configuration is settled and durable: from now on this server votes and acknowledges."""
+        server = self._server
+        self.ready = not self.quarantined_for
+        if not server.state.configuration.index:
+            server.state.configuration = server.committed_configuration = self.bootstrap.configuration
+        server.events.publish(BootstrapDone(tuple(sorted(self.bootstrap.members))))
+        server.change_lot.unpark_all()
+
+    @property
+    def may_vote(self) -> bool:
+        """Does the standing let this server vote and acknowledge?"""
+        return self.ready and not self.lost_data
+
+    def check_not_refused(self) -> None:
+        """Raise IncarnationRefused if this server is quarantined, or the cluster knows its id by another directory."""
+        server = self._server
+        if self.quarantined_for:
+            own, problem = server.state.incarnation, str(Quarantined(server.node_id, self.quarantined_for))
+            raise IncarnationRefused(server.node_id, known=own, found=own, directory=server.directory, problem=problem)
+        known = self.bootstrap.replaced_for
+        if known is not None and self.bootstrap.is_refused:
+            found, problem = self.bootstrap.own_incarnation, self.bootstrap.admission_problem
+            raise IncarnationRefused(
+                server.node_id, known=known, found=found, directory=server.directory, problem=problem
+            )
+
+    @property
+    def lost_data(self) -> bool:
+        """Did this server lose entries that it had acknowledged?  Then it neither votes nor acknowledges (R6)."""
+        return self.bootstrap.lost_until is not None
+
+    def answer_loss_notice(self, notice: LossNotice) -> tuple[LossNoticeReply, int]:
+        """This server lost entries that it had acknowledged (``data_loss.py``).  Returns also the journal position."""
+        server = self._server
+        noted = self.ready and notice.term >= server.state.current_term
+        if noted:
+            server.accept_leader(notice.term, notice.leader)
+            if not self.lost_data:
+                server.events.publish(DataLost(notice.leader, server.directory))
+            self.bootstrap.lost_until = LogPosition(notice.until, notice.term)
+            self.save_bootstrap()
+        return LossNoticeReply(server.state.current_term, noted), max(server.vote_position, self.bootstrap_position)
+
+    def readmit(self, reply: AppendEntriesReply) -> AppendEntriesReply:
+        """The reply of a server that lost data: an acknowledgement only if it has everything again (R6)."""
+        server = self._server
+        state, until = server.state, self.bootstrap.lost_until
+        if until is not None and (
+            # Only the leader that chose the entry can say that it, and not another one at its index, is committed.
+            state.current_term != until.term or min(state.commit_index, server.journal.durable_index) < until.index
+        ):
+            return attrs.evolve(reply, success=False, rejection=Rejection.NOT_READY)
+        self.bootstrap.lost_until = None
+        self.save_bootstrap()
+        # Votes and acknowledgements wait until this is durable.
+        server.vote_position = self.bootstrap_position
+        server.events.publish(DataRegained(state.commit_index))
+        return reply
+
+    def quarantine(self, problem: str) -> None:
+        """This server's data contradicts the cluster's: serve nothing from now on (``quarantine.py``)."""
+        server = self._server
+        if self.quarantined_for:
+            return
+        self.quarantined_for, self.ready = problem, False
+        server.events.publish_finding(Quarantined(server.node_id, problem))
+        server.stop_serving("it is quarantined")
+
+    @property
+    def was_member(self) -> bool:
+        """Has the cluster certainly had this server as a member?
+
+        The last configuration in the log proves nothing: it may be the only one that is not committed (M1).
+        """
+        server = self._server
+        committed = [server.committed_configuration, *server.state.earlier_configurations]
+        is_named = any(each.names(server.node_id, server.state.incarnation) for each in committed)
+        return self.ready and (is_named or self.bootstrap.recalled_at > 0)
+
+    def note_committed_configuration(self, before: Configuration, after: Configuration) -> None:
+        """A new configuration is committed.  It may have removed this server, or outgrown its settings."""
+        server = self._server
+        if not self._outgrown_by(before):
+            self.warn_if_outgrown(server.events.publish)
+        is_news = after.index > self.bootstrap.recalled_at
+        own = server.node_id, server.state.incarnation
+        # The latest configuration alone proves nothing: it may be a removal that is never committed.
+        if is_news and before.names(*own) and not after.names(*own) and not server.state.is_member:
+            self.note_removed()
+
+    def note_removed(self) -> None:
+        """The cluster has removed this server."""
+        if not self.bootstrap.removed:
+            self.bootstrap.removed = True
+            self.save_bootstrap()
+            self._server.membership_lot.unpark_all()
+
+    def warn_if_outgrown(self, publish: Callable[[CannotReturn], None]) -> None:
+        """Warn if the servers in the settings could begin a second cluster while this one goes on (O3)."""
+        if others := self._outgrown_by(self._server.committed_configuration):
+            publish(CannotReturn(others))
+
+    def _outgrown_by(self, configuration: Configuration) -> tuple[ServerId, ...]:
+        server = self._server
+        named = {server.node_id, *server.config.members}
+        others = tuple(member for member in configuration.members if member not in named)
+        can_ask = any(not same_address(address, server.config.own_address) for address in server.config.join)
+        return others if not can_ask and (len(named) == 1 or configuration.is_quorum(others)) else ()

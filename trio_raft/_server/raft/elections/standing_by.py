@@ -1,0 +1,77 @@
+"""The task with which a voter keeps a standby connection to each other voter (``members/standbys.py``, E15).
+
+It dials them anew after each ``request_timeout``.  That needs no message that an earlier version lacks, and covers all
+that can happen to an idle connection: a middlebox forgets it, the voter restarts, moves or is removed, or a certificate
+is replaced.  It goes on while there is no leader: then one dial that gets through a crowd is enough for an election.
+
+House rule: a leader keeps none.  A newer control connection from it would pass for that of its heartbeats
+(``failure_detector.py``).
+"""
+
+import trio
+
+from trio_raft._errors import ProtocolError
+from trio_raft._rules.state import Role
+from trio_raft._server.raft.core.peers import dial_standby
+from trio_raft._server.raft.core.server import Server
+from trio_raft._transport.channel import ChannelBroken
+from trio_raft._types.messages import ServerId
+
+CONNECTIONS_PER_MEMBER = 4
+"""With fewer in ``limits.max_connections``, standbys could take the place of connections that are needed now."""
+
+
+async def keep_standbys(server: Server) -> None:
+    """Runs until cancelled."""
+    standbys = server.standbys
+    try:
+        async with trio.open_nursery() as nursery:
+            standbys.nursery = nursery
+            try:
+                await _renew_for_ever(server)
+            finally:
+                standbys.nursery = None
+    finally:
+        await standbys.drop_all()
+
+
+async def _renew_for_ever(server: Server) -> None:
+    timeouts = server.config.timeouts
+    while True:
+        voters = _wanted(server)
+        await server.standbys.drop_all(but=voters)
+        async with trio.open_nursery() as nursery:
+            for voter in voters:
+                nursery.start_soon(_renew, server, voter, name=f"dial standby[{voter}]")
+        await server.environment.clock.sleep(timeouts.request_timeout if voters else timeouts.heartbeat_timeout)
+
+
+def _wanted(server: Server) -> list[ServerId]:
+    """The voters to which this server should have a standby now."""
+    configuration = server.state.configuration
+    if server.state.role is Role.LEADER or not server.standing.may_vote or not configuration.is_voter(server.node_id):
+        return []
+    if CONNECTIONS_PER_MEMBER * len(configuration.members) > server.config.limits.max_connections:
+        return []
+    return [member for member in configuration.members if member != server.node_id and configuration.is_voter(member)]
+
+
+async def _renew(server: Server, voter: ServerId) -> None:
+    try:
+        standby = await dial_standby(server, voter)
+    except ProtocolError:
+        await server.standbys.drop(voter)
+    except ChannelBroken:
+        pass  # A crowd may keep the voter busy.  Then the old connection is needed most.
+    else:
+        if voter in _wanted(server) and not _is_in_use(server, voter):
+            await server.standbys.keep(standby)
+        else:
+            await standby.channel.drop()
+
+
+def _is_in_use(server: Server, voter: ServerId) -> bool:
+    """Replacing the connection now would interrupt an election."""
+    standby = server.standbys.to(voter, server.state.configuration)
+    recently = server.environment.clock.now() - server.config.timeouts.heartbeat_timeout
+    return standby is not None and standby.answered_at >= recently and server.state.role is Role.CANDIDATE

@@ -1,0 +1,169 @@
+"""The leader's tasks: one nursery holds them all, and ending the leadership cancels it.
+
+``lead`` starts the replication to each follower (``raft/replication/sending.py``), the task that follows changes of the
+members (``raft/membership/reconfiguration.py``), the one that lets another server lead (``transfer.py``), and the one that
+waits for the end of jobs from earlier leaderships (``leader_jobs.py``).
+
+Two more tasks make a leader step down when it can no longer serve.  ``_watch_contact`` does when no majority answers
+its heartbeats (dissertation 6.2).  ``_watch_log`` does when no majority acknowledges entries although heartbeats are
+answered, or when the leader's own state machine makes no progress while callers wait; it also reports each follower to
+which replication makes no progress.
+"""
+
+import math
+
+import trio
+
+from trio_raft._runtime.environment import sleep_past_pause, woke_late
+from trio_raft._server.leader_jobs import watch_earlier_jobs
+from trio_raft._server.raft.core.follower_progress import Follower
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.elections.transfer import run_transfers
+from trio_raft._server.raft.membership.reconfiguration import manage_members
+from trio_raft._server.raft.reads.confirming import watch_rounds
+from trio_raft._server.raft.replication.sending import start_followers
+from trio_raft._server.version_switch import VersionSwitch
+from trio_raft._types.messages import ServerId
+from trio_raft.events import ClockSkew, ReplicationResumed, ReplicationStalled
+
+REPORTED_SKEW = 5.0
+"""Seconds between log time and the date from which the leader warns, and again whenever they have doubled."""
+
+
+async def lead(server: Server) -> None:
+    """Lead until a transition cancels the role's scope."""
+    leadership = server.require_leadership()
+    async with trio.open_nursery() as nursery:
+        start_followers(server, leadership, nursery)
+        nursery.start_soon(manage_members, server, leadership, nursery)
+        nursery.start_soon(_watch_log, server, leadership)
+        nursery.start_soon(watch_rounds, server, leadership, name="read rounds")
+        nursery.start_soon(run_transfers, server, leadership, name="transfers")
+        nursery.start_soon(watch_earlier_jobs, server, leadership, name="earlier jobs")
+        await _watch_contact(server, leadership, VersionSwitch(server, leadership, nursery))
+
+
+async def _watch_contact(server: Server, leadership: Leadership, version_switch: VersionSwitch) -> None:
+    """Step down when no majority has answered heartbeats for ``leader_lease_timeout``.
+
+    If this event loop was blocked, or the process paused, no heartbeat was sent and no answer was read.  Then it waits
+    one more heartbeat interval, but only once for each contact (E10, K2).  It looks in every interval, because it must
+    also notice a call that ended just before the lease does.
+    """
+    clock = server.environment.clock
+    interval = server.config.timeouts.heartbeat_interval
+    began = clock.now()
+    second_look = excused = -math.inf
+    tolerated_skew = REPORTED_SKEW
+    while server.leadership is leadership:
+        now = clock.now()
+        contact = max(_quorum_contact(server, leadership), began)
+        due = max(_lease_end(server, contact, is_new=contact == began), second_look)
+        if now >= due:
+            silence = now - _quorum_contact(server, leadership)
+            reason = f"no majority answered for {silence:.2f} s, longer than timeouts.leader_lease_timeout allows"
+            server.step_down(server.slow_links.explained(reason))
+            return
+        version_switch.look()
+        server.advance_log_time(leadership)
+        server.host.look(leadership)
+        if abs(skew := server.log_clock.skew) > tolerated_skew:
+            server.events.publish(ClockSkew(skew))
+            tolerated_skew = 2 * abs(skew)
+        alarm = min(due, now + interval)
+        await clock.sleep_until(alarm)
+        if woke_late(clock, alarm, interval=interval) and contact > excused:
+            second_look = clock.now() + interval
+            excused = contact
+
+
+def _lease_end(server: Server, contact: float, *, is_new: bool) -> float:
+    """When a leader steps down whose last contact with a majority was at ``contact``.
+
+    A new leader has ``heartbeat_timeout`` for its first contact.  It first connects and shakes hands, which takes three
+    round trips; on a slow network these use up a lease.
+
+    After a slow call of the state machine it waits longer, because the followers make the same call next
+    (``Server.excused_until``).
+    """
+    timeouts = server.config.timeouts
+    lease = timeouts.heartbeat_timeout if is_new else timeouts.leader_lease_timeout
+    return max(contact + lease, server.excused_until(contact))
+
+
+async def _watch_log(server: Server, leadership: Leadership) -> None:
+    """Step down when entries wait for too long: to be committed (R14), or to be applied while callers wait (E13)."""
+    clock = server.environment.clock
+    state = server.state
+    timeout = server.config.timeouts.replication_stall_timeout
+    interval = server.config.timeouts.heartbeat_interval
+    uncommitted_since = unapplied_since = math.inf
+    applied_before = state.last_applied
+    while server.leadership is leadership:
+        await sleep_past_pause(clock, clock.now() + timeout / 10, interval=interval)
+        now = clock.now()
+        if server.leadership is not leadership:
+            return
+        for follower in leadership.followers.values():
+            _report_stall(server, follower)
+        # Followers that have caught up keep the log no longer (N7).
+        server.snapshots.compact()
+        # Measured from when waiting was first seen, so the leader never steps down too early.
+        uncommitted_since = min(uncommitted_since, now) if state.commit_index < state.log.last_index else math.inf
+        stalled_for = now - max(uncommitted_since, _quorum_append_contact(server, leadership))
+        if state.last_applied != applied_before or not server.is_behind or server.copies.running:
+            applied_before = state.last_applied
+            unapplied_since = math.inf
+        elif leadership.has_callers:
+            # If this caller gives up and others come later, the time goes on.
+            unapplied_since = min(unapplied_since, now)
+        if stalled_for >= timeout:
+            server.step_down(f"no majority acknowledged an entry for {stalled_for:.1f} s")
+        elif now - unapplied_since >= timeout and not server.is_alone:
+            server.hand_over(f"its state machine has applied nothing for {now - unapplied_since:.1f} s", urgent=True)
+
+
+def _report_stall(server: Server, follower: Follower) -> None:
+    """Publish an event when a follower answers heartbeats but stores nothing new, and one when it does again (R15)."""
+    progress = follower.progress
+    timeouts = server.config.timeouts
+    last_index = server.state.log.last_index
+    now = server.environment.clock.now()
+    follower.behind_since = min(follower.behind_since, now) if progress.match_index < last_index else math.inf
+    waits_since = follower.waits_since
+    if follower.stalled_since is not None:
+        if follower.advanced_at > follower.stalled_since:
+            server.events.publish(ReplicationResumed(follower.id, follower.advanced_at - follower.stalled_since))
+            follower.stalled_since = None
+    elif (
+        now - waits_since >= timeouts.replication_stall_timeout
+        and now - progress.last_contact < timeouts.heartbeat_timeout
+        and progress.counts_for_quorum  # Otherwise PeerLostData has reported it.
+    ):
+        follower.stalled_since = waits_since
+        server.events.publish(ReplicationStalled(follower.id, progress.match_index, last_index, follower.problem))
+
+
+def _quorum_contact(server: Server, leadership: Leadership) -> float:
+    """When the newest heartbeat was sent that a majority answered.  Now, if this server is a majority by itself."""
+    followers = leadership.followers.values()
+    return _quorum_time(server, {follower.id: follower.progress.last_contact for follower in followers})
+
+
+def _quorum_append_contact(server: Server, leadership: Leadership) -> float:
+    """The same for AppendEntries.
+
+    Followers that lost data do not count: they keep answering, but their refusals commit nothing.
+    """
+    progresses = {follower.id: follower.progress for follower in leadership.followers.values()}
+    return _quorum_time(
+        server,
+        {peer: progress.last_append_contact for peer, progress in progresses.items() if progress.counts_for_quorum},
+    )
+
+
+def _quorum_time(server: Server, times: dict[ServerId, float]) -> float:
+    times[server.node_id] = server.environment.clock.now()
+    reached = server.state.configuration.quorum_value(times)
+    return -math.inf if reached is None else reached

@@ -1,0 +1,177 @@
+"""Admission: the leader answers a server that asks to be a member (``joining.py``).
+
+The leader admits a returning member without an operator, under two conditions: the old one has been silent for an
+election timeout, and the voters that are alive and have their data are a majority of all voters, the returning one
+included in the count.  So no entry that only the lost directory had can be missing.
+
+A relative ``data_directory`` is also empty if the program was started in another working directory.  Then the data is
+probably not lost, and readmission would make it useless.  So the leader first gives the operator time to notice.
+
+House rule: whatever a server says about itself was proved in the handshake, except its address, which is only a hint.
+"""
+
+import trio
+
+from trio_raft._errors import (
+    ConfigurationChangeInProgress,
+    MembershipRefused,
+    NotLeader,
+    StorageFull,
+    how_to_add,
+)
+from trio_raft._rules import membership
+from trio_raft._rules.bootstrap import working_directories_differ
+from trio_raft._server.raft.core.follower_progress import Follower
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.membership.change_guard import append_change, require_members_follow, require_reads_log
+from trio_raft._settings.config import same_address
+from trio_raft._settings.names import is_wildcard
+from trio_raft._transport.channel import Channel, expect
+from trio_raft._transport.handshake import FEATURES
+from trio_raft._types.configuration import Configuration
+from trio_raft._types.messages import Incarnation, JoinReply, JoinRequest, ServerId
+
+TIME_TO_NOTICE = 30
+"""Election timeouts for which a server must ask to return if it was started in another working directory."""
+
+
+async def serve_join(server: Server, channel: Channel) -> None:
+    """Answer one request.  A server that sends none is disconnected."""
+    with server.environment.clock.move_on_after(server.config.timeouts.request_timeout):
+        frame = await channel.receive()
+        request = expect(frame.message, JoinRequest, channel.peer)
+        reply = await answer_join(server, channel, request)
+        server.apply_now()
+        await channel.send(reply, request_id=frame.request_id)
+
+
+async def answer_join(server: Server, channel: Channel, request: JoinRequest) -> JoinReply:
+    """Admit the server if this one leads and its rules allow that.  Otherwise tell it who leads, or why not."""
+    leadership, peer, incarnation = server.leadership, channel.peer, channel.peer_incarnation
+    if leadership is None:
+        problem = ""
+    elif peer in server.state.configuration.members and not server.state.configuration.names(peer, incarnation):
+        problem = await _readmit(server, leadership, channel, request)
+    else:
+        problem = admit(server, leadership, peer, incarnation, request, channel.peer_features)
+    configuration = server.configuration_with_addresses
+    return JoinReply(
+        incarnations=dict(server.standing.bootstrap.incarnations) if server.standing.ready else {},
+        leader=server.state.leader or ServerId(""),
+        members=dict(configuration.addresses),
+        problem=problem,
+    )
+
+
+@trio.lowlevel.enable_ki_protection
+def admit(
+    server: Server,
+    leadership: Leadership,
+    peer: ServerId,
+    incarnation: Incarnation,
+    request: JoinRequest,
+    features: int = FEATURES,
+) -> str:
+    """Add a new server as a learner, or note a member's address.  Returns why that is not possible, or not yet."""
+    configuration, config, address = server.configuration_with_addresses, server.config, request.address
+    try:
+        if configuration.names(peer, incarnation):
+            # An address that is missing in the configuration is only known from the settings, which may be old.
+            has_moved = not same_address(server.state.configuration.addresses.get(peer, address), address)
+            has_moved = has_moved and not is_wildcard(address)
+            changed = membership.move(configuration, peer, address) if has_moved else configuration
+        else:
+            membership.check_newcomer(peer, address)
+            if config.admission != "automatic":
+                return f"it is no member yet. {how_to_add(peer, address)}"
+            require_reads_log(server, peer, features)
+            is_voter = membership.has_vacancy(configuration, config.automatic_voters)
+            changed = _make_way(server, leadership, configuration, peer, address)
+            changed = membership.admit(changed, peer, incarnation, address, voter=is_voter)
+            # Also a future voter, so that another spare may take its place if it never catches up.
+            changed = membership.set_spare(changed, peer, is_spare=True)
+            require_members_follow(server, leadership, changed)
+        if changed != configuration:
+            leadership.step_index = server.append_configuration(leadership, changed)
+            server.features.note(peer, features)
+    except (ConfigurationChangeInProgress, MembershipRefused, StorageFull) as error:
+        return str(error)
+    return ""
+
+
+async def _readmit(server: Server, leadership: Leadership, channel: Channel, request: JoinRequest) -> str:
+    """Give a member's place to its new data directory.  Returns why that is not possible, or not yet."""
+    peer, incarnation = channel.peer, channel.peer_incarnation
+
+    def plan(configuration: Configuration) -> Configuration:
+        if peer not in leadership.followers or configuration.names(peer, incarnation):
+            raise ConfigurationChangeInProgress(f"another change of {peer} came first")
+        require_reads_log(server, peer, channel.peer_features)
+        problem = _why_not_readmitted(server, leadership, peer)
+        if problem := problem or _why_later(server, leadership.followers[peer], incarnation, request):
+            raise MembershipRefused(problem)
+        address = configuration.addresses.get(peer, "") if is_wildcard(request.address) else request.address
+        configuration = _make_way(server, leadership, configuration, peer, address)
+        return membership.readmit(configuration, peer, incarnation, address)
+
+    try:
+        leadership.step_index = await append_change(server, leadership, plan)
+    except MembershipRefused as error:
+        return error.reason
+    except (ConfigurationChangeInProgress, NotLeader, StorageFull) as error:
+        return str(error)
+    server.features.note(peer, channel.peer_features)
+    return ""
+
+
+def _make_way(
+    server: Server, leadership: Leadership, configuration: Configuration, peer: ServerId, address: str
+) -> Configuration:
+    """A server only claims its address, so it gets that of another member only if that one is silent."""
+    heard_since = server.environment.clock.now() - server.config.timeouts.election_timeout
+    silent = {each.id for each in leadership.followers.values() if each.progress.last_contact < heard_since}
+    holders = {member for member, used in configuration.addresses.items() if same_address(used, address)}
+    return membership.vacate(configuration, peer, address) if holders <= silent else configuration
+
+
+def _why_not_readmitted(server: Server, leadership: Leadership, peer: ServerId) -> str:
+    """Why a member that has lost its data directory must not return now; empty if it may."""
+    timeouts, now, configuration = server.config.timeouts, server.environment.clock.now(), server.state.configuration
+    if now - leadership.followers[peer].progress.last_contact < timeouts.election_timeout:
+        return (
+            f"{peer} is a member with another data directory, and was heard a moment ago. If that process was stopped, "
+            f"wait; if it runs on another machine, give this server an id of its own"
+        )
+    alive = [
+        member
+        for member, follower in leadership.followers.items()
+        if member != peer
+        and follower.ready
+        and follower.progress.counts_for_quorum
+        and now - follower.progress.last_contact < timeouts.heartbeat_timeout
+    ]
+    if configuration.is_voter(peer) and not configuration.is_quorum([server.node_id, *alive]):
+        have_data = ", ".join(sorted([server.node_id, *alive]))
+        return (
+            f"only {have_data} are alive and have their data, and that is no majority "
+            f"of {', '.join(configuration.voters)}. Start the others. If their data is lost for ever, see "
+            f"trio-raft recover --help"
+        )
+    return ""
+
+
+def _why_later(server: Server, follower: Follower, incarnation: Incarnation, request: JoinRequest) -> str:
+    """Why the empty directory of a member is probably a mistake; empty if not, or if the member has waited enough."""
+    peer, now = follower.id, server.environment.clock.now()
+    if follower.asks_to_return_since < follower.progress.last_contact:
+        follower.asks_to_return_since = now
+    # The server's count outlasts a change of the leader, and the leader's count a restart of the server.
+    waited = max(request.waited, now - follower.asks_to_return_since)
+    seconds = TIME_TO_NOTICE * server.config.timeouts.election_timeout
+    if waited >= seconds or not working_directories_differ(follower.incarnation, incarnation):
+        return ""
+    return (
+        f"{peer} has a relative data_directory, and was started in another working directory than before. Start it in "
+        f"the earlier one, where its data is. If it runs here for {seconds:g} s, it rejoins without that data"
+    )

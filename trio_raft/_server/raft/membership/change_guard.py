@@ -1,0 +1,147 @@
+"""What a leader makes sure of before it appends a configuration.
+
+A configuration is in force as soon as it is appended (M2).  If its majority is not there, it can be neither committed
+nor taken back: this server's log is the longest, so it votes for no other.  An answer from a moment ago proves nothing,
+because a crash is the usual reason for a change.  So the new majority must answer after the request (M7).
+
+A member that ignores a configuration goes on with the old majority, and so begins a second cluster.  So every member
+must have a version that follows the change (M8).
+
+House rule: every change of the voters goes through ``append_change``.
+"""
+
+from collections.abc import Callable
+
+from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._errors import ConfigurationChangeInProgress, MembershipRefused, twin_of
+from trio_raft._rules import membership
+from trio_raft._server.members.features import FORMAT_FEATURES
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._transport.backoff import Backoff
+from trio_raft._types.configuration import Configuration
+from trio_raft._types.entry import LogIndex
+from trio_raft._types.messages import Feature, Incarnation, ServerId
+
+Plan = Callable[[Configuration], Configuration]
+"""Makes the next configuration of the one in force, or raises.  It is called again after every wait."""
+
+
+async def append_change(server: Server, leadership: Leadership, plan: Plan) -> LogIndex:
+    """Append the planned configuration once that is safe.  Returns its index; 0 if the plan changes nothing.
+
+    Raises MembershipRefused, ConfigurationChangeInProgress, StorageFull and NotLeader.  Then, and if it is cancelled,
+    the configuration was not appended.
+    """
+    state, confirmed = server.state, None
+    while True:
+        _require_leading(server, leadership)
+        if state.commit_index < max(leadership.no_op_index, leadership.step_index):
+            # No caller can foresee the entries that a leader appends by itself, so they are no reason to refuse (M1).
+            await server.change_lot.park()
+            continue
+        configuration = server.configuration_with_addresses
+        changed = plan(configuration)
+        if changed == configuration:
+            return LogIndex(0)
+        if not server.committed_configuration.is_voter(server.node_id):
+            # The last change has removed or demoted this leader.  Its successor gets the call in a moment.
+            await server.change_lot.park()
+            continue
+        membership.check_may_change(state, no_op_index=leadership.no_op_index)
+        require_members_follow(server, leadership, changed)
+        deciding = membership.first_to_decide(configuration, changed)
+        if deciding.voter_sets == configuration.voter_sets or confirmed == (configuration.index, deciding.voter_sets):
+            index = server.append_configuration(leadership, changed)
+            server.apply_now()
+            return index
+        await _confirm_quorum(server, leadership, deciding)
+        confirmed = configuration.index, deciding.voter_sets
+
+
+async def _confirm_quorum(server: Server, leadership: Leadership, configuration: Configuration) -> None:
+    """Return when a quorum of this configuration has stored a new entry, and then answered a new heartbeat."""
+    if configuration.is_quorum([server.node_id]):
+        return
+    # First the entries that exist, so that attempts in vain do not fill the log.
+    await _wait_for_quorum(server, leadership, configuration, server.state.log.last_index)
+    if server.journal.full is not None:
+        raise twin_of(server.journal.full)
+    # A server whose disk is full or hangs still answers heartbeats.
+    index = server.append_no_op(leadership)
+    await _wait_for_quorum(server, leadership, configuration, index)
+    await _wait_for_quorum(server, leadership, configuration, index, leadership.begin_round())
+
+
+async def _wait_for_quorum(
+    server: Server, leadership: Leadership, configuration: Configuration, index: LogIndex, round_number: int = 0
+) -> None:
+    clock, timeouts = server.environment.clock, server.config.timeouts
+    ends = clock.now() + max(timeouts.election_timeout, timeouts.disk_stall_timeout)
+    backoff = Backoff(timeouts, longest=timeouts.heartbeat_interval)
+    while True:
+        _require_leading(server, leadership)
+        if leadership.transfer is not None:
+            raise ConfigurationChangeInProgress("another server is taking over the leadership")
+        present = {server.node_id} | {
+            member
+            for member, match_index in leadership.match_indexes().items()
+            if match_index >= index and leadership.reads.has_acknowledged(member, round_number)
+        }
+        if configuration.is_quorum(present):
+            return
+        if clock.now() >= ends:
+            voters = sorted({*configuration.voters, *configuration.old_voters})
+            raise MembershipRefused(
+                f"of the voters {', '.join(voters)}, {', '.join(sorted({*voters} - present))} would be needed, but do "
+                f"not answer, or do not store new entries. Start them, check their disks, or remove them first"
+            )
+        # An acknowledgement that commits nothing wakes nobody.
+        with clock.move_on_after(backoff.next_pause()):
+            await leadership.read_lot.park()
+
+
+def _require_leading(server: Server, leadership: Leadership) -> None:
+    if server.leadership is not leadership:
+        raise server.not_leader()
+
+
+def require_members_follow(server: Server, leadership: Leadership, changed: Configuration) -> None:
+    """Raise MembershipRefused if a member that stays has a version that cannot follow this change."""
+    before, features = server.state.configuration, server.features
+    staying = [each for each in changed.members if before.names(each, changed.incarnations.get(each, Incarnation("")))]
+    # Changes of the members came with log time.  So a log with a time vouches for members that are down.
+    old = [] if leadership.time else features.lacking(Feature.LOG_TIME, staying)
+    # A voter may still be elected while its demotion is not committed.  Earlier versions cannot lead as learners.
+    demoted = [each for each in staying if each in before.voters and each in changed.learners]
+    if old := old or features.lacking(Feature.EXACT_VALUES, demoted):
+        raise MembershipRefused(
+            f"the version of trio_raft on {', '.join(old)} is too old for this change, or not known. First start "
+            f"{', '.join(old)} with this version"
+        )
+
+
+def require_reads_log(server: Server, newcomer: ServerId, features: int) -> None:
+    """Raise MembershipRefused if a server with these features is too old to become a member."""
+    needed = Feature.EXACT_VALUES if server.features.is_upgraded else Feature.LOG_TIME
+    if not features & FORMAT_FEATURES.get(server.versions.format, needed):
+        raise MembershipRefused(
+            f"the version of trio_raft on {newcomer} is too old to read the log of this cluster. Upgrade {newcomer}"
+        )
+
+
+def require_knows_version(server: Server, newcomer: ServerId, features: int, state_version: int) -> None:
+    """Raise MembershipRefused if a server could not follow the switch to the version in force (C7)."""
+    in_force = server.versions.newest
+    if in_force == FIRST_VERSION:
+        return
+    switched = f"the cluster has switched to state version {in_force}"
+    if not features & Feature.VERSIONS:
+        # It does not say which class it has.  Only a machine without a migration can be right there.
+        if server.versions.code.migrates:
+            raise MembershipRefused(f"{switched}, but trio_raft on {newcomer} is too old for that. Upgrade {newcomer}")
+    elif state_version < in_force:
+        raise MembershipRefused(
+            f"{switched}, but {newcomer} knows only versions up to {state_version}. Start it with the code that the "
+            f"members run"
+        )

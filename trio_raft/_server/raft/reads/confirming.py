@@ -1,0 +1,112 @@
+"""Confirms the rounds of reads with one small exchange, and only with a majority (dissertation 6.4).
+
+Reads share the next round.  It leaves when the last one is confirmed, or is older than ``READ_GAP``.  No timer watches
+that: each new read and each answer looks.  A round in heartbeats always waits for the last one.
+
+    if                                                   the round is sent
+    the voters that know ``Confirm`` are a majority      as a ``Confirm``, to the fastest that make one
+    they are not, because of earlier releases            in a heartbeat, to all followers
+    one of those asked refuses, or is silent too long    in a heartbeat, to all followers
+
+A silent follower is not asked again before it has answered.
+
+House rule: this only chooses whom to ask.  ``ReadRounds`` decides what is confirmed (Q4).
+"""
+
+import math
+
+from trio_raft._server.raft.core.confirmations import READ_GAP, Confirmer
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._types.messages import ServerId
+
+PATIENCE = 0.1
+"""Heartbeat intervals.  A silent follower delays a read by twice that at most."""
+
+
+def join_round(leadership: Leadership) -> int:
+    """The round that a new read needs.  ``send_round`` must follow."""
+    number = leadership.confirmations.wanted = leadership.reads.join()
+    return number
+
+
+def send_round(server: Server, leadership: Leadership) -> None:
+    """Send the round for which reads wait, unless one has only just left."""
+    state = leadership.confirmations
+    if state.wanted <= max(state.asked, state.confirmed):
+        return
+    is_in_flight, now = state.asked > state.confirmed, server.environment.clock.now()
+    if is_in_flight and now < state.asked_at + READ_GAP:
+        return
+    chosen = state.chosen
+    if chosen is None or not all(map(state.may_ask, chosen)):
+        chosen = state.chosen = _choose(server, leadership)
+    if is_in_flight and chosen is None:
+        return
+    server.note_read()
+    state.asked_at = now
+    if chosen is None:
+        state.asked = leadership.begin_round()
+    else:
+        state.asked = leadership.reads.sent()
+        for confirmer in chosen:
+            if not confirmer.ask(state.asked):
+                leadership.begin_round()
+    if chosen == []:  # The only voter gets no answer.
+        _look_at_rounds(server, leadership)
+    if state.watch_lot and state.asked > state.confirmed:
+        state.watch_lot.unpark_all()
+
+
+def _choose(server: Server, leadership: Leadership) -> list[Confirmer] | None:
+    """The fastest that may be asked, and are a majority with the leader; None if there are too few."""
+    configuration, state = server.state.configuration, leadership.confirmations
+    confirmers = state.confirmers
+    ready = [
+        follower
+        for follower in leadership.followers.values()
+        if configuration.is_voter(follower.id) and follower.id in confirmers and state.may_ask(confirmers[follower.id])
+    ]
+    ready.sort(key=lambda follower: math.inf if follower.round_trip is None else follower.round_trip)
+    for count in range(len(ready) + 1):
+        ids = [follower.id for follower in ready[:count]]
+        if configuration.is_quorum({server.node_id, *ids}):
+            return [confirmers[each] for each in ids]
+    return None
+
+
+def note_acknowledged(server: Server, leadership: Leadership, follower: ServerId, number: int) -> None:
+    """A follower has answered a heartbeat or a ``Confirm`` that carried this round."""
+    leadership.reads.acknowledge(follower, number)
+    if leadership.read_lot:
+        leadership.read_lot.unpark_all()
+    state = leadership.confirmations
+    if max(state.wanted, state.asked) > state.confirmed:
+        _look_at_rounds(server, leadership)
+
+
+def _look_at_rounds(server: Server, leadership: Leadership) -> None:
+    state = leadership.confirmations
+    state.confirmed = max(state.confirmed, leadership.reads.confirmed(server.state.configuration, server.node_id))
+    if state.confirmed >= leadership.reads.next_unsent:
+        # The only voter has confirmed it without sending it.  A later read that joined it would never be woken.
+        leadership.reads.sent()
+    # First, so that the follower answers the next round while the reads of this one are answered.
+    send_round(server, leadership)
+    state.wake(state.confirmed)
+
+
+async def watch_rounds(server: Server, leadership: Leadership) -> None:
+    """Ask all followers if a round stays unconfirmed.  One timer serves all reads.  Runs until cancelled."""
+    state, patience = leadership.confirmations, PATIENCE * server.config.timeouts.heartbeat_interval
+    while server.leadership is leadership:
+        asked = state.asked
+        await server.environment.clock.sleep(patience)
+        if server.leadership is not leadership:
+            return
+        # A new configuration may have confirmed it without an answer.
+        _look_at_rounds(server, leadership)
+        if max(state.confirmed, state.for_all) < asked:
+            leadership.begin_round()
+        if state.asked == asked and state.wanted <= state.confirmed:
+            await state.watch_lot.park()

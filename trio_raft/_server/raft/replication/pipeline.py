@@ -1,0 +1,295 @@
+"""A pipeline keeps several requests in flight on one connection: a sender writes them, and a decoder reads the replies.
+
+House rule: the pipeline repairs nothing.  In any doubt (a rejection, a reply out of order, silence, a broken
+connection) it ends.  The connection is dropped, and the probe continues from ``match_index + 1``.
+"""
+
+import math
+
+import trio
+
+from trio_raft._rules.append_entries import ReadFromStore, ReplyOutcome
+from trio_raft._rules.progress import InFlight, Mode
+from trio_raft._rules.window import REQUESTS
+from trio_raft._runtime.environment import draw_interval, sleep_past_pause
+from trio_raft._server.raft.core.follower_progress import Follower
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.replication.exchange import Exchange
+from trio_raft._transport.channel import Channel, ChannelBroken, expect, unanswered
+from trio_raft._transport.frames import EncodedMessage, encode_message, frame_of
+from trio_raft._types.entry import LogIndex
+from trio_raft._types.messages import AppendEntries, AppendEntriesReply
+
+
+class Pipeline:
+    """The pipeline of one connection."""
+
+    def __init__(
+        self, server: Server, leadership: Leadership, follower: Follower, exchange: Exchange, channel: Channel
+    ) -> None:
+        self._server, self._leadership, self._follower = server, leadership, follower
+        self._clock, self._progress = server.environment.clock, follower.progress
+        self._timeouts, self._limits = server.config.timeouts, server.config.limits
+        self._exchange, self._channel = exchange, channel
+        self._commit_due = False
+        """Must a request leave even without new entries: to tell the commit index, or to keep the connection alive?"""
+        self._idle_lot = trio.lowlevel.ParkingLot()
+        """Where the sender waits while there is nothing to send."""
+        self._failure: Exception | None = None
+        """An error of ``send_now``, which the sender raises."""
+        self._reminder_lot = trio.lowlevel.ParkingLot()
+        """Where the reminder task waits for the next request while the follower knows everything."""
+        self._late_scope = self._clock.move_on_at(math.inf)
+        """Expires when entries that were held back must leave (``pacing/late_followers.py``)."""
+
+    @property
+    def follower(self) -> Follower:
+        return self._follower
+
+    @property
+    def answered_at(self) -> float:
+        return self._exchange.answered_at
+
+    async def run(self) -> None:
+        """Keep several requests in flight.  The sender and the decoder end each other."""
+        follower = self._follower
+        self._progress.become_pipeline()
+        follower.pipeline_boot_id = self._channel.peer_boot_id
+        with trio.CancelScope() as follower.pipeline_scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._send, nursery, name=f"send[{follower.id}]")
+                nursery.start_soon(self._watch_replies, name=f"reply watch[{follower.id}]")
+                nursery.start_soon(self._remind, name=f"reminder[{follower.id}]")
+                if self._server.late_followers is not None:
+                    nursery.start_soon(self._send_late, name=f"late entries[{follower.id}]")
+                await self._decode()
+                nursery.cancel_scope.cancel()
+        if follower.pipeline_scope.cancelled_caught and not follower.asks_for_snapshot:
+            raise ChannelBroken(follower.id, "another process now runs under its id")
+
+    # ------------------------------------------------------------------------------------ sender
+
+    async def _send(self, nursery: trio.Nursery) -> None:
+        while await self._wait_for_work():
+            made = await self._make_encoded()
+            while made is not None:
+                self._channel.send_soon(self._put_in_flight(*made))
+                more = self._progress.mode is Mode.PIPELINE and self._has_work() and self._has_room()
+                made = await self._make_encoded() if more else None
+            await self._flush()
+        nursery.cancel_scope.cancel()
+
+    async def _wait_for_work(self) -> bool:
+        """Wait until there is something to send, and room in the window.
+
+        This gives up at least one turn of the event loop, so that commands of other callers join the request.  False
+        once the leadership is over or the follower needs a snapshot.
+        """
+        parked = False
+        while self._exchange.leads() and not self._exchange.needs_snapshot():
+            if not self._has_room():
+                await self._follower.window_lot.park()
+            elif self._commit_due or self._has_work():
+                if parked:
+                    return True
+                await trio.lowlevel.checkpoint()
+            else:
+                self._leadership.idle_senders.append(self)
+                try:
+                    await self._idle_lot.park()
+                finally:
+                    if self in self._leadership.idle_senders:
+                        self._leadership.idle_senders.remove(self)
+                if self._failure is not None:
+                    raise self._failure
+                # The rest of what ``send_now`` could not send at once.
+                await self._flush()
+            parked = True
+        return False
+
+    def send_now(self) -> bool:
+        """See ``Sender``: one request, in the caller's step."""
+        try:
+            return self._send_one()
+        except Exception as error:
+            self._failure = error
+            return False
+
+    def _send_one(self) -> bool:
+        if not (self._exchange.leads() and self._progress.mode is Mode.PIPELINE and self._has_room()):
+            return False
+        if not self._has_work():
+            return True
+        made = None if self._exchange.needs_snapshot() else self._encode_from_memory()
+        return made is not None and self._channel.send_soon(self._put_in_flight(*made)) and not self._has_work()
+
+    def send_at(self, deadline: float) -> None:
+        """See ``Sender``."""
+        self._clock.set_deadline(self._late_scope, deadline)
+
+    def wake(self) -> None:
+        """See ``Sender``."""
+        self._idle_lot.unpark_all()
+
+    def _has_work(self) -> bool:
+        """Are there entries to send?  A new commit index alone waits for the reminder, unless callers wait for it."""
+        state, progress = self._server.state, self._progress
+        if progress.next_index <= state.log.last_index:
+            return True
+        return progress.sent_commit < state.commit_index and (
+            progress.sent_commit < self._follower.awaited_index or self._follower.id in self._leadership.eager_members
+        )
+
+    def _has_room(self) -> bool:
+        follower, in_flight = self._follower, self._progress.in_flight
+        if len(in_flight) >= REQUESTS and follower.distance.is_late(self._clock.now() - in_flight[0].sent_at):
+            return False
+        return self._progress.window_open(requests=self._limits.pipeline_requests, size=follower.log_window.size)
+
+    async def _flush(self) -> None:
+        await self._channel.flush()
+        if self._channel.send_moved_at > self._exchange.sent_at:
+            self._follower.log_window.sent_slowly(began=self._exchange.sent_at, now=self._channel.send_moved_at)
+
+    async def _make_encoded(self) -> tuple[AppendEntries, EncodedMessage] | None:
+        """The next request and its bytes.  None if the leadership ended, or if the follower needs a snapshot."""
+        made = None if self._exchange.needs_snapshot() else self._encode_from_memory()
+        if made is not None:
+            return made
+        request = await self._exchange.make_request(max_entries=self._limits.max_batch_entries)
+        return None if request is None else (request, encode_message(request, compact=self._channel.peer_reads_compact))
+
+    def _encode_from_memory(self) -> tuple[AppendEntries, EncodedMessage] | None:
+        """The next request and its bytes; None if entries must be read back first.
+
+        If another follower was just sent the same entries, reuse these bytes.
+        """
+        newest, state = self._leadership.newest_request, self._server.state
+        key = self._progress.next_index, state.log.last_index, state.commit_index, self._channel.peer_reads_compact
+        is_current = newest.key == key
+        if is_current and newest.request and newest.encoded and not self._is_too_large():
+            return newest.request, newest.encoded
+        request = self._exchange.make_from_memory(max_entries=self._limits.max_batch_entries)
+        if isinstance(request, ReadFromStore):
+            return None
+        encoded = encode_message(request, compact=self._channel.peer_reads_compact)
+        if not is_current:  # Otherwise this is a smaller one, only for this follower.
+            newest.request, newest.encoded, newest.key = request, encoded, key
+        return request, encoded
+
+    def _is_too_large(self) -> bool:
+        """Has the newest request several entries that together are too large for this follower's link?"""
+        newest = self._leadership.newest_request
+        too_large = newest.encoded is not None and newest.encoded.body_length > self._exchange.batch_bytes()
+        return too_large and newest.request is not None and len(newest.request.entries) > 1
+
+    def _put_in_flight(self, request: AppendEntries, encoded: EncodedMessage) -> bytes:
+        progress, follower = self._progress, self._follower
+        if encoded.body_length > self._channel.max_frame_body:
+            raise self._exchange.note_oversized(request.entries[0], self._channel)
+        request_id = self._channel.next_request_id()
+        frame = frame_of(encoded, request_id=request_id)
+        self._exchange.sent_at = now = self._clock.now()
+        previous, entries, size = request.prev_log_index, len(request.entries), len(frame)
+        in_flight = InFlight(request_id, previous, LogIndex(previous + entries), size, now)
+        progress.sent(in_flight, leader_commit=request.leader_commit)
+        self._commit_due = False
+        if self._reminder_lot:
+            self._reminder_lot.unpark_all()
+        follower.entries_sent += entries
+        follower.bytes_sent += size
+        return frame
+
+    # ------------------------------------------------------------------------------------ decoder
+
+    async def _decode(self) -> None:
+        """Read replies.  Returns if a reply is a rejection or unexpected."""
+        progress, window = self._progress, self._follower.log_window
+        while True:
+            frames = await self._channel.receive_batch()
+            if not self._exchange.leads():
+                return
+            try:
+                for frame in frames:
+                    in_flight = progress.in_flight_bytes
+                    answered = progress.answered(frame.request_id)
+                    outcome = self._exchange.handle_reply(
+                        expect(frame.message, AppendEntriesReply, self._follower.id),
+                        prev=answered.prev_log_index,
+                        last=answered.last_index,
+                        sent_at=answered.sent_at,
+                    )
+                    if outcome is not ReplyOutcome.ADVANCED or not self._exchange.leads():
+                        return
+                    if not window.is_open:
+                        window.answered(sent_at=answered.sent_at, now=self._exchange.answered_at, in_flight=in_flight)
+            finally:
+                # The first replies may have raised the commit index, and a later one may be wrong.
+                self._server.apply_now()
+            if self._follower.window_lot:
+                self._follower.window_lot.unpark_all()
+
+    # ------------------------------------------------------------------------------------ timers
+
+    async def _send_late(self) -> None:
+        while True:
+            with self._late_scope:
+                await self._clock.sleep_until(math.inf)
+            self._late_scope = self._clock.move_on_at(math.inf)
+            self._leadership.send_now()
+
+    async def _watch_replies(self) -> None:
+        """End the pipeline if nothing moves on its connection although a request waits for its reply (R15).
+
+        One task looks now and then: a deadline that every request moves would cost more.  But it looks often enough to
+        find an idle connection dead before the next write needs it (R12).
+        """
+        in_flight, clock, timeouts = self._progress.in_flight, self._clock, self._timeouts
+        window = self._follower.log_window
+
+        def due() -> float:
+            if not in_flight:
+                return clock.now() + timeouts.request_timeout
+            oldest, patience = in_flight[0], window.patience
+            if oldest.last_index == oldest.prev_log_index:
+                # No disk delays the reply to a request without entries: what it vouches for was acknowledged earlier.
+                patience = min(timeouts.request_timeout, timeouts.heartbeat_timeout)
+            moved_at = max(oldest.sent_at, self._exchange.answered_at, self._channel.send_moved_at)
+            return max(moved_at + patience, self._server.excused_until(moved_at))
+
+        while (now := clock.now()) < due():
+            # A large entry may take longer than a leader may stay without acknowledgements (R14).
+            self._progress.last_append_contact = max(self._progress.last_append_contact, self._channel.send_moved_at)
+            wake_at = min(due(), now + timeouts.heartbeat_timeout)
+            await sleep_past_pause(clock, wake_at, interval=timeouts.heartbeat_interval)
+        silence = clock.now() - max(in_flight[0].sent_at, self._exchange.answered_at)
+        if in_flight[-1].last_index > in_flight[0].prev_log_index:
+            window.wait_longer()
+        raise unanswered(self._follower.id, round(silence, 1))
+
+    async def _remind(self) -> None:
+        """Send a request without entries when the follower does not know the commit index, or the connection was idle.
+
+        Firewalls forget idle connections silently.  This keeps them alive, or finds them dead before they are needed
+        (R12).  As above, one task looks now and then; requests set no timer.
+        """
+        server, progress, clock = self._server, self._progress, self._clock
+        while True:
+            knows_all = progress.sent_commit >= server.state.log.last_index
+            timeout = self._timeouts.keep_alive_interval if knows_all else self._timeouts.commit_timeout
+            silence = draw_interval(server.environment, timeout)
+            if knows_all:
+                with clock.move_on_after(silence):
+                    await self._reminder_lot.park()
+                    continue
+            else:
+                await clock.sleep(silence)
+                while (due := self._exchange.sent_at + silence) > clock.now():
+                    await clock.sleep_until(due)
+            was_idle = (
+                not progress.in_flight and clock.now() - self._exchange.sent_at >= self._timeouts.keep_alive_interval
+            )
+            if was_idle or server.state.commit_index > progress.sent_commit:
+                self._commit_due = True
+                self._leadership.wake_senders()

@@ -1,0 +1,1 @@
+"""``receiving``, ``sending``, ``taking``"""

@@ -1,0 +1,430 @@
+"""Sending a snapshot to a follower that needs entries which the log no longer holds (InstallSnapshot, paper section 7).
+
+``raft/replication/replicate.py`` calls ``send_snapshot`` and then continues with the log.  The transfer has a connection of
+its own, so it delays neither heartbeats nor other followers (W4).
+
+1. Ask for the status.  The reply says how many bytes of this snapshot the follower has already; the transfer continues
+   from there.
+2. Send the rest in chunks, several in flight at a time.  A transfer may take long, but it ends when nothing is accepted
+   or answered for ``request_timeout``.  On a slow link, the chunks are smaller (R15).
+3. Ask for the status again until the snapshot is installed.
+
+If a transfer is interrupted, the next one goes on with the same snapshot.  Its file and the log after it are kept as
+long as there is progress, and for ``LONGEST_STALL`` after that (N7).
+
+House rules: those of ``replication/``.  And a damaged snapshot file is an error of this node, not of the
+follower.
+"""
+
+from collections import deque
+from functools import partial
+from pathlib import Path
+
+import attrs
+
+from trio_raft._calls.versions import THIRD_FORMAT
+from trio_raft._errors import SnapshotCorrupt, StorageError
+from trio_raft._rules import install_snapshot
+from trio_raft._rules.progress import NEVER
+from trio_raft._rules.trust import makes_copies
+from trio_raft._runtime.environment import Worker, random_id
+from trio_raft._server.raft.core.follower_progress import CHUNKS_IN_FLIGHT, LONGEST_STALL, Follower, Offer
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.peers import connected
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.raft.core.snapshot_state import SnapshotTransfer
+from trio_raft._transport.channel import Channel, ChannelBroken
+from trio_raft._types.entry import LogIndex
+from trio_raft._types.messages import Feature, InstallSnapshot, InstallSnapshotReply, Purpose, SnapshotStatus
+from trio_raft.abc import SnapshotReader
+from trio_raft.events import SnapshotFailed, SnapshotSending
+
+MOST_CHUNKS_PER_SECOND = 512
+"""If ``bytes_per_second`` is set, chunks are so small that this many are sent in a second.
+
+A large chunk blocks the event loops of both servers for milliseconds, and writes wait for that: at any rate, chunks of
+1 MiB made the p99 of writes 50 % longer than chunks of 128 KiB."""
+
+SMALLEST_CHUNK = 64 << 10
+"""Bytes.  Chunks are smaller only if the rate is so low that the next two demand it."""
+
+FEWEST_CHUNKS_PER_SECOND = 4
+"""At any rate, so many chunks are sent in a second.  Their replies count as contact with the follower (R14)."""
+
+FEWEST_CHUNKS_PER_STALL = 4 * CHUNKS_IN_FLIGHT
+"""And so many in a ``replication_stall_timeout``, because a reply is read only after the next chunks were sent."""
+
+FRESH_SECONDS = 600.0
+"""So long a new member waits for a fresh snapshot.  Then it gets an older one, or the log."""
+
+
+async def send_snapshot(server: Server, leadership: Leadership, follower: Follower) -> None:
+    """Send a snapshot.  Returns once the follower has installed it, or when the leadership ends.
+
+    Raises ChannelBroken, HandshakeRefused, ProtocolError and BadReply.  Then call this again: the transfer continues
+    where it stopped.  Raises StorageError and SnapshotCorrupt if this server cannot read its own snapshot.
+    """
+    is_asked_for = follower.asks_for_snapshot > 0
+    if not await _wait_for_retry_time(server, leadership, follower):
+        return
+    _require_no_fence(server, follower)
+    offer, reader = await _open_snapshot(server, follower)
+    try:
+        follower.progress.become_snapshot(offer.snapshot.position.index, is_asked_for=is_asked_for)
+        async with connected(server, follower.id, Purpose.SNAPSHOT, incarnation=follower.incarnation) as channel:
+            sender = _SnapshotSender(server, leadership, follower, offer, reader)
+            try:
+                await sender.run(channel)
+            except ChannelBroken:
+                sender.note_interruption()
+                raise
+        offer.close()
+    finally:
+        server.snapshots.sending.pop(follower.id, None)
+        follower.progress.become_probe()
+
+
+def gives_fresh_state(server: Server) -> bool:
+    """Does a leader send its state to a follower that could also replay the log (V2)?"""
+    return server.host.guards_state and server.snapshots.supported
+
+
+def would_decide_tie(server: Server) -> bool:
+    """Release 0.7.0 counts a copy like any state.  Beside it, only a member behind the log gets one."""
+    if server.versions.format >= THIRD_FORMAT or not makes_copies(server.trust.value):
+        return False
+    return bool(server.features.lacking(Feature.THIRD_FORMAT, server.state.configuration.members))
+
+
+def note_request(server: Server, follower: Follower, index: LogIndex) -> None:
+    """The follower asks for a snapshot that covers this entry; with 0, for none.  The log flows until there is one."""
+    snapshots = server.snapshots
+    can_give = (snapshots.covers(index) or not snapshots.has_failed) and not would_decide_tie(server)
+    may_give = gives_fresh_state(server) and server.trust.may.give
+    follower.is_promised_snapshot = index > 0 and can_give and may_give and not follower.refusals
+    if not follower.is_promised_snapshot:
+        follower.asks_for_snapshot = LogIndex(0)
+    elif not snapshots.covers(index):
+        snapshots.want(index)
+    else:
+        follower.asks_for_snapshot = index
+        if follower.pipeline_scope is not None:
+            follower.pipeline_scope.cancel()
+
+
+def forget_older_offer(server: Server, follower: Follower, index: LogIndex) -> None:
+    """The next snapshot for this follower must cover this entry."""
+    if follower.offer is not None and follower.offer.snapshot.position.index < index:
+        release_snapshot(server, follower)
+        follower.offer = None
+
+
+async def wait_for_fresh_snapshot(server: Server, leadership: Leadership) -> bool:
+    """Take a snapshot of all that is committed now.  False if that fails, or takes longer than ``FRESH_SECONDS``."""
+    snapshots = server.snapshots
+    clock = server.environment.clock
+    index = max(server.state.commit_index, leadership.no_op_index)
+    snapshots.want(index)
+    with clock.move_on_after(FRESH_SECONDS):
+        while not snapshots.covers(index) and not snapshots.has_failed:
+            await server.change_lot.park()
+    return snapshots.covers(index)
+
+
+def _require_no_fence(server: Server, follower: Follower) -> None:
+    """Raises ChannelBroken."""
+    if not server.trust.may.give:
+        raise ChannelBroken(follower.id, "it needs a snapshot, but the leader is fenced")
+
+
+def release_snapshot(server: Server, follower: Follower) -> None:
+    """Keep no snapshot and no log for this follower any longer.  Calling this twice does no harm."""
+    if follower.offer is not None:
+        follower.offer.close()
+    server.snapshots.unpin(follower.id)
+
+
+def release_if_stalled(server: Server, follower: Follower) -> None:
+    """``release_snapshot`` if no transfer has begun, or if it has made no progress for too long."""
+    longest = LONGEST_STALL * server.config.timeouts.replication_stall_timeout
+    last = max(follower.chunk_taken_at, follower.offer.advanced_at if follower.offer else NEVER)
+    if server.environment.clock.now() - last > longest:
+        release_snapshot(server, follower)
+
+
+async def _wait_for_retry_time(server: Server, leadership: Leadership, follower: Follower) -> bool:
+    """Wait if the follower has refused several snapshots.  Returns False once the leadership is over.
+
+    The pause ends early when the follower reconnects (``Follower.note_process``), so this looks again from time to
+    time.
+    """
+    clock = server.environment.clock
+    while server.leadership is leadership:
+        left = follower.offer_not_before - clock.now()
+        if left <= 0:
+            return True
+        # It may still install the last one, which takes long on a slow disk.
+        release_if_stalled(server, follower)
+        await clock.sleep(min(left, server.config.timeouts.retry_backoff_cap))
+    return False
+
+
+async def _open_snapshot(server: Server, follower: Follower) -> tuple[Offer, SnapshotReader]:
+    """Open the snapshot that was last offered, if the log still continues it.  Otherwise open the newest."""
+    snapshots, offer = server.snapshots, follower.offer
+    if offer is not None and offer.snapshot.position.index < server.state.log.base_index:
+        offer.close()
+        offer = None
+    if offer is not None and offer.reader is not None:
+        snapshots.pin(follower.id, offer.snapshot.position.index)
+        return offer, offer.reader
+    while True:
+        if offer is None:
+            if snapshots.newest is None:
+                raise AssertionError(f"the log begins at {server.state.log.first_index}, but there is no snapshot")
+            offer = Offer(snapshots.newest, began=server.environment.clock.now())
+        # Pin it before the first await.  Otherwise the log could be compacted beyond it while the file is being opened.
+        snapshots.pin(follower.id, offer.snapshot.position.index)
+        try:
+            reader = await server.journal.shortages.wait_for_descriptors(partial(snapshots.io.read, offer.snapshot))
+        except StorageError:
+            if offer.snapshot is snapshots.newest:
+                raise
+            # It was removed when newer ones were taken.
+            offer = None
+        else:
+            follower.offer, offer.reader = offer, reader
+            return offer, reader
+
+
+@attrs.frozen
+class _InFlight:
+    request_id: int
+    start: int
+    """Offset of the chunk."""
+    end: int
+    """Offset after its last byte."""
+    sent_at: float
+
+
+class _SnapshotSender:
+    """One transfer of a snapshot to one follower."""
+
+    def __init__(
+        self, server: Server, leadership: Leadership, follower: Follower, offer: Offer, reader: SnapshotReader
+    ) -> None:
+        self._server = server
+        self._clock = server.environment.clock
+        self._timeouts = server.config.timeouts
+        self._leadership = leadership
+        self._follower = follower
+        self._offer = offer
+        self._snapshot = offer.snapshot
+        self._reader = reader
+        self._transfer_id = random_id(server.environment.random)
+        self._in_flight: deque[_InFlight] = deque()
+        self._offset = 0
+        """Offset of the next chunk."""
+        self._not_before = 0.0
+        """When the next chunk may be sent (``bytes_per_second``)."""
+
+    def _leads(self) -> bool:
+        return self._server.leadership is self._leadership
+
+    async def run(self, channel: Channel) -> None:
+        """Ask for the status, send the rest, and ask until the snapshot is installed."""
+        reply = await self._request_status(channel)
+        if reply is None or reply.status is SnapshotStatus.INSTALLED:
+            return
+        if reply.status is SnapshotStatus.WANTED:
+            self._offset = reply.offset
+            self._begin_progress(done=reply.offset)
+            if not await self._send_all(channel):
+                # The follower no longer needs it, or the leadership is over.
+                return
+        reply = await self._request_status(channel)
+        while reply is not None and reply.status is not SnapshotStatus.INSTALLED:
+            if reply.status is SnapshotStatus.WANTED:
+                raise ChannelBroken(self._follower.id, f"lost the snapshot's bytes from {reply.offset} on")
+            await self._clock.sleep(self._timeouts.heartbeat_interval)
+            reply = await self._request_status(channel)
+        self._publish_progress()
+
+    def note_interruption(self) -> None:
+        """The connection ended.  If chunks were on their way, send smaller ones next."""
+        if self._in_flight:
+            self._follower.snapshot_window.shrink(self._clock.now())
+
+    # ------------------------------------------------------------------------------------ sending
+
+    async def _send_all(self, channel: Channel) -> bool:
+        """Send everything from the offset on.  Returns False if there is nothing more to do."""
+        total = self._snapshot.size
+        self._publish_progress()
+        while self._offset < total or self._in_flight:
+            if self._offset < total and self._has_room(channel):
+                await self._send_chunk(channel)
+            elif not await self._receive_reply(channel):
+                return False
+            if not self._leads():
+                return False
+        return True
+
+    def _has_room(self, channel: Channel) -> bool:
+        """May another chunk be sent before the oldest is answered?"""
+        if len(self._in_flight) < CHUNKS_IN_FLIGHT:
+            return True
+        settings = self._server.snapshots.settings
+        # Not more bytes than with large chunks: the more is in flight, the older is each reply when it arrives (R14).
+        most = CHUNKS_IN_FLIGHT * min(settings.chunk_bytes, channel.max_frame_body)
+        if settings.bytes_per_second:
+            # Replies are read only when there is no room.  So at a low rate, stop for them often enough (R14).
+            most = min(most, self._paced_bytes())
+        most = min(most, self._follower.snapshot_window.size)
+        return self._offset - self._in_flight[0].start < most
+
+    def _paced_bytes(self) -> int:
+        """What ``bytes_per_second`` allows between two replies."""
+        chunks = max(FEWEST_CHUNKS_PER_SECOND, FEWEST_CHUNKS_PER_STALL / self._timeouts.replication_stall_timeout)
+        return max(int(self._server.snapshots.settings.bytes_per_second / chunks), 1)
+
+    def _largest_chunk(self) -> int:
+        settings = self._server.snapshots.settings
+        if not settings.bytes_per_second:
+            return settings.chunk_bytes
+        smallest = min(SMALLEST_CHUNK, self._paced_bytes())
+        return min(settings.chunk_bytes, max(settings.bytes_per_second // MOST_CHUNKS_PER_SECOND, smallest))
+
+    async def _send_chunk(self, channel: Channel) -> None:
+        settings = self._server.snapshots.settings
+        largest = min(self._largest_chunk(), channel.max_frame_body)
+        size = min(self._follower.snapshot_window.request_bytes(largest), self._snapshot.size - self._offset)
+        io = self._server.snapshots.io
+        data = await io.run(Worker.TRANSFER, self._reader.read, self._offset, size)
+        if len(data) != size:
+            raise SnapshotCorrupt(Path(self._snapshot.name), offset=self._offset + len(data), problem="the file ends")
+        if settings.bytes_per_second:
+            now = self._clock.now()
+            if self._not_before > now:
+                await self._clock.sleep_until(self._not_before)
+            self._not_before = max(now, self._not_before) + len(data) / settings.bytes_per_second
+        if not self._leads():
+            return
+        _require_no_fence(self._server, self._follower)
+        request, start = self._request(self._offset, data), self._offset
+        self._offset += len(data)
+        request_id = channel.next_request_id()
+        sent_at = self._clock.now()
+        self._in_flight.append(_InFlight(request_id, start, self._offset, sent_at))
+        await channel.send(request, request_id=request_id)
+        if channel.send_moved_at > sent_at:
+            self._follower.snapshot_window.sent_slowly(began=sent_at, now=channel.send_moved_at)
+
+    async def _receive_reply(self, channel: Channel) -> bool:
+        """Receive the reply to the oldest chunk in flight.  Returns False if there is nothing more to do."""
+        sent = self._in_flight[0]
+        message = await channel.receive_reply(
+            sent.request_id, InstallSnapshotReply, within=self._timeouts.request_timeout
+        )
+        now = self._clock.now()
+        self._follower.snapshot_window.answered(sent_at=sent.sent_at, now=now, in_flight=self._offset - sent.start)
+        self._in_flight.popleft()
+        reply = await self._handle_reply(message, sent.sent_at)
+        if reply is None or reply.status is SnapshotStatus.INSTALLED:
+            return False
+        if reply.status is SnapshotStatus.WANTED and reply.offset != sent.end:
+            raise ChannelBroken(self._follower.id, f"wants the snapshot from byte {reply.offset}, not from {sent.end}")
+        self._follower.chunk_taken_at = now
+        transfer = self._server.snapshots.sending.get(self._follower.id)
+        if transfer is not None:
+            transfer.done = sent.end
+            if transfer.report_due(self._clock.now()):
+                self._publish_progress()
+        return True
+
+    # ------------------------------------------------------------------------------------ status and replies
+
+    async def _request_status(self, channel: Channel) -> InstallSnapshotReply | None:
+        """Ask how much of the snapshot the follower has.  None once the leadership is over."""
+        if not self._leads():
+            return None
+        sent_at = self._clock.now()
+        request = self._request(0, b"")
+        reply = await channel.request(request, InstallSnapshotReply, within=self._timeouts.request_timeout)
+        return await self._handle_reply(reply, sent_at)
+
+    def _request(self, offset: int, data: bytes) -> InstallSnapshot:
+        snapshot = self._snapshot
+        return InstallSnapshot(
+            term=self._leadership.term,
+            leader=self._server.node_id,
+            transfer=self._transfer_id,
+            last_included_index=snapshot.position.index,
+            last_included_term=snapshot.position.term,
+            digest=snapshot.digest,
+            total=snapshot.size,
+            offset=offset,
+            data=data,
+            trust=self._server.trust.told,
+        )
+
+    async def _handle_reply(self, message: InstallSnapshotReply, sent_at: float) -> InstallSnapshotReply | None:
+        """Learn from a reply.  None if it ended the leadership, or arrived after its end."""
+        server, follower = self._server, self._follower
+        if not self._leads():
+            return None
+        if message.term > self._leadership.term:
+            server.adopt_term(message.term, follower.id)
+            return None
+        index, total = self._snapshot.position.index, self._snapshot.size
+        install_snapshot.handle_reply(
+            server.state, follower.progress, last_included_index=index, total=total, reply=message
+        )
+        if message.status is SnapshotStatus.REFUSED:
+            await self._handle_refusal(message.reason)
+        now = self._clock.now()
+        if self._offer.is_progress(message, now, timeout=self._timeouts.replication_stall_timeout):
+            follower.advanced_at = now
+            follower.progress.last_append_contact = max(follower.progress.last_append_contact, sent_at)
+        if message.status is SnapshotStatus.INSTALLED:
+            follower.forget_refusals()
+            follower.timings["install_snapshot"].observe(now - self._offer.began)
+            if follower.progress.counts_for_quorum:
+                server.advance_commit()
+                server.apply_now()
+        return message
+
+    async def _handle_refusal(self, reason: str) -> None:
+        """Raises ChannelBroken, or SnapshotCorrupt if the follower refused it because this server's file is damaged."""
+        self._follower.chunk_taken_at = NEVER
+        # In its first start, a follower refuses every snapshot.
+        if self._follower.ready or self._follower.progress.lost_data:
+            self._follower.note_refusal(self._clock.now(), pause=self._timeouts.retry_backoff_cap)
+        if reason != self._offer.refusal:
+            self._offer.refusal = reason
+            self._server.events.publish(SnapshotFailed(f"{self._follower.id} refused it: {reason}"))
+        if self._offset == self._snapshot.size:
+            io = self._server.snapshots.io
+            await io.run(Worker.TRANSFER, _verify, self._reader)
+        raise ChannelBroken(self._follower.id, f"refused the snapshot: {reason}")
+
+    # ------------------------------------------------------------------------------------ progress
+
+    def _begin_progress(self, *, done: int) -> None:
+        self._server.snapshots.sending[self._follower.id] = SnapshotTransfer(
+            self._snapshot.position.index, total=self._snapshot.size, done=done, began=self._clock.now()
+        )
+
+    def _publish_progress(self) -> None:
+        transfer, now = self._server.snapshots.sending.get(self._follower.id), self._clock.now()
+        if transfer is not None:
+            rate, left = transfer.bytes_per_second(now), transfer.seconds_left(now)
+            self._server.events.publish(
+                SnapshotSending(self._follower.id, transfer.index, transfer.done, transfer.total, rate, left)
+            )
+
+
+def _verify(reader: SnapshotReader) -> None:
+    """Raise SnapshotCorrupt if the stored file is damaged.  Runs in a thread."""
+    for _ in reader.state():
+        pass

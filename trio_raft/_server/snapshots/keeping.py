@@ -1,0 +1,112 @@
+"""A member keeps a state that may be the only right one, before a leader's snapshot replaces it (V5).
+
+The state goes into notes of its own, as a snapshot file that ``snapshot restore`` can read.  It stays out of the
+snapshot store, which would soon remove it.  A member that is halted or has refused its replay keeps what its machine
+has reached.
+
+House rule: no kept state is overwritten.  ``Saved.kept`` counts them, and the next name holds only unfinished work.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+
+import attrs
+
+from trio_raft._errors import StorageError, StorageFull
+from trio_raft._rules.trust import permissions
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.machine.copying import Capture, let_commands_pass, machines_turn
+from trio_raft._server.notes import FENCE_NOTES, Notes, kept_state_name
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.snapshots.capturing import UnreadPieces, capture_pieces, meta_at, next_step
+from trio_raft._server.trust.member_trust import Saved
+from trio_raft._storage.snapshot_format import FOOTER, FOOTER_MAGIC, HEADER_MAGIC, SnapshotEncoder
+from trio_raft._types.entry import LogIndex
+
+
+def read_trust(notes: Callable[[str], Notes], *, is_alone: bool) -> Saved:
+    """Also removes what a kill has left of an attempt to keep a state.  Blocks.  Raises LogCorrupt and StorageError."""
+    saved = Saved.of(notes(FENCE_NOTES).read())
+    kept = saved.kept
+    # Release 0.7.0 has not counted its file.
+    while _is_whole(data := notes(kept_state_name(kept)).read_parts()):
+        kept += 1
+    present = saved._replace(kept=kept)
+    if is_alone and permissions(saved.value).serve:
+        present = Saved(kept=kept)  # The only voter is its own majority, as after a recovery.  A fence stays.
+    with suppress(StorageFull):
+        if data:
+            notes(kept_state_name(kept)).clear()
+        if present != saved:
+            notes(FENCE_NOTES).replace(present.notes())
+    return present
+
+
+def _is_whole(data: bytes) -> bool:
+    """A custom snapshot store has a format of its own, so any file of another kind may be whole."""
+    if data.startswith(HEADER_MAGIC):
+        return data[-FOOTER.size :].startswith(FOOTER_MAGIC)
+    return bool(data)
+
+
+async def keep_state(server: Server, notes: Notes) -> bool:
+    """False if the log store has no notes.  Raises SnapshotUnavailable, StorageError and StorageFull."""
+    while server.snapshots.restore_due or (server.is_behind and server.trust.may.apply):
+        await server.change_lot.park()
+    await let_commands_pass(server)
+    machine = server.host.machine
+    async with machines_turn(server):
+        meta = meta_at(server, machine, _reached(server))
+        capture = partial(capture_pieces, server, machine)
+        pieces = await Capture(server, "snapshot", server.host.in_steps(capture)).finish()
+    io = server.snapshots.io
+    file = _File(notes, SnapshotEncoder(meta))
+    try:
+        if not await io.run(Worker.SNAPSHOT, file.begin):
+            return False
+        while step := await _next_step(server, pieces):
+            await io.run(Worker.SNAPSHOT, file.add, step)
+        await io.run(Worker.SNAPSHOT, file.finish)
+    except BaseException:
+        io.abandon(file)
+        raise
+    finally:
+        io.abandon(UnreadPieces(pieces))
+    return True
+
+
+def _reached(server: Server) -> LogIndex:
+    """The entry whose state the machine has.  A snapshot needs an entry, so an empty state gets the first."""
+    refusal = server.trust.refusal
+    return max(server.state.last_applied, refusal.reached if refusal else LogIndex(0), LogIndex(1))
+
+
+async def _next_step(server: Server, pieces: Iterator[bytes]) -> list[bytes]:
+    """A machine's own connection may work only in its thread."""
+    stopwatch = server.environment.clock.stopwatch
+    if server.machine_thread is None:
+        return await server.snapshots.io.run(Worker.SNAPSHOT, next_step, pieces, stopwatch)
+    return await server.machine_thread.run("snapshot", next_step, pieces, stopwatch)
+
+
+@attrs.define
+class _File:
+    """One attempt to write a state.  Its methods block."""
+
+    _notes: Notes
+    _encoder: SnapshotEncoder
+
+    def begin(self) -> bool:
+        return self._notes.write_part(self._encoder.header(), is_first=True)
+
+    def add(self, step: list[bytes]) -> None:
+        for piece in self._encoder.add(b"".join(step)):
+            self._notes.write_part(bytes(piece), is_first=False)
+
+    def finish(self) -> None:
+        self._notes.write_part(b"".join(self._encoder.end()), is_first=False)
+
+    def abort(self) -> None:
+        with suppress(StorageError, StorageFull):
+            self._notes.clear()

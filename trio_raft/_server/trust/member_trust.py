@@ -1,0 +1,290 @@
+"""A member's trust in its own state, so that it serves nothing from one that is in doubt (V4).
+
+``_rules/trust.py`` decides.  This module stores the value, tells the operator of each change, and lets the rest of the
+server read ``may``.  The tasks that act on it are in ``_server/trust/``.
+
+The notes have two items.  Release 0.7.0 lets the second override the first::
+
+    (0, trust, (since, kept))
+    (the index of the difference or 0, whether it is chosen, whether it is replaced)
+
+House rule: a permission is withdrawn before the disk has that, and announced afterwards.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, NamedTuple, Protocol
+
+import trio
+
+from trio_raft._errors import CannotApply, MemberFenced, SnapshotUnavailable, StorageFull
+from trio_raft._rules import trust as rules
+from trio_raft._rules.trust import Condition, Finding, Trust
+from trio_raft._runtime.environment import Environment, Worker
+from trio_raft._runtime.event_hub import EventHub
+from trio_raft._server.notes import Notes, kept_state_name
+from trio_raft._settings.config import Config
+from trio_raft._types.entry import LogIndex
+from trio_raft._types.messages import ServerId
+from trio_raft.events import KEEP_AND_REPLACE, Fenced, FenceLifted
+
+
+class TrustOwner(Protocol):
+    """What ``MemberTrust`` needs of ``Server``."""
+
+    node_id: ServerId
+    config: Config
+    environment: Environment
+    events: EventHub
+
+    def note_trust_changed(self) -> None: ...
+
+
+class Saved(NamedTuple):
+    """What outlasts a restart."""
+
+    value: Trust = Trust.TRUSTED
+    since: LogIndex = LogIndex(0)
+    """The entry at which the doubt has begun.  An older comparison cannot end it."""
+    kept: int = 0
+    """Files with earlier states of this member (``snapshots/keeping.py``)."""
+
+    @classmethod
+    def of(cls, notes: list[Any]) -> "Saved":
+        if len(notes) == 2:
+            _, value, (since, kept) = notes[0]
+            return cls(Trust(value), since, kept)
+        since, is_chosen, is_replaced = notes[0] if notes else (0, False, False)
+        if since:
+            return cls(Trust.REPLACED if is_replaced else Trust.WRONG, LogIndex(since))
+        return cls(Trust.CHOSEN if is_chosen else Trust.TRUSTED)
+
+    def notes(self) -> list[object]:
+        differs_at = 0 if rules.permissions(self.value).serve else self.since
+        return [
+            (0, self.value.value, (self.since, self.kept)),
+            (differs_at, self.value is Trust.CHOSEN, self.value is Trust.REPLACED),
+        ]
+
+
+class Refusal(NamedTuple):
+    """Why a member does not go on with its replay."""
+
+    finding: str
+    last: LogIndex
+    """The last entry of that replay."""
+    can_resume: bool
+    """False if the machine has stored a part of an entry's outcome, so that only a new start can go on."""
+    reached: LogIndex = LogIndex(0)
+    """The entry whose state the machine has, if that is after ``last_applied``."""
+    forget: Callable[[], Awaitable[object]] | None = None
+    """Removes from the disk the cause of this refusal, if that is not the record."""
+
+
+class Parts(Protocol):
+    """What a machine that guards its state provides (``_server/guard.py``)."""
+
+    def keep_state(self, name: str) -> Awaitable[bool]:
+        """Save the machine's state in these notes.  False if the log store has none."""
+        ...
+
+    def accept_replay(self) -> Awaitable[None]: ...
+
+
+class MemberTrust:
+    """Keeps a member from serving, giving or losing a state that is in doubt."""
+
+    def __init__(self, server: TrustOwner) -> None:
+        self._server = server
+        self._saved = Saved()
+        self.condition = Condition.ABLE
+        self.may = rules.permissions(Trust.TRUSTED)
+        self.refusal: Refusal | None = None
+        """Present while it is waiting or refused."""
+        self.refusal_lot = trio.lowlevel.ParkingLot()
+        self.of_leader = Trust.TRUSTED
+        """As the last heartbeat has told."""
+        self._halt = Fenced("", "")
+        self._taken_at = LogIndex(0)
+        """The last entry of the last snapshot from a leader.  Earlier digests are of a state that is gone."""
+        self._announced: Fenced | None = None
+        self._notes: Notes | None = None
+        self._parts: Parts | None = None
+        self._saving = trio.Lock()
+
+    @property
+    def value(self) -> Trust:
+        return self._saved.value
+
+    @property
+    def since(self) -> LogIndex:
+        return self._saved.since
+
+    @property
+    def told(self) -> str:
+        """For a leader's messages.  See ``trust_named``."""
+        return "" if self.value is Trust.TRUSTED else self.value.value
+
+    def begin(self, saved: Saved, notes: Notes, parts: Parts) -> None:
+        """Continue from before this start."""
+        self._notes = notes
+        self._parts = parts
+        self._saved = saved
+        self._update()
+        if not self.may.serve:
+            self._announced = self.fence()
+            self._server.events.publish_finding(self._announced)
+
+    # ------------------------------------------------------------------------------------ callers
+
+    def require_serving(self) -> None:
+        """Raises NoLeader."""
+        if not self.may.serve:
+            raise self.error()
+
+    def error(self) -> MemberFenced:
+        return MemberFenced(self._server.node_id, self.fence().reason)
+
+    def fence(self) -> Fenced:
+        """Why this member may not serve, and the steps that need no other member, the cheapest first."""
+        if self.condition is Condition.HALTED:
+            return self._halt
+        if rules.permissions(self.value).serve and self.refusal is not None:
+            return _refused(self.refusal)
+        return _outvoted(self._saved, self.refusal)
+
+    # ------------------------------------------------------------------------------------ its condition
+
+    def halt(self, error: CannotApply, reject_command: str) -> None:
+        """The next start meets the same entry.  ``reject_command`` may be empty."""
+        other_way = f". So does this, with the member stopped: {reject_command}" if reject_command else ""
+        self._halt = Fenced(error.problem, error.remedy + other_way)
+        self._become(Condition.HALTED)
+
+    def refuse(self, refusal: Refusal) -> None:
+        """``trust/refusal.py`` goes on from here."""
+        self.refusal = refusal
+        self._become(Condition.WAITING)
+        self.refusal_lot.unpark_all()
+
+    def stop_waiting(self) -> None:
+        """No leader's state is to be expected soon, so calls fail from now on."""
+        if self.condition is Condition.WAITING:
+            self._become(Condition.REFUSED)
+
+    def note_restored(self, index: LogIndex) -> None:
+        """The machine has the state of this entry from a snapshot."""
+        if self.refusal is not None and index >= self.refusal.last:
+            self.refusal = None
+            self._become(Condition.ABLE)
+
+    def _become(self, condition: Condition) -> None:
+        self.condition = condition
+        self._update()
+        self._announce()
+
+    # ------------------------------------------------------------------------------------ its trust
+
+    async def conclude(self, found: Finding, index: LogIndex) -> bool:
+        """From a comparison after this entry.  True if that changes the trust.  Raises StorageError."""
+        value = rules.after_comparison(self.value, found)
+        if value is self.value or index <= max(self.since, self._taken_at):
+            return False
+        await self._change(self._saved._replace(value=value, since=index))
+        return True
+
+    async def before_taking(self, giver: Trust, index: LogIndex, *, has_state: bool) -> None:
+        """The leader's snapshot of this entry is about to replace the state.  No checkpoint unless one is in doubt.
+
+        Raises SnapshotUnavailable, StorageError and StorageFull; then the snapshot must not be installed.
+        """
+        self._taken_at = index
+        kept = self._saved.kept
+        if self._parts is None:
+            return
+        if has_state and rules.must_keep(self.value, giver):
+            if await self._parts.keep_state(kept_state_name(kept)):
+                kept += 1
+            elif not rules.permissions(self.value).serve:
+                raise SnapshotUnavailable("it is fenced, and its log store has no notes in which to keep its state")
+        value = rules.after_taking(self.value, giver)
+        if (value, kept) != (self.value, self._saved.kept):
+            await self._change(Saved(value, self.since if value is Trust.REPLACED else index, kept))
+
+    async def choose(self) -> bool:
+        """See ``Node.unfence``.  True if that changes the trust."""
+        if self.condition is Condition.HALTED or (self.refusal is not None and not self.refusal.can_resume):
+            fence = self.fence()
+            raise ValueError(f"the fence of {self._server.node_id} cannot be lifted: {fence.reason}. {fence.remedy}")
+        value = rules.after_unfence(self.value, self.condition)
+        if value is self.value and self.refusal is None:
+            return False
+        if self.refusal is not None and self._parts is not None:
+            if self.refusal.forget is not None:
+                await self.refusal.forget()
+            await self._parts.accept_replay()
+            self.refusal = None
+            self.condition = Condition.ABLE
+        await self._change(self._saved._replace(value=value), by_operator=True)
+        return True
+
+    async def _change(self, saved: Saved, *, by_operator: bool = False) -> None:
+        """Waits while the disk is full."""
+        self._saved = saved
+        self._update()
+        if self.may.serve:
+            self._announce(by_operator=by_operator)
+        environment = self._server.environment
+        async with self._saving:
+            while self._notes is not None:
+                with suppress(StorageFull):
+                    await environment.run_blocking(Worker.PREPARE, self._notes.replace, self._saved.notes())
+                    break
+                await environment.clock.sleep(self._server.config.timeouts.retry_backoff_cap)
+        self._announce()
+
+    def _update(self) -> None:
+        may = rules.permissions(self.value, self.condition)
+        if may != self.may:
+            self.may = may
+            self._server.note_trust_changed()
+
+    def _announce(self, *, by_operator: bool = False) -> None:
+        fence = None if self.may.serve else self.fence()
+        if fence != self._announced:
+            self._announced = fence
+            self._server.events.publish(fence or FenceLifted(by_operator))
+
+
+def trust_named(name: str) -> Trust:
+    """For a message.  A later release may send a name that is unknown here."""
+    with suppress(ValueError):
+        return Trust(name or Trust.TRUSTED.value)
+    return Trust.DISPUTED
+
+
+def _refused(refusal: Refusal) -> Fenced:
+    accept = "run trio-raft unfence on it" if refusal.can_resume else f"start it with accept_replay={refusal.last}"
+    return Fenced(
+        refusal.finding,
+        f"Go back to the earlier code, Python and libraries on every member. Or say that its new result is the right "
+        f"one: {accept}",
+    )
+
+
+def _outvoted(saved: Saved, refusal: Refusal | None) -> Fenced:
+    reason = f"its state differed from the majority's at log index {saved.since}"
+    remedy = KEEP_AND_REPLACE
+    if saved.value is Trust.REPLACED and saved.kept:
+        file = f"{kept_state_name(saved.kept - 1)}.notes"
+        return Fenced(
+            f"{reason}. It then needed the leader's snapshot, and keeps its own in {file}",
+            f"{remedy}. If its own state is the right one, pass that file to trio-raft snapshot restore. If it has the "
+            f"leader's code now, and trio-raft verify gives it the leader's digest, trio-raft unfence lifts the fence",
+        )
+    if refusal is not None:
+        reason += ", and its replay differs from that state"
+        remedy += (
+            f". If its present code is right, start it with accept_replay={refusal.last}, and run trio-raft verify"
+        )
+    return Fenced(reason, f"{remedy}. If its state is the right one, run trio-raft unfence on it, and let it lead")

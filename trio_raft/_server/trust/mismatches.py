@@ -1,0 +1,106 @@
+"""The leader compares each follower's checksums of outcomes with its own (V3, ``outcomes.py``).
+
+A mismatch asks for a comparison of digests at once.  If it goes on, the pauses double: results may differ for a whole
+deploy while the states are equal.
+
+House rule: a mismatch fences nobody.
+"""
+
+from collections import deque
+from collections.abc import Callable, Mapping
+
+import attrs
+import trio
+
+from trio_raft._runtime.environment import Clock
+from trio_raft._server.trust.outcomes import Outcomes, Span
+from trio_raft._types.entry import LogIndex
+from trio_raft._types.messages import ServerId
+from trio_raft.events import OutcomesDiffer
+
+REMEMBERED_SECONDS = 60.0
+"""After its last occurrence, a mismatch is over."""
+
+UNDECIDED_SECONDS = 1800.0
+"""The same while no comparison has ended.  That takes minutes for a large database."""
+
+MOST_WAITING = 256
+"""Spans of one follower that is ahead of the leader."""
+
+
+@attrs.define
+class Mismatch:
+    """With one follower."""
+
+    event: OutcomesDiffer
+    """Its first occurrence."""
+    seen_at: float
+    asks_again_at: float
+    pause: float = 1.0
+    has_equal_state: bool | None = None
+    """What the last comparison has found; None before the first."""
+
+    @property
+    def ends_at(self) -> float:
+        return self.seen_at + (UNDECIDED_SECONDS if self.has_equal_state is None else REMEMBERED_SECONDS)
+
+
+class Mismatches:
+    """Of one server."""
+
+    def __init__(self, outcomes: Outcomes, clock: Clock, publish: Callable[[OutcomesDiffer], None]) -> None:
+        self._outcomes = outcomes
+        self._clock = clock
+        self._publish = publish
+        self._waiting: dict[ServerId, deque[Span]] = {}
+        self._found: dict[ServerId, Mismatch] = {}
+        self._is_comparison_due = False
+        self._lot = trio.lowlevel.ParkingLot()
+
+    def compare(self, member: ServerId, span: Span | None, applied: LogIndex) -> None:
+        """The follower has answered a heartbeat.  ``applied``: how far this server is."""
+        if span is not None:
+            self._waiting.setdefault(member, deque(maxlen=MOST_WAITING)).append(span)
+        waiting = self._waiting.get(member)
+        while waiting and waiting[0][1] <= applied:
+            first, last, checksum = waiting.popleft()
+            if self._outcomes.checksum(first, last) not in (None, checksum):
+                self._note(OutcomesDiffer(member, LogIndex(first), LogIndex(last)))
+        if not waiting:
+            self._waiting.pop(member, None)
+
+    def _note(self, event: OutcomesDiffer) -> None:
+        now = self._clock.now()
+        mismatch = self.current().get(event.member)
+        if mismatch is None:
+            mismatch = self._found[event.member] = Mismatch(event, seen_at=now, asks_again_at=now)
+            self._publish(event)
+        mismatch.seen_at = now
+        if now >= mismatch.asks_again_at:
+            mismatch.asks_again_at = now + mismatch.pause
+            mismatch.pause *= 2
+            self.ask_for_comparison()
+
+    def ask_for_comparison(self) -> None:
+        self._is_comparison_due = True
+        self._lot.unpark_all()
+
+    def current(self) -> dict[ServerId, Mismatch]:
+        now = self._clock.now()
+        self._found = {member: each for member, each in self._found.items() if each.ends_at > now}
+        return self._found
+
+    def note_compared(self, are_equal: Mapping[ServerId, bool], index: LogIndex) -> None:
+        """Had these members the state of this server, after this entry?"""
+        for member, mismatch in list(self._found.items()):
+            if member not in are_equal or mismatch.event.last > index:
+                continue
+            if are_equal[member] and mismatch.has_equal_state is False:
+                del self._found[member]  # One side was repaired.
+            mismatch.has_equal_state = are_equal[member]
+
+    async def wait_until_due(self) -> None:
+        """Until digests should be compared.  For one task."""
+        while not self._is_comparison_due:
+            await self._lot.park()
+        self._is_comparison_due = False

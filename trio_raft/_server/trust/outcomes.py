@@ -1,0 +1,139 @@
+"""Checksums of what the newest commands have done here (V3).  Only for a machine that guards its state.
+
+Each entry has two.  That of its *change* is what a database has written, and for other machines whether the command was
+rejected.  That of its *result* is what its caller gets.  Both are 0 for an entry without a command.
+
+    who uses them        which            a difference
+    the leader           both             starts a comparison of digests (``mismatches.py``)
+    a replay             the changes      stops the node (``applying/replay.py``)
+
+A correct deploy may change results, for example by a new field.  So they only raise the question.
+
+House rule: the machine's thread writes only the places of the running batch, and the event loop reads earlier ones.
+"""
+
+import zlib
+from array import array
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from trio_raft._calls.method_results import MethodResult
+from trio_raft._errors import Rejected
+from trio_raft._types.entry import LogIndex
+from trio_raft.abc import Committed
+
+T = TypeVar("T")
+
+KEPT = 1 << 18
+"""Entries, at least.  That is several seconds of the fastest writes."""
+
+UNKNOWN = 0xFFFF_FFFF
+"""No change has this checksum."""
+
+Span = tuple[int, int, int]
+"""The first and the last of some entries, and the checksum of their outcomes."""
+
+
+def no_checksums(count: int = 0, value: int = 0) -> "array[int]":
+    return array("I", [value]) * count
+
+
+class Outcomes:
+    """Of one server."""
+
+    def __init__(self) -> None:
+        self.first = LogIndex(1)
+        """The oldest entry that is kept."""
+        self._changes = no_checksums()
+        self._results = no_checksums()
+        self.has_state = False
+        """Has any command ever reached the machine?  Until then, its class may change freely."""
+        self._reported = 0
+        self._checked_through = 0
+        self._check: Callable[[int, int], None] = lambda _index, _change: None
+
+    def check_replay(self, through: int, check: Callable[[int, int], None]) -> None:
+        """Up to this entry, the function gets the index and the change of each command.  It may raise."""
+        self._checked_through = through
+        self._reported = through
+        self._check = check
+
+    def begin_after(self, index: LogIndex) -> None:
+        """The machine has the state of this entry, without having applied it."""
+        self.first = LogIndex(index + 1)
+        self.has_state = index > 0
+        del self._changes[:]
+        del self._results[:]
+
+    def begin_batch(self, last: int) -> None:
+        """The entries up to this one may be applied next."""
+        if len(self._changes) > 2 * KEPT:
+            self.first = LogIndex(self.first + KEPT)
+            del self._changes[:KEPT]
+            del self._results[:KEPT]
+        missing = last + 1 - self.first - len(self._changes)
+        if missing > 0:
+            room = bytes(self._changes.itemsize * (missing + 1024))
+            self._changes.frombytes(room)
+            self._results.frombytes(room)
+
+    def watching(
+        self, apply: Callable[[Committed[Any]], T], encode: Callable[[T], bytes], *, notes_changes: bool
+    ) -> Callable[[Committed[Any]], T]:
+        """``apply``, which also notes each outcome.  ``notes_changes``: does it call ``note_change`` itself?"""
+        changes = self._changes
+        results = self._results
+
+        def apply_and_note(entry: Committed[Any]) -> T:
+            index = entry.index
+            self.has_state = True
+            try:
+                result = apply(entry)
+            except Rejected as error:
+                # Not its text, which may depend on the version of Python.
+                results[index - self.first] = zlib.crc32(type(error).__name__.encode())
+                self.note_change(index, 0 if notes_changes else 1)
+                raise
+            if result is not None:
+                results[index - self.first] = _checksum(result, encode)
+            if index <= self._checked_through:
+                self._check(index, changes[index - self.first])
+            return result
+
+        return apply_and_note
+
+    def note_change(self, index: int, checksum: int) -> None:
+        """Of the running command: 32 bits, and 0 for none.  Raises ReplayDiffers."""
+        change = checksum % UNKNOWN
+        self._changes[index - self.first] = change
+        if index <= self._checked_through:
+            self._check(index, change)
+
+    def changes(self, first: int, last: int) -> "array[int]":
+        """Of applied entries that are kept."""
+        return self._changes[first - self.first : last + 1 - self.first]
+
+    def checksum(self, first: int, last: int) -> int | None:
+        """Of these applied entries.  None if they are not all kept."""
+        if first < self.first:
+            return None
+        results = self._results[first - self.first : last + 1 - self.first]
+        return zlib.crc32(results, zlib.crc32(self.changes(first, last)))
+
+    def next_span(self, applied: int) -> Span | None:
+        """For the leader: the entries since the last call.  None if there are none."""
+        first = max(self._reported + 1, self.first)
+        if first > applied:
+            return None
+        self._reported = applied
+        return first, applied, self.checksum(first, applied) or 0
+
+
+def _checksum(result: Any, encode: Callable[[Any], bytes]) -> int:
+    if result.__class__ is int:
+        return (result + 1) % UNKNOWN
+    if isinstance(result, MethodResult):
+        result = result.data
+    if result.__class__ is str:
+        return zlib.crc32(result.encode(errors="replace"))
+    return zlib.crc32(result if result.__class__ is bytes else encode(result))

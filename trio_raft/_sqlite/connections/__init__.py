@@ -1,0 +1,1 @@
+"""``callbacks``, ``changes``, ``connection``, ``descriptors``, ``full_disks``, ``functions``, ``own_tables``, ``pragmas``, ``refused_sql``, ``schema``, ``script_text``, ``scripts``, ``steps``, ``temporary_directory``, ``unwritable``, ``write_connection``"""

@@ -1,0 +1,581 @@
+"""``self.db``: a ``sqlite3`` connection that sees every error before the method does.
+
+    a statement fails because of     the method gets                and if it catches that
+    its SQL or its data              SQLite's error                 it goes on
+    a refusal (``refused_sql.py``)   ``NotSupportedError``          it goes on
+    this host, such as a full disk   ``OSError``, ``MemoryError``   it fails all the same (``failure``)
+    an exception in a collation      that exception                 a query goes on, and a command fails
+    too many steps (``steps.py``)    ``OperationalError``           a query goes on, and a command fails
+
+House rule: nothing that a method leaves on the connection reaches the next method.
+"""
+
+import errno
+import operator
+import sqlite3
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import lru_cache, partial, wraps
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NoReturn, Self
+
+import trio
+
+from trio_raft._calls.versions import LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
+from trio_raft._classes.failures import is_of_this_host
+from trio_raft._sqlite.connections import functions
+from trio_raft._sqlite.connections.callbacks import reporting, reporting_aggregate
+from trio_raft._sqlite.connections.descriptors import lacks_descriptors
+from trio_raft._sqlite.connections.refused_sql import NO_SETTINGS, NO_TRANSACTIONS
+from trio_raft._sqlite.connections.script_text import BYTE_ORDER_MARK
+from trio_raft._sqlite.connections.scripts import statements_in
+from trio_raft._sqlite.connections.steps import CALL_STEPS, DATE_STEPS, ROW_STEPS, STATEMENT_STEPS, Steps
+from trio_raft._sqlite.connections.unwritable import unwritable_path
+
+BUSY_SECONDS = 5.0
+"""How long to wait for a lock that another program has."""
+
+_MOST_DATES = 1000
+_LONGEST_DATE = 100
+"""Characters of an argument whose result is kept."""
+
+MOST_IGNORED_FAILURES = 100
+"""Statements that a method may begin although it must fail.  Then it is taken to try again for ever."""
+
+_ROWS_AT_ONCE = 1000
+
+_FAULTS = frozenset(
+    {
+        *(sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_NOLFS, sqlite3.SQLITE_NOMEM),
+        *(sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB),
+        *(sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PROTOCOL),
+        sqlite3.SQLITE_INTERRUPT,  # By this node, as for a cancel.  ``fail`` knows those of a progress handler.
+    }
+)
+"""Not "busy" or "locked": a method has its locks before it begins, so one of its own cursors is in the way."""
+
+_BINDING_ERRORS = (OverflowError, ValueError, BufferError, MemoryError, sqlite3.ProgrammingError)
+
+
+def code_of(error: BaseException) -> int:
+    """SQLite's primary result code.  An error of Python's module counts as one of SQL."""
+    return extended_code_of(error) & 0xFF
+
+
+def extended_code_of(error: BaseException) -> int:
+    return int(getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR))
+
+
+def is_callers_mistake(error: BaseException) -> bool:
+    """All but the faults of this host.  The last code says that SQL has left a full-text index out of date."""
+    return code_of(error) not in _FAULTS or extended_code_of(error) == sqlite3.SQLITE_CORRUPT_VTAB
+
+
+def is_from_module(error: BaseException) -> bool:
+    """Has ``sqlite3`` itself raised it to the frame that has caught it, and not an adapter or a generator?"""
+    return error.__traceback__ is not None and error.__traceback__.tb_next is None
+
+
+def _unmasked(error: Exception) -> Exception:
+    """If a cached statement cannot take its first parameter, Python raises whatever SQLite has reported last."""
+    context = error.__context__
+    if is_from_module(error) and isinstance(context, _BINDING_ERRORS) and context.__traceback__ is None:
+        return context
+    return error
+
+
+def host_error(error: sqlite3.Error, path: Path) -> OSError:
+    if lacks_descriptors(error, path):
+        failure = OSError(errno.EMFILE, f"{error}, probably because of too many open files", str(path))
+    else:
+        number = errno.ENOSPC if code_of(error) == sqlite3.SQLITE_FULL else errno.EIO
+        failure = unwritable_path(error, path) or OSError(number, str(error), str(path))
+    failure.__cause__ = error
+    return failure
+
+
+@lru_cache(maxsize=64)
+def _marked(sql: str) -> str:
+    """With the comment, no method finds our ``commit`` in Python's cache of statements."""
+    return f"/* trio_raft */ {sql}"
+
+
+class _Abandoned(BaseException):
+    """Ends a method that ignores its ``failure``.  It passes the method's own handlers."""
+
+
+class Connection(sqlite3.Connection):
+    """Its subclasses say what is refused."""
+
+    no_transactions = NO_TRANSACTIONS
+
+    def __init__(self, path: Path, address: str, budget: int | None = None) -> None:
+        """``address``: the file as a URI.  ``budget``: the steps of a command.  Raises sqlite3.Error."""
+        self._builtins = functions.Builtins()
+        self._is_open = False
+        super().__init__(address, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False, uri=True)
+        self._is_open = True
+        self.path = path
+        self.time = 0.0
+        """What ``'now'`` means, in seconds since 1970."""
+        self.statement = 0
+        """The hash of the text of the one that is being executed."""
+        self.format = LATEST_FORMAT
+        """The entries keep the rules of this format."""
+        self.is_in_method = False
+        self.failure: BaseException | None = None
+        """The running method must fail with it."""
+        self._ignored_failures = 0
+        self.steps = Steps(self, self._on_progress, budget)
+        self._was_interrupted = False
+        """Has ``steps`` ended the running statement?"""
+        self.collation_error: Exception | None = None
+        """SQLite cannot be told of it, and goes on with a wrong order.  The method gets it in place of the rows."""
+        self._refusal = ""
+        """Why the running statement was refused.  SQLite passes on no text."""
+        self._is_trusted = True
+        """Is the running code ours, or ``connection_opened``?"""
+        self._is_set_up = False
+        self._factories = self.row_factory, self.text_factory
+        """A method may change them for itself."""
+        self._own_cursor = sqlite3.Cursor(self)
+        self._cursors: set[weakref.ref[Cursor]] = set()
+        """Those of the running method.  Left to the garbage collector, one would block any thread that collects it
+        until this connection is idle."""
+        self._dates: dict[tuple[Any, ...], Any] = {}
+        """Results of date functions in the running statement, which may make one call for each row."""
+        functions.replace_clock(self, self._call_date_function)
+        for keyword, name in functions.KEYWORDS.items():
+            sqlite3.Connection.create_function(self, keyword, 0, partial(self._present, name))
+
+    @property
+    def has_second_format(self) -> bool:
+        """Or a later one.  False while the entries keep the rules of release 0.6.0."""
+        return self.format >= SECOND_FORMAT
+
+    def set_up(self, connection_opened: Callable[[sqlite3.Connection], object]) -> None:
+        """Call the program's hook, and refuse from then on.  Raises what the hook raises."""
+        self._watch_statements()
+        connection_opened(self)
+        self._factories = self.row_factory, self.text_factory
+        self.run("pragma trusted_schema = on")  # Otherwise the schema may not call the replaced functions.
+        self._watch_statements()
+        self._is_trusted = False
+        self._is_set_up = True
+
+    def _authorize_pragma_of_hook(self, pragma: str, argument: str) -> int:  # noqa: ARG002
+        # It would write statistics on this member alone, and fail on the connections of queries.
+        return sqlite3.SQLITE_IGNORE if pragma == "optimize" else sqlite3.SQLITE_OK
+
+    def begin_method(self, time: float) -> None:
+        self.time = time
+        self.is_in_method = True
+        self.failure = None
+        self._ignored_failures = 0
+        self._was_interrupted = False
+        self.collation_error = None
+        self._refusal = ""
+
+    def finish_method(self) -> None:
+        """Raises the ``failure``."""
+        self.is_in_method = False
+        self.steps.end()
+        self.row_factory, self.text_factory = self._factories
+        self._close_cursors()
+        failure = self.failure
+        self.failure = None
+        if failure is not None:
+            raise failure
+
+    @contextmanager
+    def _apart(self) -> Iterator[None]:
+        """Keep the present cursors and factories, as those of a unit test, from a method that ends in the block."""
+        cursors = self._cursors
+        factories = self.row_factory, self.text_factory
+        self._cursors = set()
+        try:
+            yield
+        finally:
+            self._cursors = cursors
+            self.row_factory, self.text_factory = factories
+
+    def shut(self) -> None:
+        """Close it.  Idempotent."""
+        self._builtins.close()
+        if self._is_open:
+            self._is_open = False
+            self._close_cursors()
+            self._own_cursor.close()  # A statement would keep the file open.
+            sqlite3.Connection.close(self)
+
+    def _close_cursors(self) -> None:
+        while self._cursors:
+            try:
+                cursor = self._cursors.pop()()
+            except KeyError:  # The last one was garbage.
+                return
+            if cursor is not None:
+                cursor.close()
+
+    def __del__(self) -> None:
+        self.shut()  # A unit test has no node that closes it.
+
+    # ------------------------------------------------------------------------------------ our own statements
+
+    def run(self, sql: str, parameters: Sequence[object] = ()) -> list[Any]:
+        """Run a statement of ours, and return its rows as plain tuples.  Raises sqlite3.Error."""
+        was_trusted = self._is_trusted
+        text_factory = self.text_factory
+        self._is_trusted = True
+        self.text_factory = str
+        try:
+            return self._own_cursor.execute(_marked(sql), parameters).fetchall()
+        finally:
+            self._is_trusted = was_trusted
+            self.text_factory = text_factory
+
+    @contextmanager
+    def trusted(self) -> Iterator[None]:
+        """Nothing is refused in the block.  ``run`` is on each command's path, and does the same more cheaply."""
+        was_trusted = self._is_trusted
+        self._is_trusted = True
+        try:
+            yield
+        finally:
+            self._is_trusted = was_trusted
+
+    # ------------------------------------------------------------------------------------ a method's statements
+
+    def cursor(self) -> "Cursor":  # type: ignore[override]
+        cursor = sqlite3.Connection.cursor(self, Cursor)
+        self._cursors.add(weakref.ref(cursor, self._cursors.discard))  # A WeakSet takes several times as long.
+        return cursor
+
+    def execute(self, sql: str, parameters: Any = (), /) -> "Cursor":
+        return self.cursor().execute(sql, parameters)
+
+    def executemany(self, sql: str, parameters: Iterable[Any], /) -> "Cursor":
+        return self.cursor().executemany(sql, parameters)
+
+    def executescript(self, script: str, /) -> "Cursor":
+        return self.cursor().executescript(script)
+
+    def begin_statement(self, sql: str) -> str:
+        """Returns the text to execute."""
+        if not self.is_in_method:
+            self.failure = None
+        if self.failure is not None:
+            self._ignored_failures += 1
+            raise _Abandoned if self._ignored_failures > MOST_IGNORED_FAILURES else self.failure
+        self.spend(STATEMENT_STEPS)
+        self.turn_to(hash(sql))
+        return sql
+
+    def spend(self, steps: int) -> None:
+        """Between two steps of SQLite.  Raises the ``failure`` if the budget is used up."""
+        self.steps.left -= steps
+        if self.steps.left < 0:
+            self.failure = self.failure or self.steps.error()
+            raise self.failure
+
+    def note_executed(self, sql: str, parameters: Any, *, has_rows: bool) -> None:
+        """``execute`` has raised no error."""
+
+    def counted_rows(self, sql: str, rows: Iterable[Any]) -> Iterable[Any]:  # noqa: ARG002
+        """What ``executemany`` takes in place of these."""
+        return self._count_rows(iter(rows))
+
+    def _count_rows(self, rows: Iterator[Any]) -> Iterator[Any]:
+        steps = self.steps
+        for row in rows:
+            if steps.left >= ROW_STEPS:  # A call for each row would add a tenth to its time.
+                steps.left -= ROW_STEPS
+            else:
+                self.spend(ROW_STEPS)
+            yield row
+
+    def _on_progress(self) -> bool:
+        if self._is_trusted:
+            return False
+        try:
+            if not self.steps.must_interrupt():
+                return False
+        except Exception as error:  # As in plain Python, that interrupts the statement.
+            self._note_callback_failed(error)
+        self._note_interrupted()
+        return True
+
+    def _note_interrupted(self) -> None:
+        self._was_interrupted = True
+
+    def turn_to(self, statement: int) -> None:
+        self.statement = statement
+        self._dates.clear()
+
+    def end_statement(self) -> None:
+        """SQLite has reported no error."""
+        self.raise_collation_error()
+
+    def raise_collation_error(self) -> None:
+        error = self.collation_error
+        self.collation_error = None
+        if error is not None:
+            raise error
+
+    def check_before_rows(self, sql: str) -> None:
+        """``executemany`` is about to run it."""
+
+    def error_of_statement(self, sql: str, error: Exception) -> Exception:
+        """What executing it would have raised if Python had no cache of statements."""
+        if not self.has_second_format:
+            return error
+        error = _unmasked(error)
+        if self.failure is None and not hasattr(error, "sqlite_errorcode"):
+            try:
+                self.prepare(sql)  # SQLite has not run it, and so has not noticed if its table is gone.
+            except sqlite3.Error as earlier:
+                return earlier
+        return error
+
+    def prepare(self, sql: str) -> None:
+        """Past Python's cache.  Raises sqlite3.Error."""
+        self(sql)
+
+    def fail(self, error: sqlite3.Error | MemoryError) -> NoReturn:
+        """Raise what the method gets for this error of a statement."""
+        refusal = self._refusal
+        self._refusal = ""
+        was_interrupted = self._was_interrupted
+        self._was_interrupted = False
+        if isinstance(error, MemoryError):
+            self.failure = error
+            raise error
+        if self.failure is not None:
+            raise self.failure
+        self.raise_collation_error()
+        if refusal:
+            raise sqlite3.NotSupportedError(refusal) from None
+        if was_interrupted or is_callers_mistake(error):
+            raise error
+        self.failure = self.failure_for(error)
+        raise self.failure
+
+    def failure_for(self, error: sqlite3.Error) -> Exception:
+        """What a method must fail with after an error that looks like a fault of this host."""
+        return host_error(error, self.path)
+
+    def _watch_statements(self) -> None:
+        """SQLite will also prepare again what is in Python's cache."""
+        sqlite3.Connection.set_authorizer(self, self._authorize)
+
+    def _authorize(
+        self, action: int, first: str | None, second: str | None, schema: str | None, _trigger: str | None
+    ) -> int:
+        if action == sqlite3.SQLITE_PRAGMA and not self._is_set_up:
+            return self._authorize_pragma_of_hook((first or "").lower(), (second or "").lower())
+        if self._is_trusted:
+            return sqlite3.SQLITE_OK
+        if schema == "temp" and first == "sqlite_master":  # As for ``create table temp.x``.
+            first = "sqlite_temp_master"
+        refusal = self._judge(action, (first or "").lower(), (second or "").lower())
+        if refusal:
+            self._refusal = refusal
+            return sqlite3.SQLITE_DENY
+        if action == sqlite3.SQLITE_READ and (first, second) == ("_trio_raft", "outcomes"):
+            return sqlite3.SQLITE_IGNORE  # It reads as null, because these results belong to other callers.
+        return sqlite3.SQLITE_OK
+
+    def _judge(self, action: int, first: str, second: str) -> str:
+        """See ``refused_sql.py``."""
+        raise NotImplementedError
+
+    def _call_date_function(self, name: str, *arguments: Any) -> Any:
+        self.steps.left -= CALL_STEPS
+        is_text = all(each.__class__ is str and len(each) <= _LONGEST_DATE for each in arguments)
+        if not is_text:
+            return self._evaluate_date(name, arguments)
+        key = name, arguments
+        if key not in self._dates:
+            if len(self._dates) >= _MOST_DATES:
+                self._dates.clear()
+            self._dates[key] = self._evaluate_date(name, arguments)
+        return self._dates[key]
+
+    def _evaluate_date(self, name: str, arguments: tuple[Any, ...]) -> Any:
+        self.steps.left -= DATE_STEPS
+        if functions.asks_for_present(name, arguments):
+            return self._builtins.call(name, functions.with_present(name, arguments, self._now()))
+        return self._builtins.call(name, arguments)
+
+    def _present(self, name: str) -> Any:
+        if (name,) not in self._dates:
+            self._dates[name,] = self._builtins.call(name, [self._now()])
+        return self._dates[name,]
+
+    def _now(self) -> str:
+        return self._builtins.moment(self.time)
+
+    # ------------------------------------------------------------------------------------ the program's callbacks
+
+    def create_function(self, name: str, narg: int, func: Any, *, deterministic: bool = False) -> None:
+        call = reporting(func, self._note_callback_failed)
+        _only_if_trusted("create_function")(self, name, narg, call, deterministic=deterministic)
+
+    def create_aggregate(self, name: str, n_arg: int, aggregate_class: Any) -> None:
+        factory = reporting_aggregate(aggregate_class, self._note_aggregate_failed)
+        _only_if_trusted("create_aggregate")(self, name, n_arg, factory)
+
+    def create_window_function(self, name: str, num_params: int, aggregate_class: Any, /) -> None:
+        factory = None if aggregate_class is None else reporting_aggregate(aggregate_class, self._note_aggregate_failed)
+        _only_if_trusted("create_window_function")(self, name, num_params, factory)
+
+    def create_collation(self, name: str, callback: Any, /) -> None:
+        def compare(one: str, other: str) -> Any:
+            try:
+                return callback(one, other)
+            except Exception as error:
+                if not self.has_second_format:
+                    raise
+                self._note_callback_failed(error)
+                self._note_collation_failed(error)
+                return 0  # Python would run further callbacks while the exception is pending, and may lose it.
+
+        _only_if_trusted("create_collation")(self, name, compare if callable(callback) else callback)
+
+    def set_progress_handler(self, progress_handler: Callable[[], object] | None, n: int) -> None:
+        if not self._is_trusted:
+            raise sqlite3.NotSupportedError(f"set_progress_handler() {NO_SETTINGS}")
+        self.steps.set_handler(progress_handler, operator.index(n))
+
+    def _note_callback_failed(self, error: Exception) -> None:
+        if is_of_this_host(error, has_second_format=self.has_second_format):
+            self.failure = error  # SQLite would report it like any mistake in SQL, or not at all.
+
+    def _note_aggregate_failed(self, error: Exception) -> None:
+        if self.has_second_format:  # Release 0.6.0 went on, and its log may have an entry that always raises this.
+            self._note_callback_failed(error)
+
+    def _note_collation_failed(self, error: Exception) -> None:
+        if self.collation_error is None:
+            self.collation_error = error
+
+    # ------------------------------------------------------------------------------------ what a method must not call
+
+    def commit(self) -> NoReturn:
+        raise sqlite3.NotSupportedError(self.no_transactions)
+
+    def rollback(self) -> NoReturn:
+        raise sqlite3.NotSupportedError(self.no_transactions)
+
+    def __enter__(self) -> NoReturn:
+        raise sqlite3.NotSupportedError(self.no_transactions)
+
+
+def _only_if_trusted(name: str) -> Callable[..., Any]:
+    def call(self: Connection, /, *arguments: Any, **named: Any) -> Any:
+        if not self._is_trusted:
+            raise sqlite3.NotSupportedError(f"{name}() {NO_SETTINGS}")
+        return getattr(sqlite3.Connection, name)(self, *arguments, **named)
+
+    return call
+
+
+def _never(name: str) -> Callable[..., NoReturn]:
+    def call(*_arguments: Any, **_named: Any) -> NoReturn:
+        raise sqlite3.NotSupportedError(f"{name} is refused on the connection of a replicated database")
+
+    return call
+
+
+for _name in ("close", "interrupt", "backup", "blobopen", "serialize", "deserialize", "set_authorizer"):
+    setattr(Connection, _name, _never(_name))
+
+for _name in ("isolation_level", "autocommit"):
+    if hasattr(sqlite3.Connection, _name):
+        setattr(Connection, _name, property(getattr(sqlite3.Connection, _name).__get__, _never(_name)))
+
+for _name in ("enable_load_extension", "load_extension", "set_trace_callback", "setlimit", "setconfig"):
+    setattr(Connection, _name, _only_if_trusted(_name))
+
+
+def _watched(fetch: Callable[..., Any], *, is_many: bool = False) -> Callable[..., Any]:
+    @wraps(fetch)
+    @trio.lowlevel.enable_ki_protection
+    def call(self: "Cursor", /, *arguments: Any, **named: Any) -> Any:
+        connection = self.connection
+        try:
+            found = fetch(self, *arguments, **named)
+        except (sqlite3.Error, MemoryError) as error:
+            connection.fail(error)
+        except SystemError as error:
+            if error.__cause__ is None or not is_from_module(error):
+                raise
+            raise error.__cause__ from None  # Python has returned a row although it could not call a collation.
+        finally:
+            if connection.collation_error is not None:
+                connection.raise_collation_error()
+        connection.spend(ROW_STEPS * len(found) if is_many else ROW_STEPS)
+        return found
+
+    return call
+
+
+class Cursor(sqlite3.Cursor):
+    """Tells its connection of each statement and each error."""
+
+    if TYPE_CHECKING:
+
+        @property
+        def connection(self) -> Connection: ...
+
+    else:
+        fetchone = _watched(sqlite3.Cursor.fetchone)
+        fetchmany = _watched(sqlite3.Cursor.fetchmany, is_many=True)
+        __next__ = _watched(sqlite3.Cursor.__next__)
+
+    def fetchall(self) -> list[Any]:
+        """In parts, which count against the budget."""
+        rows = part = self.fetchmany(_ROWS_AT_ONCE)
+        while len(part) >= _ROWS_AT_ONCE:
+            part = self.fetchmany(_ROWS_AT_ONCE)
+            rows += part
+        return rows
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Self:
+        return self._execute(sqlite3.Cursor.execute, sql, parameters)
+
+    def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
+        return self._execute(sqlite3.Cursor.executemany, sql, parameters, is_many=True)
+
+    def executescript(self, script: str, /) -> Self:
+        if self.connection.has_second_format:
+            script = script.removeprefix(BYTE_ORDER_MARK)  # It would hide that a trigger begins.
+        for statement in statements_in(script, skips_marks=self.connection.format >= THIRD_FORMAT):
+            for _ in self.execute(statement):
+                pass
+        return self
+
+    # Protected, like fetching: on the event loop, SQLite would drop a Ctrl-C that comes in one of its callbacks.
+    @trio.lowlevel.enable_ki_protection
+    def _execute(self, method: Callable[..., object], sql: str, parameters: Any, *, is_many: bool = False) -> Self:
+        connection = self.connection
+        outer = connection.statement  # The generator of an ``executemany`` may run statements, too.
+        try:
+            sql = connection.begin_statement(sql)
+            try:
+                if is_many:
+                    connection.check_before_rows(sql)
+                    method(self, sql, connection.counted_rows(sql, parameters))
+                else:
+                    method(self, sql, parameters)
+                    connection.note_executed(sql, parameters, has_rows=self.description is not None)
+            except Exception as error:
+                raise connection.error_of_statement(sql, error)  # noqa: B904  # Mostly the same one.
+        except (sqlite3.Error, MemoryError) as error:
+            connection.fail(error)
+        else:
+            connection.end_statement()
+        finally:
+            connection.turn_to(outer)
+        return self

@@ -1,0 +1,56 @@
+"""Whether a disk is the reason for "database or disk is full".
+
+SQLite also says that when a table has no rowid left, at ``max_page_count``, and at limits of full-text search.  Free
+space does not rule the disk out, because the failed statement has deleted its temporary files.  So the method runs
+again in memory, and only an error that comes back there is its own.
+
+House rule: a full disk never becomes a rejection.
+"""
+
+import shutil
+import sqlite3
+from pathlib import Path
+from typing import NamedTuple
+
+from trio_raft._sqlite.connections import temporary_directory
+from trio_raft._sqlite.connections.connection import Connection
+
+LEAST_FREE_BYTES = 1 << 20
+"""A disk with less is full."""
+
+MOST_PAGES_IN_MEMORY = 100_000
+"""Further ones go to the write-ahead log.  A rollback does not shrink that, so its disk would still be full."""
+
+_MEMORY = 2
+"""As ``temp_store``."""
+
+
+def has_room(database: Path) -> bool:
+    """Beside the database, and in SQLite's temporary directory."""
+    try:
+        directories = filter(None, [str(database.parent), temporary_directory.current()])
+        return all(shutil.disk_usage(each).free >= LEAST_FREE_BYTES for each in directories)
+    except (OSError, sqlite3.Error):
+        return False
+
+
+class Settings(NamedTuple):
+    """The values of these pragmas."""
+
+    temp_store: int
+    cache_spill: int
+
+
+def keep_in_memory(db: Connection) -> Settings:
+    """Let statements write to no disk before their commit.  Returns the earlier settings.  See ``configure``."""
+    [(temp_store,)] = db.run("pragma temp_store")
+    [(cache_spill,)] = db.run("pragma cache_spill")
+    configure(db, Settings(_MEMORY, MOST_PAGES_IN_MEMORY))
+    return Settings(temp_store, cache_spill)
+
+
+def configure(db: Connection, settings: Settings) -> None:
+    """Outside a transaction.  Raises sqlite3.Error."""
+    db.run(f"pragma temp_store = {settings.temp_store}")
+    db.run(f"pragma cache_spill = {settings.cache_spill}")
+    db.run(f"pragma cache_spill = {'on' if settings.cache_spill else 'off'}")  # A multiple of 256 has meant "off".

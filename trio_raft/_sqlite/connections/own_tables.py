@@ -1,0 +1,174 @@
+"""What a database says about itself, and whether a node may use it.
+
+``_trio_raft`` has one row, which differs between members.  ``_trio_raft_migrations`` is replicated like any table.  For
+each migration that has run, it has the number, the script, and whether foreign keys are on after it.
+
+A switch brings each later format (``_calls/versions.py``), so all members have the same.  From the second on, a script
+has line feeds and no byte order marks, and the row has the column ``time``: the log time of the last method that was
+not rolled back.  From the third on, it has ``outcomes``: packed notes (``_server/applying/machine_notes.py``).  Each
+method empties that column, and each commit fills it, so it takes no page from a command.
+
+House rule: a file that is refused is left as it is.
+"""
+
+import sqlite3
+from contextlib import closing
+from typing import NamedTuple
+
+from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
+from trio_raft._errors import ConfigurationError, IncompatibleVersion
+from trio_raft._server.machine.stored_data import Owner
+from trio_raft._sqlite.connections.connection import Connection, code_of
+
+PAGE_BYTES = 4096
+"""The same on all members, because a restore cannot change it."""
+
+NO_NODE = Owner("", "", "")
+"""Has written the file by calling methods on an instance."""
+
+_COLUMNS = "format, applied, cluster_id, node_id, incarnation, tried_migrations"
+
+TABLES = (
+    f"create table _trio_raft (id integer primary key, {_COLUMNS})",
+    "create table _trio_raft_migrations (number integer primary key, script text, foreign_keys integer)",
+    f"insert into _trio_raft (id, format, applied) values (0, {FIRST_FORMAT}, 0)",
+)
+
+STORE_INDEX = f"replace into _trio_raft (id, {_COLUMNS}) values (0, ?, ?, ?, ?, ?, ?)"
+"""Before a method.  No update: this must reset ``last_insert_rowid()``, which would tell whether the member has
+restarted."""
+
+STORE_INDEX_AND_TIME = f"replace into _trio_raft (id, {_COLUMNS}, time) values (0, ?, ?, ?, ?, ?, ?, ?)"
+"""The same from the second format on."""
+
+STORE_OUTCOMES = "update _trio_raft set outcomes = ?"
+
+OUTCOME_BYTES = 1800
+"""So many fit into the row's page, even beside the longest ids."""
+
+STORE_LABEL = f"update _trio_raft set ({_COLUMNS}) = (?, ?, ?, ?, ?, ?)"
+
+READ_INDEX = "select applied from _trio_raft"
+
+_FIND_COLUMN = "select 1 from pragma_table_info('_trio_raft') where name = ?"
+
+
+class Label(NamedTuple):
+    """The row of ``_trio_raft``."""
+
+    format: int
+    applied: int
+    cluster_id: str | None
+    """None until somebody uses the file."""
+    node_id: str | None
+    incarnation: str | None
+    tried_migrations: str | None
+    """The hash of the list with which a node has last started."""
+
+    @property
+    def owner(self) -> Owner | None:
+        return None if self.cluster_id is None else Owner(self.cluster_id, self.node_id or "", self.incarnation or "")
+
+    def owned_by(self, owner: Owner) -> "Label":
+        return self._replace(cluster_id=owner.cluster_id, node_id=owner.node_id, incarnation=owner.incarnation)
+
+
+def read_label(db: Connection) -> Label | None:
+    """None if the database is empty.  Raises ConfigurationError, IncompatibleVersion and sqlite3.Error."""
+    try:
+        names = [name for (name,) in db.run("select name from sqlite_master")]
+    except sqlite3.DatabaseError as error:
+        if code_of(error) != sqlite3.SQLITE_NOTADB:
+            raise
+        problem = f"{db.path} is no SQLite database, or its header is damaged"
+        raise ConfigurationError("", f"{problem}. It was left as it is. {_USE_ANOTHER}") from None
+    if not names:
+        return None
+    if "_trio_raft" not in names:
+        raise ConfigurationError(
+            "",
+            f"{db.path} is the database of another program, and was left as it is. Pass the path of a new file. To "
+            f"start a cluster with this data, first run trio-raft import on it (docs/moving-data.md)",
+        )
+    [(found,)] = db.run("select format from _trio_raft")
+    if found > LATEST_FORMAT:
+        raise IncompatibleVersion(f"the database {db.path}", found=found, supported=LATEST_FORMAT)
+    return Label(*db.run(f"select {_COLUMNS} from _trio_raft")[0])
+
+
+def create_tables(db: Connection) -> None:
+    """In an empty database.  Raises sqlite3.Error."""
+    db.run("pragma auto_vacuum = none")
+    db.run(f"pragma page_size = {PAGE_BYTES}")
+    db.run("pragma journal_mode = wal")
+    db.run("begin immediate")
+    if read_label(db) is None:  # Another process may have been faster.
+        for statement in TABLES:
+            db.run(statement)
+    db.run("commit")
+
+
+def add_columns(db: Connection) -> None:
+    """Those of its format that it lacks.  Raises sqlite3.Error."""
+    for name, first_format in (("time", SECOND_FORMAT), ("outcomes", THIRD_FORMAT)):
+        if db.format >= first_format and not has_column(db, name):
+            db.run(f"alter table _trio_raft add column {name}")
+
+
+def time_of_state(db: Connection) -> float:
+    """The log time of the last method that was not rolled back.  Raises sqlite3.Error."""
+    [(time,)] = db.run("select time from _trio_raft") if has_column(db, "time") else [(None,)]
+    return float(time or 0)
+
+
+def outcomes_in(db: Connection) -> bytes:
+    """Raises sqlite3.Error."""
+    [(outcomes,)] = db.run("select outcomes from _trio_raft") if has_column(db, "outcomes") else [(None,)]
+    return bytes(outcomes or b"")
+
+
+def longest_outcomes(db: Connection) -> int:
+    """In bytes.  The program may have lowered SQLite's limit, which counts the whole row."""
+    return max(0, db.getlimit(sqlite3.SQLITE_LIMIT_LENGTH) - PAGE_BYTES)
+
+
+def has_column(db: Connection, name: str) -> bool:
+    """Raises sqlite3.Error."""
+    return bool(db.run(_FIND_COLUMN, [name]))
+
+
+def drop_outcomes(copy: sqlite3.Connection) -> None:
+    """From a copy, because they are one member's.  Raises sqlite3.Error."""
+    with closing(sqlite3.Cursor(copy)) as cursor:  # It has no ``row_factory`` of the program.
+        if cursor.execute(_FIND_COLUMN, ["outcomes"]).fetchall():
+            cursor.execute("pragma secure_delete = on")
+            cursor.execute(STORE_OUTCOMES, [None])
+
+
+def require_owner(db: Connection, label: Label, owner: Owner) -> None:
+    """Raises ConfigurationError unless this node may use the database."""
+    found = label.owner
+    if found is None or found == owner:
+        return
+    if found == NO_NODE:
+        problem = "was written without a node, so the other members lack its data"
+    elif found.cluster_id != owner.cluster_id:
+        problem = f"belongs to the cluster {found.cluster_id!r}, not to {owner.cluster_id!r}"
+    elif found.node_id != owner.node_id:
+        problem = f"belongs to the member {found.node_id!r}, and {owner.node_id!r} needs a file of its own"
+    elif label.applied:
+        problem = "belongs to another data directory of this name, which was emptied or replaced"
+    else:
+        return
+    raise ConfigurationError("", f"{db.path} {problem}. It was left as it is. {_USE_ANOTHER}. {_OR_IMPORT}")
+
+
+_USE_ANOTHER = (
+    "Pass another path, or move the file away together with its -wal and -shm: the node builds a new database from "
+    "what the cluster has"
+)
+
+_OR_IMPORT = (
+    "If only this file still has the data, as when a lone node has lost its data directory, first make a new cluster "
+    "from it with trio-raft import (docs/moving-data.md)"
+)

@@ -1,0 +1,133 @@
+"""What the SQL of a method may not do, because members would differ or a transaction would break.
+
+SQLite asks while it prepares a statement, also about the statements of triggers, views and its own modules.  Each
+function here takes that question, and returns the reason for a refusal, or an empty text.
+
+House rule: the answer depends only on the question.  A statement from Python's cache is not asked about again.
+"""
+
+import sqlite3
+
+from trio_raft._sqlite.connections.pragmas import FOREIGN_KEYS_ADVICE, advice_for
+
+OWN_PREFIX = "_trio_raft"
+"""Of the names of our tables and our savepoint."""
+
+NO_TRANSACTIONS = (
+    "begin, commit and rollback are refused, and so is `with self.db`: each method is one transaction already. "
+    "Raise an exception to roll it back, or use a savepoint"
+)
+NO_TRANSACTIONS_IN_QUERIES = (
+    "begin, commit and rollback are refused, and so is `with self.db`: each query is one transaction already. "
+    "Leave them out"
+)
+NO_TEMPORARY_TABLES_YET = "trio_raft 0.7 refuses temporary tables, views and triggers. Upgrade all members first"
+NO_WRITES = "a query must not change the database. Use @trio_raft.command"
+NO_SETTINGS = "would change the connection of this member alone. Do that in connection_opened"
+NO_WRITES_IN_PROBES = (
+    "next_expiry and status_figures must not change the database, because each member calls them at other times. "
+    "Do that in expire, or in a command"
+)
+
+WRITES = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
+
+_PRAGMAS_WITH_ARGUMENTS = frozenset(
+    {
+        *("table_info", "table_xinfo", "table_list", "index_list", "index_info", "index_xinfo", "foreign_key_list"),
+        *("foreign_key_check", "integrity_check", "quick_check"),
+        *("user_version", "application_id"),  # They are in the file, and part of the transaction.
+    }
+)
+_PRAGMAS_OF_COMMANDS = frozenset({"foreign_keys", "defer_foreign_keys", *_PRAGMAS_WITH_ARGUMENTS})
+_WRITING_PRAGMAS_OF_COMMANDS = frozenset({"user_version", "application_id", "defer_foreign_keys"})
+_READ_PRAGMAS_OF_COMMANDS = frozenset({"page_size", "data_version", "encoding"})
+"""The modules for full-text search and R-trees read the first two."""
+
+_FUNCTIONS_OF_THIS_HOST = frozenset(
+    {
+        *("sqlite_version", "sqlite_source_id", "sqlite_compileoption_get", "sqlite_compileoption_used"),
+        *("sqlite_offset", "total_changes", "load_extension", "fts3_tokenizer", "fts5_source_id"),
+    }
+)
+_TABLES_OF_THIS_HOST = frozenset({"dbstat", "sqlite_dbpage", "sqlite_stmt", OWN_PREFIX})
+
+_NAME_COMES_FIRST = frozenset(
+    {
+        *WRITES,
+        sqlite3.SQLITE_CREATE_TABLE,
+        sqlite3.SQLITE_CREATE_VIEW,
+        sqlite3.SQLITE_CREATE_VTABLE,
+        sqlite3.SQLITE_CREATE_INDEX,
+    }
+)
+_NAME_COMES_SECOND = frozenset(
+    {sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_CREATE_INDEX, sqlite3.SQLITE_CREATE_TRIGGER, sqlite3.SQLITE_SAVEPOINT}
+)
+
+
+def refusal_in_command(action: int, first: str, second: str, *, has_second_format: bool) -> str:
+    """``first`` and ``second`` are in lower case.  The first format keeps its texts, which a method may have stored."""
+    if action == sqlite3.SQLITE_PRAGMA:
+        is_allowed = first in _PRAGMAS_OF_COMMANDS or (first in _READ_PRAGMAS_OF_COMMANDS and not second)
+        if is_allowed:
+            return ""
+        advice = (
+            advice_for(first, second) if has_second_format else "Set it in connection_opened, or read it in a query"
+        )
+        return f"pragma {first} may differ between members. {advice}"
+    if action == sqlite3.SQLITE_FUNCTION and second == "load_extension" and has_second_format:
+        return f"load_extension() {NO_SETTINGS}, with db.load_extension"
+    if action == sqlite3.SQLITE_FUNCTION and second in _FUNCTIONS_OF_THIS_HOST:
+        return f"{second}() may differ between members, so only a query may call it"
+    if action == sqlite3.SQLITE_READ and first in _TABLES_OF_THIS_HOST:
+        return f"{first} differs between members, so only a query may read it"
+    if _uses_own_name(action, first, second):
+        return f"names that begin with {OWN_PREFIX} belong to trio_raft. Leave them alone"
+    return _refusal_anywhere(action, first)
+
+
+def refusal_in_probe(action: int, first: str, second: str) -> str:
+    """Beyond ``refusal_in_command``.  See ``probes.py``."""
+    if action == sqlite3.SQLITE_FUNCTION and second in ("changes", "last_insert_rowid"):
+        return f"outside a command, {second}() differs between members. Read it from a table"
+    if action == sqlite3.SQLITE_FUNCTION:
+        is_write = second == "optimize"  # Of FTS3 and FTS4.
+    elif action == sqlite3.SQLITE_PRAGMA:
+        is_write = first in _WRITING_PRAGMAS_OF_COMMANDS and bool(second)
+    elif action == sqlite3.SQLITE_UPDATE:
+        is_write = first != "sqlite_master"  # The first use of a virtual table looks like an update of it.
+    else:
+        is_write = action not in (sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_RECURSIVE)
+    return NO_WRITES_IN_PROBES if is_write else ""
+
+
+def refusal_in_query(action: int, first: str, second: str) -> str:
+    """SQLite refuses the writes itself, because the connection is read-only."""
+    if action == sqlite3.SQLITE_PRAGMA and second and first not in _PRAGMAS_WITH_ARGUMENTS:
+        if first == "foreign_keys":
+            return FOREIGN_KEYS_ADVICE
+        return f"pragma {first} would change this member alone. {advice_for(first, second)}"
+    if action == sqlite3.SQLITE_TRANSACTION:
+        return NO_TRANSACTIONS_IN_QUERIES
+    if action == sqlite3.SQLITE_SAVEPOINT:
+        return NO_WRITES
+    return _refusal_anywhere(action, first)
+
+
+def _refusal_anywhere(action: int, first: str) -> str:
+    if action == sqlite3.SQLITE_TRANSACTION:
+        return NO_TRANSACTIONS
+    if action in (sqlite3.SQLITE_ATTACH, sqlite3.SQLITE_DETACH):
+        return "attach is refused, because only one database is replicated. Put the tables into this one"
+    if action == sqlite3.SQLITE_INSERT and first == "sqlite_temp_master":
+        return (
+            "temporary tables, views and triggers are refused, because a restart loses them. Use a common table "
+            "expression, or an ordinary table"
+        )
+    return ""
+
+
+def _uses_own_name(action: int, first: str, second: str) -> bool:
+    if action in _NAME_COMES_FIRST and first.startswith(OWN_PREFIX):
+        return True
+    return action in _NAME_COMES_SECOND and second.startswith(OWN_PREFIX)

@@ -1,0 +1,411 @@
+"""The connection of the commands.  Whatever their SQL does on it is the same on every member.
+
+Beside the refusals in ``refused_sql.py``, it prevents these:
+
+    a command would                               and SQLite would then
+    use ``'localtime'``                           ask the host for its time zone
+    put the result of ``'now'`` into an index     miss that index entry later, and report a damaged file
+    use the highest rowid                         choose random ones, or report a full disk
+    go on after ``insert or rollback`` failed     commit each further statement at once
+    roll back ``analyze``, or a setting of FTS    keep it in memory, unlike a member that has restarted
+    run ``analyze``                               leave the old statistics in the connections of the queries
+    go on after a collation has raised            keep an index in the wrong order
+    go on after an interrupt                      keep the statement, undo it, or undo the whole transaction
+"""
+
+import logging
+import sqlite3
+import threading
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, NoReturn, TypeVar
+
+from trio_raft._calls.versions import THIRD_FORMAT
+from trio_raft._errors import text_of
+from trio_raft._sqlite.connections import functions
+from trio_raft._sqlite.connections.changes import Writes
+from trio_raft._sqlite.connections.connection import Connection, code_of, host_error, is_from_module
+from trio_raft._sqlite.connections.full_disks import has_room
+from trio_raft._sqlite.connections.own_tables import time_of_state
+from trio_raft._sqlite.connections.pragmas import FOREIGN_KEYS_ADVICE, advice_for, is_in_vain
+from trio_raft._sqlite.connections.refused_sql import (
+    NO_TEMPORARY_TABLES_YET,
+    WRITES,
+    refusal_in_command,
+    refusal_in_probe,
+)
+from trio_raft._sqlite.connections.schema import HIGHEST_ROWID, Schema, schema_rows
+from trio_raft._sqlite.connections.steps import CALL_STEPS, RANDOM_BYTES_PER_STEP
+
+T = TypeVar("T")
+
+MOST_STATEMENTS = 1000
+"""Whose tables are remembered."""
+
+_SPARE_PAGES = 100
+"""For a table of ours."""
+
+_NO_HIGHEST_ROWID = f"the rowid {HIGHEST_ROWID} is refused, because SQLite would choose random ones after it"
+_FULL = (
+    f"the database is full, but not the disk. A table may have reached the rowid {HIGHEST_ROWID}, or the file its "
+    f"max_page_count. Use a lower id, delete rows, or raise that limit"
+)
+
+_PROBE_MARK = "/* trio_raft probe */ "
+"""With it, a probe finds no statement of a command in Python's cache, which would pass unjudged."""
+
+
+class WriteConnection(Connection):
+    """See the top of this module."""
+
+    def __init__(self, path: Path, address: str, budget: int | None) -> None:
+        super().__init__(path, address, budget)
+        self.thread: int | None = None
+        """The only one that may run statements, once a node has the database."""
+        self.has_foreign_keys = False
+        """Are they enforced after the running method?"""
+        self.has_own_secure_delete = False
+        """Has the program set that pragma in ``connection_opened``?"""
+        self.is_migrating = False
+        self.is_in_memory = False
+        """Is the disk ruled out as the reason for "full" (``full_disks.py``)?"""
+        self.outdated_index = ""
+        """Why one could not be rebuilt for the running method."""
+        self.defers_all_keys = False
+        """Has the running method put off the check of foreign keys until the commit?"""
+        self.needs_reload = False
+        """May what SQLite has in memory differ from what it would read from the file?"""
+        self._has_new_statistics = False
+        self._is_in_probe = False
+        self._probe_time: float | None = None
+        self._draws = functions.Draws(0, 0.0, "")
+        self._schema = Schema([], self)
+        self._is_schema_stale = True
+        self._tables_by_statement: dict[int, set[str]] = {}
+        """Those that it writes, also by triggers.  The key is the hash of its text."""
+        self._checked_statements: set[int] = set()
+        """Those of ``executemany`` that fit the present schema."""
+        self._recorded: set[int] | None = None
+        self._builds_index = False
+        self._changes_before = 0
+        self._writes = Writes()
+        self._report_write: Callable[[int], object] | None = None
+        self._reported_total = 0
+        self.sql = ""
+        """The statement that has begun last."""
+        self.mistake: tuple[sqlite3.Error, str] | None = None
+        """The last error of the method that a missing table or column may have caused, and its statement."""
+        sqlite3.Connection.create_function(self, "random", 0, self._random)
+        sqlite3.Connection.create_function(self, "randomblob", 1, self._random_blob)
+
+    def set_up(self, connection_opened: Callable[[sqlite3.Connection], object]) -> None:
+        self.run("pragma foreign_keys = off")
+        super().set_up(connection_opened)
+        if self.run("pragma foreign_keys") != [(0,)]:
+            raise sqlite3.NotSupportedError(f"{FOREIGN_KEYS_ADVICE}, not into connection_opened")
+
+    def _authorize_pragma_of_hook(self, pragma: str, argument: str) -> int:
+        if pragma == "secure_delete" and argument:
+            self.has_own_secure_delete = True
+        if is_in_vain(pragma, argument):
+            logging.getLogger("trio_raft").warning(
+                "pragma %s has no effect in connection_opened. %s", pragma, advice_for(pragma, argument)
+            )
+        return super()._authorize_pragma_of_hook(pragma, argument)
+
+    def begin_entry(self, time: float, draws: functions.Draws) -> None:
+        """``begin_method`` for a command or a hook."""
+        self.begin_method(time)
+        self.defers_all_keys = False
+        self._draws = draws
+        self._changes_before = super().total_changes
+        self._writes.total = 0
+        self.mistake = None
+
+    def bound_method(self) -> None:
+        """The running method has the budget, or the program's progress handler."""
+        self.steps.begin(has_budget=self.has_second_format)
+
+    def checksum(self) -> int:
+        """Of what the method has written (``changes.py``).  Raises sqlite3.Error."""
+        has_virtual_tables = self.current_schema().has_virtual_tables  # The upkeep of their indexes would count, too.
+        return self._writes.checksum(0 if has_virtual_tables else self.total_changes)
+
+    def note_executed(self, sql: str, parameters: Any, *, has_rows: bool) -> None:
+        self._writes.add_statement(sql, parameters, has_rows=has_rows)
+
+    def counted_rows(self, sql: str, rows: Iterable[Any]) -> Iterable[Any]:
+        return super().counted_rows(sql, self._writes.add_rows(sql, rows))
+
+    def finish_method(self) -> None:
+        super().finish_method()
+        if self._has_new_statistics:
+            self._announce_statistics()
+
+    def _announce_statistics(self) -> None:
+        """Other connections read them again only after a change of the schema."""
+        self._has_new_statistics = False
+        try:
+            if self.in_transaction:
+                self.run("create view _trio_raft_statistics as select 1")
+                self.run("drop view _trio_raft_statistics")
+        except sqlite3.Error as error:
+            raise self.failure_for(error) from error
+
+    def probe(self, call: Callable[[], T], time: float | None) -> T:
+        """Call a hook that only reads (``probes.py``).  ``time``: what ``'now'`` means; None for the state's time."""
+        self.begin_entry(self.time, functions.Draws(0, 0.0, "probe"))
+        self._is_in_probe = True
+        self._probe_time = time
+        try:
+            with self._apart():
+                try:
+                    return call()
+                finally:
+                    Connection.finish_method(self)
+        finally:
+            self._is_in_probe = False
+
+    @property
+    def total_changes(self) -> int:
+        """Since the running method began."""
+        return super().total_changes - self._changes_before
+
+    def may_violate_deferred_key(self) -> bool:
+        """After a method.  Only a commit can tell whether it has."""
+        return self.defers_all_keys or (self.has_foreign_keys and self.current_schema().has_deferred_keys)
+
+    # ------------------------------------------------------------------------------------ the schema
+
+    def current_schema(self) -> Schema:
+        if self._is_schema_stale or len(self._tables_by_statement) > MOST_STATEMENTS:
+            self._schema = Schema(schema_rows(self), self)
+            self._is_schema_stale = False
+            self._tables_by_statement.clear()
+            self._checked_statements.clear()
+            self._watch_statements()
+        return self._schema
+
+    def has_known_tables(self) -> bool:
+        """False if only the file can tell.  It cannot fail, and is cheap enough for each ``next_expiry``."""
+        return not self._is_schema_stale and not self._schema.is_empty
+
+    def note_schema_changed(self) -> None:
+        self._is_schema_stale = True
+        self.needs_reload = True
+
+    def note_rolled_back(self) -> None:
+        if self.needs_reload or self._schema.has_virtual_tables:
+            self.note_schema_changed()
+
+    def reload(self) -> None:
+        """Outside a transaction: make SQLite read the schema, the statistics and the virtual tables again."""
+        [(most_pages,)] = self.run("pragma max_page_count")
+        self.run(f"pragma max_page_count = {most_pages + _SPARE_PAGES}")  # The program's rows may have reached it.
+        try:
+            self.run("begin immediate")
+            self.run("create table _trio_raft_reload (unused)")
+            self.run("rollback")
+        finally:
+            self.run(f"pragma max_page_count = {most_pages}")
+        self._is_schema_stale = True
+        self.needs_reload = False
+
+    # ------------------------------------------------------------------------------------ a method's statements
+
+    def begin_statement(self, sql: str) -> str:
+        if self.thread is not None and self.thread != threading.get_ident():
+            raise RuntimeError("a node runs this database. Read it with node.query or node.read")
+        if self._is_in_probe:
+            sql = _PROBE_MARK + sql
+        super().begin_statement(sql)
+        if self._recorded is not None and len(self._recorded) < MOST_STATEMENTS and not self.is_migrating:
+            self._recorded.add(self.statement)
+        self.current_schema()
+        self._builds_index = False
+        self.sql = sql
+        return sql
+
+    @contextmanager
+    def recording(self, statements: set[int]) -> Iterator[None]:
+        """Adds the hashes of the first statements that the block begins, other than those of migrations."""
+        self._recorded = statements
+        try:
+            yield
+        finally:
+            self._recorded = None
+
+    @contextmanager
+    def reporting_writes(self, report: Callable[[int], object]) -> Iterator[None]:
+        """It gets the checksum of the text and the parameters of each write in the block."""
+        self._report_write = report
+        self._reported_total = self._writes.total
+        try:
+            yield
+        finally:
+            self._report_write = None
+
+    def check_before_rows(self, sql: str) -> None:
+        """Without a row, SQLite would not notice that the table of a cached statement is gone."""
+        if self.has_second_format and self.statement not in self._checked_statements:
+            self.prepare(sql)
+            if len(self._checked_statements) < MOST_STATEMENTS:
+                self._checked_statements.add(self.statement)
+
+    def error_of_statement(self, sql: str, error: Exception) -> Exception:
+        if not self.has_second_format:
+            return error
+        if isinstance(error, UnicodeDecodeError) and is_from_module(error):  # Of a text for a collation.
+            self._note_collation_failed(error)
+        error = super().error_of_statement(sql, error)
+        if not isinstance(error, sqlite3.Error | MemoryError):  # ``fail`` sees the others.
+            self.end_statement()
+        return error
+
+    def end_statement(self) -> None:
+        if self._report_write is not None and self._writes.total != self._reported_total:
+            self._report_write(self._writes.total - self._reported_total)
+            self._reported_total = self._writes.total
+        self._check_tables()
+        if self.failure is not None:
+            raise self.failure
+
+    def fail(self, error: sqlite3.Error | MemoryError) -> NoReturn:
+        if code_of(error) == sqlite3.SQLITE_FULL and self.run("select last_insert_rowid()") == [(HIGHEST_ROWID,)]:
+            self.failure = sqlite3.DataError(_NO_HIGHEST_ROWID)
+        if code_of(error) == sqlite3.SQLITE_INTERRUPT and self.steps.is_counting:
+            self._note_interrupted()  # Python may have failed to call the handler, as at the limit of recursion.
+        try:
+            super().fail(error)
+        except sqlite3.Error as mistake:
+            if getattr(mistake, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR:
+                self.mistake = mistake, self.sql
+            if self.is_in_method and not self._is_in_probe and not self.in_transaction:
+                self.failure = mistake
+            elif self.failure is None:
+                self.end_statement()  # ``executemany`` and ``insert or fail`` keep their first rows.
+            raise
+
+    def failure_for(self, error: sqlite3.Error) -> Exception:
+        trusts_free_space = self.is_in_memory or self.thread is None  # Without a node, no replica could differ.
+        if code_of(error) == sqlite3.SQLITE_FULL and trusts_free_space and has_room(self.path):
+            return sqlite3.DataError(_FULL)
+        if code_of(error) == sqlite3.SQLITE_CORRUPT and self.outdated_index:
+            return sqlite3.DatabaseError(self.outdated_index)
+        return super().failure_for(error)
+
+    def _note_interrupted(self) -> None:
+        if self.failure is None:
+            error = self.steps.error()
+            self.failure = error if self.has_second_format else host_error(error, self.path)
+
+    def _check_tables(self) -> None:
+        """Those that the statement may have written."""
+        tables = self._tables_by_statement.get(self.statement)
+        if not tables:
+            return
+        try:
+            checks = self.current_schema().rowid_checks[self.has_second_format]
+            for table in tables:
+                if table.startswith("sqlite_stat"):
+                    self.needs_reload = True
+                    self._has_new_statistics = True
+                if table in checks and self.run(checks[table]):
+                    self.failure = sqlite3.DataError(_NO_HIGHEST_ROWID)
+        except sqlite3.Error as error:
+            super().fail(error)
+
+    def _tables_of_statement(self) -> Collection[str]:
+        return self._tables_by_statement.get(self.statement, ())
+
+    def _judge(self, action: int, first: str, second: str) -> str:
+        if self._is_in_probe and (refusal := self._judge_in_probe(action, first, second)):
+            return refusal
+        if action == sqlite3.SQLITE_ANALYZE:
+            self._has_new_statistics = True
+        if _changes_schema(action, first):
+            self.note_schema_changed()
+        elif _is_watched_write(action, first):
+            self._tables_by_statement.setdefault(self.statement, set()).add(first)
+        elif action == sqlite3.SQLITE_CREATE_INDEX:
+            self._builds_index = True
+        elif action == sqlite3.SQLITE_PRAGMA and first == "defer_foreign_keys":
+            self.defers_all_keys = True
+        elif action == sqlite3.SQLITE_PRAGMA and first == "foreign_keys" and second:
+            return self._set_foreign_keys(second in ("on", "yes", "true", "1"))
+        if action == sqlite3.SQLITE_INSERT and first == "sqlite_temp_master" and self.is_migrating:
+            return "" if self.format >= THIRD_FORMAT else NO_TEMPORARY_TABLES_YET
+        return refusal_in_command(action, first, second, has_second_format=self.has_second_format)
+
+    def _judge_in_probe(self, action: int, first: str, second: str) -> str:
+        if action in WRITES and first in self._schema.rtree_parts:  # An R-tree prepares its writes at its first use.
+            return ""
+        return refusal_in_probe(action, first, second)
+
+    def _set_foreign_keys(self, are_wanted: bool) -> str:
+        """In a transaction, SQLite itself ignores this pragma."""
+        if self.is_migrating:
+            self.has_foreign_keys = are_wanted
+        return "" if are_wanted == self.has_foreign_keys else FOREIGN_KEYS_ADVICE
+
+    # ------------------------------------------------------------------------------------ functions
+
+    def _evaluate_date(self, name: str, arguments: tuple[Any, ...]) -> Any:
+        if functions.asks_for_time_zone(name, arguments):
+            self._refuse("'localtime' and 'utc' depend on the member's time zone. Store UTC, and convert in a query")
+        if self._is_indexed(name) and functions.asks_for_present(name, arguments):
+            self._refuse(f"an index may hold the results of {name}(), so it cannot take 'now'. Use current_timestamp")
+        return super()._evaluate_date(name, arguments)
+
+    def _now(self) -> str:
+        if not self._is_in_probe:
+            return super()._now()
+        if self._probe_time is None:
+            self._probe_time = self._time_of_state()
+        return self._builtins.moment(self._probe_time)
+
+    def _time_of_state(self) -> float:
+        try:
+            return time_of_state(self)
+        except sqlite3.Error as error:
+            self.failure = host_error(error, self.path)  # SQLite would report it like any mistake in SQL.
+            raise
+
+    def _note_collation_failed(self, error: Exception) -> None:
+        if self.failure is None:
+            self.failure = sqlite3.OperationalError(f"a collation has raised {type(error).__name__}: {text_of(error)}")
+            self.failure.__cause__ = error
+
+    def _is_indexed(self, function: str) -> bool:
+        """A function is not told who calls it.  So this holds for all of the running statement."""
+        if self._builds_index:
+            return True
+        return any((table, function) in self._schema.indexed_dates for table in self._tables_of_statement())
+
+    def _refuse(self, reason: str) -> NoReturn:
+        self._refusal = reason
+        raise sqlite3.NotSupportedError(reason)
+
+    def _random(self) -> int:
+        self.steps.left -= CALL_STEPS
+        return self._draws.integer()
+
+    def _random_blob(self, size: object) -> bytes:
+        blob = self._draws.blob(self._builtins.value("ifnull(cast(? as integer), 0)", [size]))
+        self.steps.left -= CALL_STEPS + len(blob) // RANDOM_BYTES_PER_STEP
+        return blob
+
+
+def _changes_schema(action: int, first: str) -> bool:
+    if first == "sqlite_master":  # The first use of a virtual table looks like an update of it.
+        return action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_DELETE)
+    if action == sqlite3.SQLITE_SAVEPOINT:
+        return first == "rollback"
+    return action in (sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_ANALYZE)
+
+
+def _is_watched_write(action: int, table: str) -> bool:
+    if action == sqlite3.SQLITE_DELETE:
+        return table.startswith("sqlite_stat")
+    return action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE)

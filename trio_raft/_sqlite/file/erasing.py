@@ -1,0 +1,47 @@
+"""Some builds of SQLite, such as Debian's, erase each page that they free, so that deleted rows cannot be read.
+
+Those pages go through the write-ahead log, so a delete needs as much free disk as its rows take.  On a nearly full
+disk, it would stop all members.  So a node does not erase while its disk lacks room.  SQL finds the same either way.
+
+House rule: what the program has set in ``connection_opened`` holds, whatever the disk has.
+"""
+
+import logging
+
+from trio_raft._sqlite.connections.write_connection import WriteConnection
+from trio_raft._sqlite.file import compaction, room
+
+
+class Erasing:
+    """Manages ``pragma secure_delete`` on the connection of the commands.  Its methods raise sqlite3.Error."""
+
+    def __init__(self, db: WriteConnection) -> None:
+        self._db = db
+        self._is_managed = db.run("pragma secure_delete") == [(1,)] and not db.has_own_secure_delete
+        self._is_on = True
+        self._has_warned = False
+
+    def adapt(self, file_bytes: int) -> None:
+        """Call this when a transaction begins.  ``file_bytes``: of the main file and the write-ahead log together."""
+        if not self._is_managed:
+            return
+        has_room = self._has_room(file_bytes)
+        if has_room == self._is_on:
+            return
+        self._db.run(f"pragma secure_delete = {'on' if has_room else 'fast'}")
+        self._is_on = has_room
+        if not self._has_warned:
+            self._has_warned = True
+            logging.getLogger("trio_raft").warning(
+                "the disk of %s has too little room to erase deleted rows. Those that are deleted until it has more "
+                "stay readable in the file's free pages. To remove them, stop this member and run trio-raft vacuum",
+                self._db.path,
+            )
+
+    def _has_room(self, file_bytes: int) -> bool:
+        """To erase all rows.  The size of the files usually settles that, and costs no statement."""
+        path = self._db.path
+        try:
+            return room.has_room(path, file_bytes) or room.has_room(path, compaction.used_bytes(self._db))
+        except OSError:
+            return self._is_on

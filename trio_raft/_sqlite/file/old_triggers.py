@@ -1,0 +1,39 @@
+"""Release 0.7.0 had triggers on the program's tables, which could change the order of a statement's rows.
+
+So its entries may compute other rows today.  The node takes a snapshot at its first start, and warns if it must apply
+them again before that is done.
+"""
+
+import logging
+from contextlib import suppress
+
+from trio_raft._calls.versions import SECOND_FORMAT
+from trio_raft._errors import StorageFull
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.machine.stored_data import StoredData
+from trio_raft._server.notes import RECORD_NOTES
+from trio_raft._server.trust.replay_record import FIRST_SCHEME, ReplayRecord
+from trio_raft._types.entry import LogIndex
+
+NOTES_NAME = "triggers"
+
+
+async def note_start(stored: StoredData, file_format: int) -> LogIndex:
+    """Returns the last entry that was applied with the triggers, or 0.  Raises the errors of reading."""
+    notes = stored.notes(NOTES_NAME)
+    applied = stored.applied_index or 0
+    record = await stored.run_blocking(Worker.JOURNAL, ReplayRecord.read, stored.notes(RECORD_NOTES))
+    if record.scheme == FIRST_SCHEME and (record.changes or file_format == SECOND_FORMAT):
+        last = max(applied, record.last.index)
+        with suppress(StorageFull):
+            await stored.run_blocking(Worker.JOURNAL, notes.replace, [last])
+    else:
+        last = max(await stored.run_blocking(Worker.JOURNAL, notes.read), default=0)
+    covered = 0 if stored.snapshot is None else stored.snapshot.position.index
+    if last > max(applied, covered):
+        logging.getLogger("trio_raft").warning(
+            "the entries up to %d are applied again, unchecked. trio_raft 0.7.0 has applied them with triggers of its "
+            "own, so a statement that depends on the order of its rows may now give other rows",
+            last,
+        )
+    return LogIndex(last)

@@ -1,0 +1,36 @@
+"""The indexes that a new release of the program or of SQLite may outdate.  SQLite then reports a damaged file.
+
+House rule: no other index is rebuilt.  If a plain one differs from its table, the table may be what is damaged.
+"""
+
+import sqlite3
+
+from trio_raft._sqlite.connections.connection import Connection
+from trio_raft._sqlite.connections.scripts import quoted
+
+_COMPUTED = """
+    select list.name from sqlite_master as item, pragma_index_list(item.name) as list
+    where item.type = 'table' and item.rootpage and (list.partial or exists (
+        select 1 from pragma_index_xinfo(list.name) as part
+        where part.cid = -2 or part.coll collate nocase not in ('binary', 'nocase', 'rtrim')
+            or part.cid in (select cid from pragma_table_xinfo(item.name) where hidden = 2)
+    ))
+    order by list.origin != 'pk', list.name
+"""
+"""With a condition, an expression, a collation of the program, or a virtual column."""
+
+
+def computed_indexes(db: Connection) -> list[str]:
+    """Raises sqlite3.Error."""
+    return [name for (name,) in db.run(_COMPUTED)]
+
+
+def rebuild(db: Connection, index: str) -> None:
+    """Raises sqlite3.Error, and the faults of this host that a function has met.  Then it must be rolled back."""
+    db.begin_method(db.time)
+    try:
+        db.run(f"reindex main.{quoted(index)}")
+    except UnicodeDecodeError as error:  # Python cannot pass such a text to a collation.
+        raise sqlite3.DataError(str(error)) from error
+    finally:
+        db.finish_method()

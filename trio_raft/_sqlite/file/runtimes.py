@@ -1,0 +1,87 @@
+"""Which versions of SQLite and Python have applied which entries.  Others may compute other rows from them.
+
+So after a change of either, the node takes a snapshot.  Until that covers the earlier entries, it does not build its
+database again from the log.  The data directory keeps the versions in its notes, because the database may be lost.
+
+House rule: the note comes before the first entry that the new versions apply.
+"""
+
+import sqlite3
+import sys
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from trio_raft._errors import ConfigurationError, StorageFull
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.machine.stored_data import StoredData
+from trio_raft._server.trust.member_trust import Refusal
+from trio_raft._types.entry import LogIndex
+
+MOST_PERIODS = 16
+
+
+class Period(NamedTuple):
+    """It lasts until the next one begins."""
+
+    after: int
+    """The last entry before it."""
+    runtime: str
+
+
+def present_runtime() -> str:
+    return f"SQLite {sqlite3.sqlite_version} and Python {sys.version_info.major}.{sys.version_info.minor}"
+
+
+async def note_start(stored: StoredData) -> LogIndex | Refusal:
+    """Returns the last entry that other versions have applied, or 0; a refusal if an empty database would apply it.
+
+    Raises the errors of reading.
+    """
+    notes = stored.notes("runtimes")
+    earlier = [Period(*note) for note in await stored.run_blocking(Worker.JOURNAL, notes.read)]
+    present = present_runtime()
+    applied = stored.applied_index
+    if not applied and (refusal := await _refusal(stored, earlier, present)):
+        forget = partial(stored.run_blocking, Worker.PREPARE, notes.replace, [Period(0, present)])
+        return refusal._replace(forget=forget)
+    periods = [each for each in earlier if each.after < (applied or 0)][-MOST_PERIODS:]
+    if not periods:  # Release 0.6.0 has kept no notes.
+        periods = [Period(0, present)]
+    elif periods[-1].runtime != present:
+        periods.append(Period(applied or 0, present))
+    if periods != earlier:
+        with suppress(StorageFull):
+            await stored.run_blocking(Worker.JOURNAL, notes.replace, periods)
+    return LogIndex(periods[-1].after)
+
+
+async def _refusal(stored: StoredData, periods: list[Period], present: str) -> Refusal | None:
+    covered = 0 if stored.snapshot is None else stored.snapshot.position.index
+    ends = [*(each.after for each in periods[1:]), stored.recovered.last_index]
+    others = [
+        (max(period.after, covered) + 1, end, period.runtime)
+        for period, end in zip(periods, ends, strict=False)
+        if period.runtime != present and end > covered
+    ]
+    if not others:
+        return None
+    first = others[0][0]
+    last = LogIndex(others[-1][1])
+    if stored.accepts_replay(last) or not await stored.decode_log():
+        return None
+    runtimes = ", and ".join(dict.fromkeys(runtime for _, _, runtime in others))
+    finding = (
+        f"the database is missing or was not whole, and must be built again from entries {first} to {last}. They were "
+        f"applied with {runtimes}, but this process has {present}, which may compute other rows"
+    )
+    return Refusal(finding, last, can_resume=True)
+
+
+def error_of(refusal: Refusal) -> ConfigurationError:
+    """For a node that can get no leader's state."""
+    return ConfigurationError(
+        "",
+        f"{refusal.finding}. The log and the snapshots were left as they are. Start once with the earlier versions, or "
+        f"set accept_replay={refusal.last} to accept the new rows",
+    )

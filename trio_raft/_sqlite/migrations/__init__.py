@@ -1,0 +1,1 @@
+"""``guards``, ``migration_files``, ``migrations``, ``repeated_writes``, ``script_statements``, ``temporary_tables``"""

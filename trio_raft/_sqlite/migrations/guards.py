@@ -1,0 +1,159 @@
+"""Finds the missing guard: a command has failed at a statement that SQLite can prepare only after a later migration.
+
+An earlier class may have accepted the same entry, on another member or before a restart.  So that failure is no
+rejection, unless the member knows that the earlier class would have failed too (``EarlierClasses``).
+
+House rule: every other failure is a rejection, and so is that of a statement that the caller has sent.
+"""
+
+import re
+import sqlite3
+import zlib
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple, cast
+
+from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._classes import evolution
+from trio_raft._errors import RaftError
+from trio_raft._server.machine.stored_data import StoredData
+from trio_raft._server.notes import COMMAND_NOTES, FAILURE_NOTES
+from trio_raft._sqlite.connections.connection import Connection
+from trio_raft._sqlite.connections.scripts import without_comments
+from trio_raft._sqlite.connections.write_connection import WriteConnection
+from trio_raft._sqlite.migrations.script_statements import Unreadable, as_meant
+from trio_raft.abc import Committed
+
+MOST_FAILURES = 100
+"""Failed statements that a member remembers."""
+
+MOST_LINKS = 100
+"""Exceptions that are followed from a rejection."""
+
+_CHANGES_SCHEMA = re.compile(r"\s*(create|alter|drop)\b", re.IGNORECASE)
+
+
+class MissingGuard(NamedTuple):
+    problem: str
+    version: int
+    """The first in which the command would not have it."""
+
+    def advice(self, method: str) -> str:
+        return (
+            f"Add the guard `if self.entry.version < {self.version}` to {method}. There it must do what the earlier "
+            f"class has done, or raise Rejected if the command is new"
+        )
+
+
+class EarlierClasses:
+    """What a member knows of the classes that it has run: which commands they had, and which statements failed.
+
+    Its methods block, and never raise.  If the notes do not tell, an earlier class may have accepted a command.
+    """
+
+    def __init__(self, stored: StoredData, commands: Iterable[str], version: int) -> None:
+        """For a class with these commands and this version.  Make this before its outline is noted."""
+        self._stored = stored
+        self._failures: set[tuple[int, int]] = set(self._read(FAILURE_NOTES))
+        known = dict.fromkeys(self._outlined_commands(), FIRST_VERSION) | dict(self._read(COMMAND_NOTES))
+        otherwise = version if known else FIRST_VERSION
+        self._first_versions = {name: min(version, known.get(name, otherwise)) for name in commands}
+
+    def may_have_accepted(self, method: str, sql: str, version: int, missing: MissingGuard) -> bool:
+        """False if the command has come with that migration, or has failed at this statement in this version before."""
+        return self._first_versions[method] < missing.version and _key(version, method, sql) not in self._failures
+
+    def note_commands(self) -> None:
+        if self._first_versions != dict(self._read(COMMAND_NOTES)):
+            self._write(COMMAND_NOTES, self._first_versions.items())
+
+    def note_failure(self, method: str, sql: str, version: int) -> None:
+        """Forgets those of other versions."""
+        key = _key(version, method, sql)
+        known = {each for each in self._failures if each[0] == version}
+        if len(known) < MOST_FAILURES and key not in known:
+            self._failures = {*known, key}
+            self._write(FAILURE_NOTES, sorted(self._failures))
+
+    def _outlined_commands(self) -> list[str]:
+        """Release 0.6.0 has noted only the outline of its class."""
+        with suppress(RaftError):
+            for outline in self._read("class")[-1:]:
+                groups = evolution._outline_in(outline).groups  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+                return [name.removesuffix("()") for name in groups if name.endswith("()")]
+        return []
+
+    def _read(self, name: str) -> list[Any]:
+        with suppress(RaftError):
+            return list(self._stored.notes(name).read())
+        return []
+
+    def _write(self, name: str, notes: Iterable[Any]) -> None:
+        with suppress(RaftError):
+            self._stored.notes(name).replace(notes)
+
+
+def _key(version: int, method: str, sql: str) -> tuple[int, int]:
+    return version, zlib.crc32(f"{method} {sql}".encode(errors="replace"))
+
+
+def failed_statement(
+    db: WriteConnection, entry: Committed[Any], rejection: Exception
+) -> tuple[sqlite3.Error, str] | None:
+    """The error and the SQL that have just made the command fail.  None if the schema cannot be the reason."""
+    if db.mistake is None:
+        return None
+    error, sql = db.mistake
+    # If further statements have run in its handler, the method may have failed for a reason of its own.
+    is_cause = error in linked(rejection, with_context=sql is db.sql)
+    is_sent = any(sql in text for text in texts_in(entry.command.__dict__))
+    return db.mistake if is_cause and not is_sent else None
+
+
+def version_with(sql: str, empty: Connection, scripts: Sequence[str], version: int) -> int | None:
+    """The first later version that can prepare the statement.  ``empty`` has the schema of this one, and is changed."""
+    if _can_prepare(sql, empty):
+        return None
+    for later, script in enumerate(scripts[version - FIRST_VERSION :], start=version + 1):
+        try:
+            statements = as_meant(script).statements
+        except Unreadable:  # That version never comes.
+            return None
+        for statement, _ in statements:
+            if _CHANGES_SCHEMA.match(without_comments(statement)):
+                with suppress(sqlite3.Error):  # It may need rows, or a table that ``switch_version`` makes.
+                    empty.run(statement)
+        if _can_prepare(sql, empty):
+            return later
+    return None
+
+
+def linked(rejection: BaseException, *, with_context: bool) -> Iterator[BaseException]:
+    """The exceptions that have led to it."""
+    # A method's own ``Rejected`` is the context of the copy that its caller gets.
+    found = [rejection, *filter(None, [rejection.__context__])]
+    for error in found:
+        yield error
+        if len(found) < MOST_LINKS:
+            found += filter(None, [error.__cause__, error.__context__ if with_context else None])
+            if isinstance(error, BaseExceptionGroup):
+                found += cast("BaseExceptionGroup[BaseException]", error).exceptions
+
+
+def texts_in(value: object) -> Iterator[str]:
+    """The strings in a command's arguments."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict):
+        yield from texts_in(list(cast("dict[object, object]", value).values()))
+    elif isinstance(value, list | tuple):
+        for each in cast("Sequence[object]", value):
+            yield from texts_in(each)
+
+
+def _can_prepare(sql: str, db: Connection) -> bool:
+    try:
+        db.prepare(sql)
+    except sqlite3.Error:
+        return False
+    return True

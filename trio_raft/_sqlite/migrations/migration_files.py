@@ -1,0 +1,146 @@
+"""Reads a folder of migrations, with the names that goose, dbmate, golang-migrate, sqlx and Flyway give them.
+
+Prisma and Diesel write a subfolder for each migration.  A folder has either such subfolders or files.
+
+House rule: a file that may be meant as a migration is taken or refused, never passed over.
+"""
+
+import codecs
+import re
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+from trio_raft._errors import ConfigurationError
+from trio_raft._sqlite.connections.script_text import FileScript, with_line_feeds
+
+_FIRST_TIMESTAMP = 10_000_000
+"""A date has eight digits."""
+
+_FIRST_YEAR = 1970
+"""As in ``V2024.01.31__users.sql``."""
+
+_NUMBER = re.compile(r"[vu](\d+(?:[._]\d+)*)(?:__|\.sql$)|v?(\d+)[-_. ]", re.IGNORECASE | re.ASCII)
+_NUMBER_OF_SUBFOLDER = re.compile(r"(\d{4}(?:-\d+){2,}|\d+)(?:[-_. ]|$)", re.ASCII)
+_SCRIPTS_OF_SUBFOLDERS = (["migration.sql"], ["up.sql"])
+_DOWN = re.compile(r"u\d.*|.*\.(down|rollback)\.sql", re.IGNORECASE)
+_OF_EDITORS = (".", "#", "~")
+"""The beginnings of the names of their locks and copies.  Others do not end with ``.sql``."""
+_OTHER_MIGRATIONS = (".go", ".py", ".java", ".sql.txt")
+
+
+class _File(NamedTuple):
+    number: tuple[int, ...]
+    """Flyway's may have several parts."""
+    name: str
+    """Its path within the folder."""
+
+    @property
+    def is_dated(self) -> bool:
+        return self.number[0] >= (_FIRST_YEAR if len(self.number) > 1 else _FIRST_TIMESTAMP)
+
+
+def scripts_in_folder(folder: Path) -> list[str]:
+    """In the order of their numbers.  Raises ConfigurationError."""
+    try:
+        return [_read(folder, file.name) for file in _files_in(folder)]
+    except OSError as error:
+        advice = 'Pass a folder of .sql files, such as Path(__file__).parent / "migrations"'
+        raise ConfigurationError(
+            "", f"the migrations in {folder.absolute()} cannot be read: {error}. {advice}"
+        ) from None
+    except ValueError as error:
+        raise ConfigurationError("", f"in the migrations in {folder.absolute()}, {error}") from None
+
+
+def _files_in(folder: Path) -> list[_File]:
+    """Raises OSError and ValueError."""
+    paths = sorted(path for path in folder.iterdir() if not path.name.startswith(_OF_EDITORS))
+    found = sorted(_numbered(path.name) for path in paths if _is_script(path))
+    if subfolder := next(filter(_has_scripts, paths), None):
+        if found:
+            problem = f"the folder {subfolder.name} has .sql files, but {found[0].name} is in none"
+            raise ValueError(f"{problem}. Give each migration a subfolder, or none, and move other files away")
+        found = sorted(_in_subfolder(path) for path in paths if _has_scripts(path) or _is_numbered_folder(path))
+    files = [each for each in found if not _DOWN.fullmatch(each.name)]
+    numbers = {each.number for each in files}
+    for each in found:
+        if each.number not in numbers:
+            raise ValueError(f"{each.name} undoes a migration that is missing. Add that file, or remove this one")
+    if not files:
+        raise ValueError("there is no .sql file. Add one, such as 0001_tables.sql")
+    for earlier, later in pairwise(files):
+        is_of_prisma = later.is_dated and later.name.endswith("/migration.sql")  # It goes by the whole name.
+        if earlier.number == later.number and not is_of_prisma:
+            raise ValueError(f"{earlier.name} and {later.name} have the same number. Renumber the one that has not run")
+    _require_no_gap([each for each in files if not each.is_dated])
+    return files
+
+
+def _is_script(path: Path) -> bool:
+    name = path.name.lower()
+    if path.is_dir():
+        return False
+    if name.endswith(_OTHER_MIGRATIONS) and _NUMBER.match(name):
+        raise ValueError(f"{path.name} is no .sql file. Write it as one, with other code in switch_version")
+    return name.endswith(".sql")
+
+
+def _has_scripts(path: Path) -> bool:
+    return path.is_dir() and any(path.glob("*.sql"))
+
+
+def _is_numbered_folder(path: Path) -> bool:
+    return not path.is_file() and bool(_NUMBER_OF_SUBFOLDER.match(path.name))  # Also a link to one that is gone.
+
+
+def _in_subfolder(subfolder: Path) -> _File:
+    name = subfolder.name
+    match = _NUMBER_OF_SUBFOLDER.match(name)
+    if match is None:
+        raise ValueError(f"the folder {name} has no number. Name it like 0001_tables, or move it away")
+    files = sorted(path.name for path in subfolder.iterdir() if not path.name.startswith(_OF_EDITORS))
+    scripts = [each for each in files if each.lower().endswith(".sql") and each != "down.sql"]
+    if scripts not in _SCRIPTS_OF_SUBFOLDERS:
+        problem = f"the folder {name} has {' and '.join(scripts) or 'no script'}"
+        raise ValueError(f"{problem}. Give it one migration.sql or up.sql, which may be empty, or move it away")
+    digits = match[1].replace("-", "")
+    # Both tools compare timestamps as text, so their lengths may differ.
+    number = (int(digits[:8]), *map(int, digits[8:].rstrip("0")))
+    return _File(number if number[0] >= _FIRST_TIMESTAMP else (int(digits),), f"{name}/{scripts[0]}")
+
+
+def _numbered(name: str) -> _File:
+    match = _NUMBER.match(name)
+    if match is None:
+        raise ValueError(f"{name} has no number. Name it like 0001_tables.sql or V1__tables.sql, or move it away")
+    number = [int(part) for part in re.split(r"[._]", match[1] or match[2])]
+    while len(number) > 1 and number[-1] == 0:  # To Flyway, 1.0 is 1.
+        number.pop()
+    return _File(tuple(number), name)
+
+
+def _require_no_gap(files: list[_File]) -> None:
+    last = 0
+    for file in files:
+        if file.number[0] > last + 1:
+            raise ValueError(f"number {last + 1} is missing before {file.name}. Add its file; it may be empty")
+        last = file.number[0]
+
+
+def _read(folder: Path, name: str) -> str:
+    """Raises OSError and ValueError."""
+    path = folder / name
+    if not path.is_file():
+        raise ValueError(f"{name} is no regular file, or a link to one that is gone. Replace it")
+    data = path.read_bytes()
+    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
+    try:
+        text = with_line_feeds(data.decode(encoding))
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise ValueError(f"line {line} of {name} is not {encoding.upper()}. Save the file as UTF-8") from None
+    if "\0" in text:
+        line = text.count("\n", 0, text.index("\0")) + 1
+        raise ValueError(f"line {line} of {name} has a null character. Save the file as UTF-8")
+    return FileScript.of(name, text)

@@ -1,0 +1,156 @@
+"""The migrations of a class.  A class with ``n`` of them has the version ``n + 1``, so a switch runs the new ones.
+
+They run without foreign keys, as SQLite's manual advises: otherwise rebuilding a table would delete the rows that refer
+to it.  The keys are checked at the end.
+
+House rule: whether foreign keys are enforced is replicated state.  Only a migration changes it.
+"""
+
+import logging
+import re
+import sqlite3
+from collections.abc import Iterable, Sequence
+
+from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._log_text import with_log_text
+from trio_raft._sqlite.connections.connection import Connection
+from trio_raft._sqlite.connections.script_text import file_of, is_same_but_for_line_ends
+from trio_raft._sqlite.connections.write_connection import WriteConnection
+from trio_raft._sqlite.migrations.script_statements import (
+    USE_IMPORT,
+    Reading,
+    Unreadable,
+    as_meant,
+    as_written,
+    has_down_statements,
+)
+from trio_raft._sqlite.migrations.temporary_tables import ending_temporary_tables
+
+_QUOTED_TABLE_EXISTS = re.compile(r"""table ['"].*_[a-z]+['"] already exists""")
+
+
+class MigrationFailed(Exception):
+    """The text names the migration, and if it can, the file and the line."""
+
+
+def scripts_in(db: Connection) -> list[str]:
+    """Those that have run."""
+    return [script for (script,) in db.run("select script from _trio_raft_migrations order by number")]
+
+
+def require_unedited(name: str, migrations: Sequence[str], done: Sequence[str]) -> None:
+    """Raises ValueError unless the class's list begins with those that have run."""
+    for number, script in enumerate(done, start=1):
+        advice = "Put it back, and append a new migration for the change"
+        if number > len(migrations):
+            problem = f"{name} lacks migration {number}, which has run"
+        elif is_same_but_for_line_ends(script, migrations[number - 1]):
+            continue
+        elif (file := file_of(migrations[number - 1])) and _is_among(script, migrations[number:]):
+            problem = f"{file} of {name} comes before a migration that has run"
+            advice = "Give it a number after all others"
+        else:
+            problem = f"migration {number} of {name}{f', {file},' if file else ''} was edited after it had run"
+        raise with_log_text(ValueError(f"{problem}. {advice}. It was: {script!r:.2000}"), f"{problem}. {advice}")
+
+
+def _is_among(script: str, others: Sequence[str]) -> bool:
+    return any(is_same_but_for_line_ends(script, each) for each in others)
+
+
+def due_at(version: int, db: Connection) -> range:
+    """The numbers of the migrations that this version has, and the database lacks."""
+    [(done,)] = db.run("select count(*) from _trio_raft_migrations")
+    return range(done + 1, version - FIRST_VERSION + 1)
+
+
+def run(db: WriteConnection, migrations: Sequence[str], numbers: Iterable[int], *, is_as_written: bool) -> None:
+    """In a transaction that began without foreign keys.  Raises MigrationFailed, and the errors of this host.
+
+    ``is_as_written``: as release 0.6.0 runs them (``script_statements.py``).
+    """
+    db.is_migrating = True
+    try:
+        for number in numbers:
+            script = migrations[number - 1]
+            try:
+                reading = as_written(script) if is_as_written else as_meant(script)
+            except Unreadable as error:
+                raise _failure(number, script, error.line, str(error)) from error
+            if is_as_written and has_down_statements(script):
+                logging.getLogger("trio_raft").warning(
+                    "the down section of %s runs, as it does with trio_raft 0.6.0", _title(number, script)
+                )
+            with ending_temporary_tables(db):
+                _run_statements(db, number, script, reading)
+            db.run("insert into _trio_raft_migrations values (?, ?, ?)", (number, reading.text, db.has_foreign_keys))
+    finally:
+        db.is_migrating = False
+
+
+def _run_statements(db: WriteConnection, number: int, script: str, reading: Reading) -> None:
+    had_foreign_keys = db.has_foreign_keys
+    cursor = db.cursor()
+    for sql, line in reading.statements:
+        try:
+            for _ in cursor.execute(sql):
+                pass
+        except sqlite3.Error as error:
+            # Python's dump also creates the tables that a virtual one has made.
+            is_of_dump = _QUOTED_TABLE_EXISTS.fullmatch(str(error)) and "CREATE VIRTUAL TABLE" in script
+            raise _failure(number, script, line, f"{error}. {USE_IMPORT}" if is_of_dump else str(error)) from error
+        had_foreign_keys |= db.has_foreign_keys
+    if reading.has_transaction:  # In a dump, "off" is meant for the script alone.
+        db.has_foreign_keys = had_foreign_keys
+    elif had_foreign_keys and not db.has_foreign_keys:
+        logging.getLogger("trio_raft").warning(
+            "%s switches foreign keys off for all later commands. To enforce them again, append a migration with "
+            "pragma foreign_keys = on",
+            _title(number, script),
+        )
+
+
+def require_no_down_statements(migrations: Sequence[str], numbers: Iterable[int]) -> None:
+    """Before a switch in the first format.  Raises MigrationFailed."""
+    for number in numbers:
+        script = migrations[number - 1]
+        if has_down_statements(script):
+            problem = f"{_title(number, script)} has a down section, which trio_raft 0.6.0 would run"
+            raise with_log_text(MigrationFailed(f"{problem}. Upgrade all members first"))
+
+
+def _title(number: int, script: str) -> str:
+    file = file_of(script)
+    return f"migration {number} ({file})" if file else f"migration {number}"
+
+
+def _failure(number: int, script: str, line: int, problem: str) -> MigrationFailed:
+    file = file_of(script)
+    place = f"{file}, line {line}" if file else f"line {line}"
+    return with_log_text(MigrationFailed(f"migration {number} failed: {problem} ({place})"))
+
+
+def check_foreign_keys(db: WriteConnection, number: int) -> None:
+    """After the last migration of a switch, if they are enforced.  Raises as ``run``."""
+    try:
+        violation = violated_key(db)
+    except sqlite3.Error as error:
+        raise with_log_text(MigrationFailed(f"after migration {number}, a foreign key is wrong: {error}")) from error
+    if violation is not None:
+        raise with_log_text(MigrationFailed(f"after migration {number}, a row violates a foreign key: {violation}"))
+
+
+def violated_key(db: WriteConnection) -> object:
+    """The two tables of an enforced foreign key that a row violates, or None.  Raises sqlite3.Error."""
+    if not db.has_foreign_keys:
+        return None
+    cursor = db.cursor()
+    cursor.row_factory = None
+    return cursor.execute('select "table", parent from pragma_foreign_key_check').fetchone()
+
+
+def enforce_stored_setting(db: WriteConnection) -> None:
+    """Outside a transaction: switch foreign keys on or off, as the last migration has left them."""
+    last = db.run("select foreign_keys from _trio_raft_migrations order by number desc limit 1")
+    db.has_foreign_keys = last == [(1,)]
+    db.run(f"pragma foreign_keys = {'on' if db.has_foreign_keys else 'off'}")

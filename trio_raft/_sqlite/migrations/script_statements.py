@@ -1,0 +1,176 @@
+"""Which statements of a migration run.  Tools and dumps write more than the change itself:
+
+    a script has                                      and that
+    a down section                                    is left out
+    ``begin`` and ``commit``                          are left out, because a switch is one transaction
+    ``pragma foreign_keys = off`` beside these        is for that script alone (``migrations.py``)
+    a statement that a dump needs, and we do not      is left out
+    a dump's virtual table                            is refused
+
+Before the second format, every statement runs as it is written.
+
+House rule: a replay must find the same statements, so a change to what runs needs a new format.
+"""
+
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from trio_raft._sqlite.connections.script_text import QUOTE_OR_COMMENT, normalized
+from trio_raft._sqlite.connections.scripts import statements_in, without_comments
+
+USE_IMPORT = "A dump cannot load a virtual table. Start the cluster from the database's file, with trio-raft import"
+
+_MARKER = re.compile(
+    r"--+\s*(?:\+goose\s+|\+migrate\s+|migrate:|migrate:\s+(?=\w+(?:\s+\w+:\w+)*\s*$))"
+    r"(up|down|statementend|envsub\s+on)\b.*"
+    r"|--\s*(up|down)\s*",
+    re.IGNORECASE,
+)
+"""With a space after ``migrate:``, only options may follow: it may be a sentence."""
+_PREAMBLE = re.compile(r"(pragma|begin)\b.*|")
+_SPACE_AND_COMMENTS = re.compile(r"(?:\s+|--[^\n]*|/\*.*?(?:\*/|\Z))*+", re.DOTALL)
+
+_BEGIN = re.compile(r"begin( deferred| immediate| exclusive)?( transaction( \w+)?)?")
+_COMMIT = re.compile(r"(commit|end)( transaction( \w+)?)?")
+_NEEDLESS = re.compile(
+    r"pragma (writable_schema ?=.*|journal_mode ?= ?'?wal'?)"
+    r"|create table (if not exists )?sqlite_(sequence|stat1) ?\([\w, ]*\)"
+)
+_WRITES_SCHEMA = re.compile(r"insert into sqlite_(master|schema) ?\(", re.IGNORECASE)
+_LONGEST_SPECIAL = 1000
+"""Characters of a statement that are compared with these."""
+
+
+class Statement(NamedTuple):
+    sql: str
+    line: int
+    """Of its first word."""
+
+
+class Reading(NamedTuple):
+    text: str
+    """What the database records."""
+    statements: list[Statement]
+    has_transaction: bool = False
+
+
+class Unreadable(Exception):
+    """The text has none of the script's data."""
+
+    def __init__(self, problem: str, line: int) -> None:
+        super().__init__(problem)
+        self.line = line
+
+
+def as_written(script: str) -> Reading:
+    """As release 0.6.0 reads it."""
+    return Reading(script, list(_statements_of(script, 1)))
+
+
+def as_meant(script: str) -> Reading:
+    """Raises Unreadable."""
+    text = normalized(script)
+    statements: list[Statement] = []
+    begun: Statement | None = None
+    has_transaction = False
+    for statement in _up_statements(text):
+        words = _words_of(statement.sql)
+        if begun is None and _BEGIN.fullmatch(words):
+            begun = statement
+            has_transaction = True
+        elif begun is not None and _COMMIT.fullmatch(words):
+            begun = None
+        elif _WRITES_SCHEMA.match(words):
+            raise Unreadable(f"it writes to the schema's table. {USE_IMPORT}", statement.line)
+        elif not _NEEDLESS.fullmatch(words):
+            statements.append(statement)
+    if begun is not None:
+        problem = f"the begin of line {begun.line} has no commit. The script is cut off, or this statement does not end"
+        raise Unreadable(problem, max(each.line for each in [begun, *statements]))
+    return Reading(text, statements, has_transaction)
+
+
+def has_down_statements(script: str) -> bool:
+    sections = _sections_of(normalized(script))
+    return any(each.is_down and not _SPACE_AND_COMMENTS.fullmatch(each.text) for each in sections)
+
+
+class _Section(NamedTuple):
+    marker: str
+    """The one before it, in lower case."""
+    text: str
+    line: int
+    is_down: bool
+
+
+def _up_statements(text: str) -> Iterator[Statement]:
+    for section in _sections_of(text):
+        if section.is_down:
+            continue
+        if section.marker.startswith("envsub"):
+            raise Unreadable("ENVSUB is refused, because members' environments differ. Write the values", section.line)
+        yield from _statements_of(section.text, section.line)
+
+
+def _sections_of(text: str) -> Iterator[_Section]:
+    """A marker also ends a statement."""
+    marker = ""
+    start = 0
+    line = 1
+    is_down = False
+    has_bare_up = False
+    for token in QUOTE_OR_COMMENT.finditer(text):
+        found = _MARKER.fullmatch(token.group())
+        if found is None:
+            continue
+        bare = (found[2] or "").lower()
+        # Alone, either of these two words may be an ordinary comment.
+        if bare and not _is_alone_in_line(text, token.start()):
+            continue
+        if bare == "up":
+            has_bare_up = has_bare_up or _is_preamble(text[: token.start()])
+            continue
+        if bare and not has_bare_up:
+            continue
+        yield _Section(marker, text[start : token.start()], line, is_down)
+        marker = bare or found[1].lower()
+        line += text.count("\n", start, token.end())
+        start = token.end()
+        if marker in ("up", "down"):
+            is_down = marker == "down"
+    yield _Section(marker, text[start:], line, is_down)
+
+
+def _is_alone_in_line(text: str, comment: int) -> bool:
+    return not text[text.rfind("\n", 0, comment) + 1 : comment].strip()
+
+
+def _is_preamble(text: str) -> bool:
+    """Does it change no table?"""
+    return all(_PREAMBLE.fullmatch(_words_of(sql)) for sql in statements_in(text))
+
+
+def _statements_of(text: str, line: int) -> Iterator[Statement]:
+    """``line``: where the text begins."""
+    counted = 0
+    end = 0
+    for sql in statements_in(text):
+        start = text.index(sql, end)
+        end = start + len(sql)
+        first_word = start + _first_word_in(sql)
+        line += text.count("\n", counted, first_word)
+        counted = first_word
+        yield Statement(sql, line)
+
+
+def _first_word_in(sql: str) -> int:
+    skipped = _SPACE_AND_COMMENTS.match(sql)
+    return skipped.end() if skipped else 0
+
+
+def _words_of(sql: str) -> str:
+    """Its beginning, in lower case, with single spaces, and without comments or the semicolon."""
+    start = _first_word_in(sql)
+    beginning = without_comments(sql[start : start + _LONGEST_SPECIAL])
+    return " ".join(beginning.removesuffix(";").lower().split())

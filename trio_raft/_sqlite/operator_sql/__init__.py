@@ -1,0 +1,1 @@
+"""``operator_command``, ``operator_requests``, ``operator_statements``"""

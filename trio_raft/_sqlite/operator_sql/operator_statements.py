@@ -1,0 +1,211 @@
+"""Runs the statements of ``trio-raft sql`` on one connection, and gives their answer as JSON.
+
+    {"results": [{"columns": [name], "rows": [[value]]}], "changed_rows": 1, "other_changed_rows": 0, "index": 7}
+
+There is a result for each statement that has columns.  A read has only ``results``.
+
+House rule: ``write`` is what a logged entry means, so its limits and refusals must never change.
+"""
+
+import json
+import math
+import re
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+from trio_raft._sqlite.connections.connection import Connection
+from trio_raft._sqlite.connections.schema import SchemaRow, is_behind, schema_rows
+from trio_raft._sqlite.connections.scripts import without_comments
+from trio_raft._sqlite.connections.steps import Steps
+from trio_raft._sqlite.connections.write_connection import WriteConnection
+
+MOST_READ_BYTES = 16 << 20
+"""Of the answer to a read, which the node holds in memory."""
+MOST_WRITE_BYTES = 1 << 20
+"""Of the answer to a write, which every member stores with the session."""
+LONGEST_VALUE = 64 << 20
+"""Bytes of a text or blob that a read may load or compute."""
+
+FALLBACK_STEPS = 350_000_000
+"""The budget of a write if the class has none."""
+
+_MEASURED_AT_ONCE = 64 << 10
+"""Characters of a long text."""
+
+_FIRST_WORD = re.compile(r"[\s;\ufeff]*([a-zA-Z]*)")
+_WRITTEN_TABLE = re.compile(
+    r"""\b(?:into|update(?:\s+or\s+\w+)?|delete\s+from)\b\s*(?:["'`[]?main["'`\]]?\s*\.\s*)?"""
+    r"""("[^"]*"|'[^']*'|`[^`]*`|\[[^]]*]|[\w$]+)""",
+    re.IGNORECASE,
+)
+_CHANGES_SCHEMA = ("create", "alter", "drop")
+_MAY_CHANGE_ROWS = ("insert", "replace", "update", "delete", "with")
+
+_NO_SCHEMA_CHANGES = (
+    "create, alter and drop are refused, because the class and its later migrations rely on the schema. Append a "
+    "migration instead"
+)
+
+
+class Statements:
+    """One script.  ``read`` and ``write`` raise what the connection raises."""
+
+    def __init__(self, statements: Sequence[str]) -> None:
+        self._statements = statements
+        self.running: int | None = None
+        """The position of the statement that has begun and not ended."""
+
+    def read(self, db: Connection) -> str:
+        answer = _Answer(MOST_READ_BYTES)
+        usual = db.getlimit(sqlite3.SQLITE_LIMIT_LENGTH)
+        sqlite3.Connection.setlimit(db, sqlite3.SQLITE_LIMIT_LENGTH, min(usual, LONGEST_VALUE))
+        try:
+            for statement, _ in self._each():
+                answer.add_result(db, statement)
+        finally:
+            sqlite3.Connection.setlimit(db, sqlite3.SQLITE_LIMIT_LENGTH, usual)
+        return answer.finish()
+
+    def write(self, db: WriteConnection, index: int | None) -> str:
+        """Inside a method.  ``index``: of its entry, if it has one."""
+        answer = _Answer(MOST_WRITE_BYTES)
+        virtual_tables = [each for each in schema_rows(db) if each.is_virtual]
+        changed = 0
+        with _with_budget(db.steps):
+            for statement, verb in self._each():
+                _require_no_shadow_table(statement, virtual_tables)
+                before = db.total_changes
+                answer.add_result(db, statement)
+                # Otherwise SQLite still gives the number of an earlier statement.
+                if verb in _MAY_CHANGE_ROWS and db.total_changes != before:
+                    [(count,)] = db.run("select changes()")
+                    changed += count
+        # The upkeep of a full-text index would count, and differs between members.
+        others = None if virtual_tables else db.total_changes - changed
+        return answer.finish(changed_rows=changed, other_changed_rows=others, index=index)
+
+    def _each(self) -> Iterator[tuple[str, str]]:
+        """Each statement, with its first word in lower case."""
+        for position, statement in enumerate(self._statements):
+            self.running = position
+            word = _FIRST_WORD.match(without_comments(statement))
+            verb = word[1].lower() if word else ""
+            if verb in _CHANGES_SCHEMA:
+                raise sqlite3.NotSupportedError(_NO_SCHEMA_CHANGES)
+            yield statement, verb
+        self.running = None
+
+
+def _require_no_shadow_table(statement: str, virtual_tables: Sequence[SchemaRow]) -> None:
+    """By the text, because SQLite asks the authorizer alike about the statements of the table's own module."""
+    for table in virtual_tables:
+        for name in _WRITTEN_TABLE.findall(without_comments(statement)):
+            if is_behind(name.strip("\"'`[]").lower(), table):
+                problem = f"{name} belongs to the virtual table {table.name}, and a change would damage it"
+                raise sqlite3.NotSupportedError(f"{problem}. Change {table.name} itself")
+
+
+@contextmanager
+def _with_budget(steps: Steps) -> Iterator[None]:
+    """A class may trust its own commands to end.  That says nothing about what an operator types."""
+    if steps.budget is not None or not steps.is_counting:
+        yield
+        return
+    steps.budget = FALLBACK_STEPS
+    steps.install()
+    steps.begin(has_budget=True)
+    try:
+        yield
+    finally:
+        steps.budget = None
+        steps.left = math.inf
+        steps.install()
+
+
+class _Answer:
+    """Its text so far.  Its methods raise sqlite3.DataError if that gets too long."""
+
+    def __init__(self, most_bytes: int) -> None:
+        self._most_bytes = most_bytes
+        self._text = bytearray(b'{"results":[')
+
+    def add_result(self, db: Connection, statement: str) -> None:
+        """Run the statement to its end, without the factories of the program."""
+        text_factory = db.text_factory
+        db.text_factory = _text_of
+        try:
+            cursor = db.cursor()
+            cursor.row_factory = None
+            cursor.execute(statement)
+            if cursor.description:
+                self._add_rows(cursor)
+            else:
+                cursor.fetchall()
+        finally:
+            db.text_factory = text_factory
+
+    def finish(self, **counts: int | None) -> str:
+        self._end_list()
+        for name, count in counts.items():
+            self._text += f',"{name}":{_encode(count)}'.encode()
+        self._text += b"}"
+        return self._text.decode()
+
+    def _add_rows(self, cursor: sqlite3.Cursor) -> None:
+        columns = [name for name, *_ in cursor.description]
+        self._add(f'{{"columns":{_encode(columns)},"rows":[')
+        for row in cursor:
+            self._require_room(sum(map(_least_json, row)))
+            self._add(f"{_encode([_plain(value) for value in row])},")
+        self._end_list()
+        self._add("},")
+
+    def _end_list(self) -> None:
+        if self._text.endswith(b","):
+            self._text.pop()
+        self._text += b"]"
+
+    def _add(self, text: str) -> None:
+        self._require_room(len(text))
+        self._text += text.encode()
+
+    def _require_room(self, size: int) -> None:
+        if len(self._text) + size > self._most_bytes:
+            problem = f"the rows have more than {self._most_bytes >> 20} MiB as JSON"
+            raise sqlite3.DataError(f"{problem}. Ask for fewer rows or columns")
+
+
+_encode = json.JSONEncoder(separators=(",", ":")).encode
+
+
+class _InvalidText(bytes):
+    """SQLite takes it for text, but it is not UTF-8."""
+
+
+def _text_of(data: bytes) -> str | _InvalidText:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return _InvalidText(data)
+
+
+def _least_json(value: object) -> int:
+    """The bytes that it takes at least, without making them: the escapes of a text may be twelve times as long."""
+    if isinstance(value, bytes):
+        return 2 * len(value)
+    if not isinstance(value, str):
+        return 0
+    if len(value) <= _MEASURED_AT_ONCE:
+        return len(value)
+    starts = range(0, len(value), _MEASURED_AT_ONCE)
+    return sum(len(_encode(value[start : start + _MEASURED_AT_ONCE])) - len('""') for start in starts)
+
+
+def _plain(value: object) -> object:
+    """What JSON lacks becomes an object, which no other value is.  SQLite has no NaN."""
+    if isinstance(value, bytes):
+        return {"invalid_text" if isinstance(value, _InvalidText) else "blob": value.hex()}
+    if isinstance(value, float) and math.isinf(value):
+        return {"real": "Infinity" if value > 0 else "-Infinity"}
+    return value

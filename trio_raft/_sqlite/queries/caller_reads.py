@@ -1,0 +1,99 @@
+"""Reads of a database in the caller's plain thread (``_server/requests/in_caller.py``).
+
+They need no lock of the node: a connection shows only committed states, and the state only moves forward.  So a state
+that is pinned after the checks is at least as current as they have found it.
+
+The thread that has the turn reads through ``kept_pin.py``.  Any other takes a connection as a worker does.
+
+The main thread leaves its reads to the node.  ``sqlite3`` drops a KeyboardInterrupt that is raised in any of its
+callbacks, so Ctrl-C would get lost there, and the handler of that signal belongs to the program.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar, cast
+
+import trio
+
+from trio_raft._errors import DESCRIPTOR_ADVICE
+from trio_raft._runtime.environment import TrioClock, thread_seconds
+from trio_raft._runtime.pulse import Pulse
+from trio_raft._runtime.threads import WorkerThreads
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.requests.in_caller import CallerReads, UsualWay, release_if_owned
+from trio_raft._sqlite.queries.kept_pin import KeptPin
+from trio_raft._sqlite.queries.readers import Pin, QueryRun, Readers
+from trio_raft._sqlite.queries.reads import CLOSED, may_precede_first_switch
+from trio_raft._sqlite.queries.running_reads import RunningReads
+
+T = TypeVar("T")
+
+SHORT_SECONDS = 0.0005
+"""Of CPU time.  Shorter reads take turns, because side by side they only take the GIL from each other and the node."""
+
+TURN_SECONDS = 0.01
+"""A read waits for its turn so long at most, and not for one that has lasted so long."""
+
+
+class DatabaseCallerReads(CallerReads):
+    def __init__(
+        self, server: Server, pulse: Pulse, readers: Readers, view: Callable[[Pin], object], running: RunningReads
+    ) -> None:
+        """``view`` makes the read-only machine."""
+        super().__init__(server)
+        self._places = cast("WorkerThreads", server.environment.run_blocking).query_places
+        self._readers = readers
+        self._view = view
+        self._running = running
+        self.kept = KeptPin(server, pulse, readers.for_plain_threads(), view)
+        self._runs: dict[int, QueryRun] = {}
+        """Of the threads without the turn."""
+        self._are_short = True
+
+    def close(self) -> None:
+        """The server is closed: interrupt the SQL of all reads."""
+        self.kept.close()
+        for run in list(self._runs.values()):
+            run.interrupt()
+
+    def _call(self, function: Callable[[Any], T], consistency: str, thread: int, *, is_main: bool) -> T:
+        if is_main:
+            raise UsualWay
+        has_turn = self.kept.turn.acquire(blocking=False) or self._wait_for_turn()
+        if not self._places.take(thread) or may_precede_first_switch(self._server):
+            raise UsualWay
+        call: Callable[[Callable[[Any], T]], T] = self.kept.call if has_turn else self._begin_beside(thread).run
+        self._require_readable(consistency)
+        try:
+            if len(self.threads) > 1:
+                call = partial(self._call_timed, call)
+            return self._running.call(function, call, function)
+        except Exception as error:
+            if self._server.closed:
+                raise trio.ClosedResourceError(CLOSED) from None
+            if isinstance(error, OSError) and error.errno in DESCRIPTOR_ADVICE:
+                raise UsualWay from None
+            raise
+
+    def _wait_for_turn(self) -> bool:
+        is_worth_it = self._are_short and TrioClock.stopwatch() - self.kept.began < TURN_SECONDS
+        return is_worth_it and self.kept.turn.acquire(timeout=TURN_SECONDS)
+
+    def _begin_beside(self, thread: int) -> QueryRun:
+        """Before the checks, so that they or ``close`` notice the other."""
+        run = self._runs[thread] = QueryRun(self._readers, self._server.log_clock.estimate(), self._view)
+        return run
+
+    def _call_timed(self, call: Callable[[Callable[[Any], T]], T], function: Callable[[Any], T]) -> T:
+        began = thread_seconds()
+        value = call(function)
+        self._are_short = thread_seconds() - began < SHORT_SECONDS
+        return value
+
+    def _leave(self, thread: int) -> None:
+        self.threads.discard(thread)
+        self._runs.pop(thread, None)
+        release_if_owned(self.kept.turn)
+        if self._server.closed:
+            self.kept.release_unless_read()  # Closing waits for the place.
+        self._places.leave(thread)

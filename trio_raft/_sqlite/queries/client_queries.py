@@ -1,0 +1,161 @@
+"""Answering the queries of a client from a database, where one may take long (``reads.py``).
+
+    a query is   shown by          until
+    new          ``_new``          it has its read index: *queued*
+    queued       ``_queued``       fewer than ``QUERIES_AT_ONCE`` of this client run: *running*
+    running      ``_running``      it is answered; or it raises NotYet: *waiting*
+    waiting      ``Waiters``       it is woken: *queued*
+
+If a query stays queued or running for a while, the client is told that it waits.  Then it counts neither for the
+client's limit of calls nor for their timeout, and the client says when its caller gives up.
+
+House rule: a task takes the next query only when the connection has taken its last reply (A2).
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import trio
+
+from trio_raft._calls.machine_types import CallCodecs
+from trio_raft._errors import NotYet
+from trio_raft._runtime.environment import QUERIES_AT_ONCE
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.requests.bounds import Bounds
+from trio_raft._server.requests.client_connection import NOT_HERE, NOWHERE, Connection
+from trio_raft._server.requests.client_queries import ClientQuery, Outcome, Queries, SharedAnswers
+from trio_raft._server.requests.waiters import Waiter
+from trio_raft._sqlite.queries.reads import DatabaseReads
+from trio_raft._types.messages import WAITS, ClientAsks, Reply
+
+
+class DatabaseQueries(Queries):
+    """The queries of one client.  Its tasks run in the connection's nursery."""
+
+    def __init__(
+        self,
+        server: Server,
+        reads: DatabaseReads,
+        codecs: CallCodecs,
+        connection: Connection,
+        bounds: Bounds,
+        shared: SharedAnswers,
+        nursery: trio.Nursery,
+    ) -> None:
+        super().__init__(server, codecs, connection, reads.call, bounds, shared)
+        self._reads = reads
+        self._nursery = nursery
+        self._queued = OrderedDict[ClientQuery, None]()
+        self._running: dict[ClientQuery, trio.CancelScope] = {}
+        self._tasks = 0
+        """How many run ``_answer_queued``."""
+        self._queued_lot = trio.lowlevel.ParkingLot()
+        if connection.reads_batches:
+            nursery.start_soon(self._announce_slow)
+
+    @property
+    def are_settled(self) -> bool:
+        return super().are_settled and not self._queued and not self._running
+
+    def cancel(self, number: int) -> None:
+        """Forget a query of which the client knows that it waits, and interrupt it if it runs."""
+        if (query := self._waiting.get(number)) is not None:
+            self._queued.pop(query, None)
+            if query in self._running:
+                self._running[query].cancel()
+        super().cancel(number)
+
+    def abandon(self) -> None:
+        self._queued.clear()
+        for scope in self._running.values():
+            scope.cancel()
+        super().abandon()
+
+    async def _answer_some(self, queries: list[ClientQuery]) -> int:
+        """Only queues them, so that none waits for another one."""
+        for query in queries:
+            self._woken.pop(query, None)
+            self._queued[query] = None
+            if self._tasks < QUERIES_AT_ONCE:
+                self._tasks += 1
+                self._nursery.start_soon(self._answer_queued)
+        self._queued_lot.unpark_all()
+        return len(queries)
+
+    async def _answer_queued(self) -> None:
+        while self._queued:
+            query, _ = self._queued.popitem(last=False)
+            reply = await self._run(query)
+            if reply is not None:
+                await self._connection.send([reply])
+            if query.problem is not None:
+                await trio.lowlevel.checkpoint()  # It has not waited for a thread (A3).
+        self._tasks -= 1
+
+    async def _run(self, query: ClientQuery) -> Reply | None:
+        """None if the query waits, or was cancelled."""
+        outcome = None
+        with trio.CancelScope() as scope:
+            self._running[query] = scope
+            outcome = query.problem or await self._outcome_of(query)
+        del self._running[query]
+        # No await until a query that must wait is a waiter (Q6).
+        return None if outcome is None or scope.cancel_called else self._reply(query, outcome)
+
+    async def _outcome_of(self, query: ClientQuery) -> Outcome:
+        try:
+            if len(query.data) <= self._quick_bytes:
+                ask = partial(self._ask_database, query, self._codec.decode)
+                return await self._reads.call(ask, self._question_of(query))
+            question = await self._bounds.decode_query(self._codec, query.data)
+            return await self._reads.call(partial(self._ask_database, query, lambda _: question))
+        except (NotYet, ValueError, *NOT_HERE) as error:
+            return error
+        except Exception as error:
+            return self._cannot_answer(error)
+
+    def _question_of(self, query: ClientQuery) -> object:
+        """Only to tell if it is quick.  None if it is not worth decoding, or cannot be: that is reported later."""
+        # Quick queries share a pin, which may be older than an expiry.  A subscriber needs its own.
+        if self._reads.has_quick_methods and query.asks is not ClientAsks.STATE:
+            with suppress(Exception):
+                return self._codec.decode(query.data)
+        return None
+
+    def _ask_database(self, query: ClientQuery, decode: Callable[[bytes], Any], machine: Any) -> Outcome:
+        """Runs where the query does.  Raises NotYet, which ``DatabaseReads.call`` must see."""
+
+        def decode_and_note(data: bytes) -> Any:
+            question = decode(data)
+            self._reads.running.note_query(question)
+            return question
+
+        [outcome] = self._ask_machine([query], decode_and_note, machine)
+        if isinstance(outcome, NotYet):
+            raise outcome
+        return outcome
+
+    async def _announce_slow(self) -> None:
+        """Tell the client of each query that takes between a half and a whole heartbeat interval, or longer."""
+        while True:
+            while not self._queued and not self._running:
+                await self._queued_lot.park()
+            earlier = [query for query in (*self._running, *self._queued) if query.waiter is None]
+            await self._server.environment.clock.sleep(self._server.config.timeouts.heartbeat_interval / 2)
+            replies = [reply for query in earlier if (reply := self._announce(query))]
+            if replies:
+                await self._connection.send(replies)
+
+    def _announce(self, query: ClientQuery) -> Reply | None:
+        """None if the query has ended.  Also if too many wait: then it goes on counting as a call."""
+        is_under_way = query in self._running or query in self._queued
+        if not is_under_way or query.waiter is not None:
+            return None
+        # The server does not get this waiter: the query runs, so nothing needs to wake it.
+        if self._note_waiting(query, Waiter((), partial(self._wake, query))) is not None:
+            return None
+        self._connection.count(-1, -len(query.data))
+        return query.number, WAITS, *NOWHERE, b""

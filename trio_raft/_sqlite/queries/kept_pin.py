@@ -1,0 +1,116 @@
+"""The connection on which plain threads read in turn (``caller_reads.py``).  Reads in quick succession share a pin.
+
+Pinning costs half as much as the rest of a point read.  But a pin keeps the write-ahead log from shrinking, so:
+
+    a kept pin                   when
+    serves no further read       an entry is committed, or it is ``KEEP_SECONDS`` old
+    is released                  a batch of commands begins, the node closes, or no read has come for ``LOOK_SECONDS``
+
+House rule: only the thread that has the ``turn`` touches the connection.  No signal's handler runs in that thread.
+"""
+
+import math
+import threading
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import trio
+
+from trio_raft._runtime.pulse import Pulse
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.requests.in_caller import UsualWay, release_if_owned
+from trio_raft._sqlite.queries.readers import Pin, Readers
+
+T = TypeVar("T")
+
+KEEP_SECONDS = 0.001
+LOOK_SECONDS = 0.05
+
+
+class KeptPin:
+    """Of one server."""
+
+    def __init__(self, server: Server, pulse: Pulse, readers: Readers, view: Callable[[Pin], object]) -> None:
+        """``readers`` are for this alone.  ``view`` makes the read-only machine."""
+        self._server = server
+        self._pulse = pulse
+        self._readers = readers
+        self._view = view
+        self.turn = threading.RLock()
+        self.began = -math.inf
+        """When the last read began, on the stopwatch."""
+        self._is_watched = False
+        self._pin: Pin | None = None
+        self._index = 0
+        """The pin has at least this entry."""
+        self._pinned_at = 0.0
+        self._time = 0.0
+        """The log time then."""
+
+    def call(self, function: Callable[[Any], T]) -> T:
+        """With the turn: call the function with all that was applied before.  Raises what it raises, and UsualWay."""
+        server = self._server
+        now = server.environment.clock.stopwatch()
+        is_in_series = now - self.began < KEEP_SECONDS
+        self.began = now
+        if now - self._pinned_at > KEEP_SECONDS or server.state.commit_index > self._index:
+            self._release()
+        try:
+            pin = self._pin or self._pin_anew(now)
+            pin.db.begin_method(self._time + now - self._pinned_at)
+            pin.db.steps.begin(has_budget=False)
+            try:
+                value = function(self._view(pin))
+            finally:
+                pin.db.finish_method()
+                pin.require_current()
+        except BaseException:
+            self._release()
+            raise
+        if not is_in_series or server.state.commit_index > self._index:
+            self._release()
+        elif not self._is_watched:
+            self._pulse.soon(self._start_watching)
+            self._is_watched = True
+        return value
+
+    def release_unless_read(self) -> None:
+        """Any thread may call this.  Never waits."""
+        try:
+            if self.turn.acquire(blocking=False):
+                self._release()
+        finally:
+            release_if_owned(self.turn)
+
+    def close(self) -> None:
+        """The server is closed.  A read that runs is interrupted, and its thread must call ``release_unless_read``."""
+        self._readers.close()
+        self.release_unless_read()
+
+    def _pin_anew(self, now: float) -> Pin:
+        self._index = self._server.state.last_applied
+        self._pinned_at = now
+        self._time = self._server.log_clock.estimate()
+        pin = self._pin = Pin(self._readers)
+        if self._server.closed:  # ``close`` may have found nothing to interrupt.
+            raise UsualWay
+        return pin
+
+    def _release(self) -> None:
+        pin = self._pin
+        self._pin = None
+        if pin is not None:
+            pin.release()
+
+    def _start_watching(self) -> None:
+        if not self._server.closed:
+            trio.lowlevel.spawn_system_task(self._watch, name="trio_raft kept pin")
+
+    async def _watch(self) -> None:
+        while True:
+            await self._server.environment.clock.sleep(LOOK_SECONDS)
+            if self.turn.acquire(blocking=False):
+                break
+        self._is_watched = False
+        self._release()
+        self.turn.release()

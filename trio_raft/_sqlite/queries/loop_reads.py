@@ -1,0 +1,152 @@
+"""Runs the queries that are declared quick on the event loop, and keeps them from holding it.
+
+``quick.py`` bounds one query by SQLite's steps.  Many together, and the work that steps do not count, are bounded here:
+
+    if                                                          then
+    those of one turn of the loop have taken ``YIELD_SECONDS``  each further one waits for the next turn
+    they have taken ``TURN_SECONDS``                            further ones run in threads
+    one exceeds its budget, or ``loop_blocked_threshold``       its method runs in threads for ``REST_SECONDS``
+
+Pinning a state costs as much as a point query.  So the queries of one turn share a pin, while it has the newest state.
+
+House rule: where a query runs never changes its answer.
+"""
+
+import contextvars
+import logging
+import math
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import attrs
+import trio
+
+from trio_raft._classes.declaration import Declaration
+from trio_raft._server.raft.core.server import Server
+from trio_raft._sqlite.queries.quick import NeedsThread, QuickReaders
+from trio_raft._sqlite.queries.readers import Pin
+from trio_raft.events import LoopBlocked
+
+T = TypeVar("T")
+
+YIELD_SECONDS = 0.002
+TURN_SECONDS = 0.025
+REST_SECONDS = 1.0
+
+_LEAST_SECONDS = 0.00002
+"""What a query counts at least.  In a simulation it takes no time."""
+
+
+@attrs.define(eq=False)
+class QuickMethod:
+    title: str
+    rests_until: float = -math.inf
+    """On the stopwatch."""
+    is_logged: bool = False
+
+
+class LoopReads:
+    """Of one server."""
+
+    def __init__(
+        self, server: Server, declaration: Declaration, readers: QuickReaders, view: Callable[[Pin], object]
+    ) -> None:
+        """``view`` makes the read-only machine."""
+        self._server = server
+        self._readers = readers
+        self._view = view
+        self._stopwatch = server.environment.clock.stopwatch
+        self._threshold = server.config.timeouts.loop_blocked_threshold
+        queries = [each.method for each in declaration.queries.values()]
+        self.methods = {each.name: QuickMethod(each.title) for each in queries if each.is_quick}
+        """By name, which is also that of the class of their calls."""
+        self._spent = 0.0
+        """Seconds, in this turn of the loop."""
+        self._spent_lot = trio.lowlevel.ParkingLot()
+        self._pin: Pin | None = None
+        self._time_offset = 0.0
+        """From the stopwatch to the log time, when the pin was made."""
+
+    @property
+    def must_yield(self) -> bool:
+        return self._spent >= YIELD_SECONDS
+
+    # Protected: SQLite drops an exception of its progress handler, and with it a Ctrl-C.
+    @trio.lowlevel.enable_ki_protection
+    def call(self, method: QuickMethod, function: Callable[[Any], T]) -> T:
+        """Raises what the function raises, and NeedsThread."""
+        began = self._server.stalls.begin()
+        if began < method.rests_until or self._spent >= TURN_SECONDS:
+            raise NeedsThread
+        try:
+            return self._run(function, began)
+        except OSError:  # It may be a lock.  If not, the thread gets it too.
+            self.release()
+            raise NeedsThread from None
+        except NeedsThread as ended:
+            self.release()
+            if ended.excess:
+                self._note_excess(method, ended.excess)
+            raise
+        finally:
+            seconds = self._stopwatch() - began
+            if not self._spent:
+                self._spent_lot.unpark_all()
+            self._spent += max(seconds, _LEAST_SECONDS)
+            if seconds > self._threshold:
+                self._note_blocked(method, seconds)
+
+    def _run(self, function: Callable[[Any], T], now: float) -> T:
+        pin = self._pin
+        if pin is None or pin.applied < self._readers.file.newest_index:
+            self.release()
+            self._time_offset = self._server.log_clock.estimate() - now
+            pin = self._pin = Pin(self._readers)
+        pin.db.begin_method(now + self._time_offset)
+        pin.db.steps.begin(has_budget=True)
+        try:
+            return _call_apart(function, self._view(pin))
+        finally:
+            pin.db.finish_method()
+            pin.require_current()
+
+    async def end_turns(self) -> None:
+        """Wake in the turn after a query, until cancelled."""
+        while True:
+            while not self._spent:
+                await self._spent_lot.park()
+            self._spent = 0.0
+            self.release()
+
+    def release(self) -> None:
+        """A pin keeps the write-ahead log from shrinking.  Idempotent."""
+        if self._pin is not None:
+            self._pin.release()
+            self._pin = None
+
+    def call_in_thread(self, function: Callable[[Any], T], machine: object) -> T:
+        """After NeedsThread.  The next query may then find a connection."""
+        self._readers.open()
+        return function(machine)
+
+    def _note_excess(self, method: QuickMethod, excess: str) -> None:
+        method.rests_until = self._stopwatch() + REST_SECONDS
+        if not method.is_logged:
+            method.is_logged = True
+            logging.getLogger("trio_raft").warning(
+                "%s is declared quick, but %s, so it is repeated in a thread. Add an index, or remove quick=True",
+                method.title,
+                excess,
+            )
+
+    def _note_blocked(self, method: QuickMethod, seconds: float) -> None:
+        method.rests_until = self._stopwatch() + REST_SECONDS
+        stalls = self._server.stalls
+        cause = stalls.cause(f"quick query {method.title}", seconds, advice="remove quick=True")
+        self._server.events.publish(LoopBlocked(cause, seconds))
+
+
+@trio.lowlevel.disable_ki_protection
+def _call_apart(function: Callable[[Any], T], machine: object) -> T:
+    """As in a thread, the function has a copy of its caller's context.  Ctrl-C ends one that hangs."""
+    return contextvars.copy_context().run(function, machine)

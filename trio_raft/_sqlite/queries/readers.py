@@ -1,0 +1,229 @@
+"""Read-only connections.  In WAL mode, each sees one committed state while the commands go on.
+
+A ``Pin`` holds that state by a statement that it leaves unfinished.  That also makes an interrupt reliable: SQLite
+forgets one only when the connection has no running statement.
+
+House rule: a connection is idle here, or belongs to one ``Pin``.  Only its owner closes it.
+"""
+
+import sqlite3
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, NoReturn, Self, TypeVar
+
+from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._runtime.moments import next_moment
+from trio_raft._sqlite.connections.connection import Connection, code_of, host_error
+from trio_raft._sqlite.connections.refused_sql import NO_TRANSACTIONS_IN_QUERIES, NO_WRITES, refusal_in_query
+from trio_raft._sqlite.file.integrity import shows_damaged_file
+from trio_raft._sqlite.file.owned_file import replaced
+
+T = TypeVar("T")
+
+TOO_LATE = "the query has ended, and so has its use of self.db. Return a list, not a generator or a cursor"
+
+_PIN = "select count(*), (select applied from _trio_raft) from _trio_raft_migrations union all select 0, 0"
+
+
+class ReadConnection(Connection):
+    no_transactions = NO_TRANSACTIONS_IN_QUERIES
+
+    def begin_statement(self, sql: str) -> str:
+        if not self.is_in_method and not self._is_trusted:
+            raise RuntimeError(TOO_LATE)  # It would keep an old state for the next query on this connection.
+        return super().begin_statement(sql)
+
+    def fail(self, error: sqlite3.Error | MemoryError) -> NoReturn:
+        if code_of(error) == sqlite3.SQLITE_READONLY:
+            raise sqlite3.NotSupportedError(NO_WRITES) from None
+        super().fail(error)
+
+    def _judge(self, action: int, first: str, second: str) -> str:
+        return refusal_in_query(action, first, second)
+
+
+class Readers:
+    """Any thread may use it.  The node's workers bound the number of connections."""
+
+    def __init__(
+        self,
+        connect: Callable[[], ReadConnection],
+        require_in_place: Callable[[], object],
+        least_index: Callable[[], int],
+    ) -> None:
+        """``require_in_place`` raises OSError if the file is no longer the one that the commands have written.
+
+        ``least_index`` returns the index that they have committed.
+        """
+        self._connect = connect
+        self.require_in_place = require_in_place
+        self.least_index = least_index
+        self.is_damaged = False
+        """Has a snapshot or a digest found the file so?"""
+        self._lock = threading.RLock()  # The garbage collector may release a pin while this thread has the lock.
+        self._idle: list[ReadConnection] = []
+        self._busy: set[ReadConnection] = set()
+        self._is_closed = False
+        self._further: list[Readers] = []
+        """They are closed with these."""
+
+    def for_plain_threads(self) -> "Readers":
+        """Further connections, which are closed with these.  Ctrl-C ends their SQL with SQLITE_INTERRUPT."""
+
+        def connect() -> ReadConnection:
+            db = self._connect()
+            db.steps.call_python_often()
+            return db
+
+        self._further.append(Readers(connect, self.require_in_place, self.least_index))
+        return self._further[-1]
+
+    def sharing_a_cache(self, connect: Callable[[], ReadConnection]) -> "Readers":
+        """Further connections, which are closed with these.  While one has a pin, all see its state, however old."""
+        self._further.append(Readers(connect, self.require_in_place, lambda: 0))
+        return self._further[-1]
+
+    def take(self) -> ReadConnection:
+        """Raises OSError, and what ``connection_opened`` raises."""
+        with self._lock:
+            if self._idle:
+                self._busy.add(self._idle[-1])
+                return self._idle.pop()
+        db = self._connect()
+        with self._lock:
+            self._busy.add(db)
+        return db
+
+    def give_back(self, db: ReadConnection) -> None:
+        with self._lock:
+            if not self._is_closed:
+                self._idle.append(db)
+                self._busy.discard(db)
+                return
+            self._busy.discard(db)
+        db.shut()
+
+    def close(self) -> None:
+        """Busy connections are interrupted, and closed when they come back."""
+        for readers in self._further:
+            readers.close()
+        with self._lock:
+            self._is_closed = True
+            for db in list(self._busy):
+                sqlite3.Connection.interrupt(db)
+            while self._idle:
+                self._idle.pop().shut()
+
+
+class Pin:
+    """The last committed state, until it is released.  Meanwhile, the write-ahead log grows."""
+
+    _cursor: sqlite3.Cursor | None = None
+
+    def __init__(self, readers: Readers) -> None:
+        """Raises OSError, and what ``connection_opened`` raises."""
+        self._readers = readers
+        least_index = readers.least_index()
+        self.db = readers.take()
+        self._cursor = sqlite3.Cursor(self.db)
+        self.began_at = next_moment()
+        try:
+            [migrations, applied] = self._cursor.execute(_PIN).fetchone()
+        except sqlite3.Error as error:
+            self.release()
+            raise host_error(error, self.db.path) from error
+        if applied < least_index:  # Such as by ``.restore`` in the shell, which keeps both files in place.
+            self.release()
+            raise replaced(self.db.path)
+        self.applied: int = applied
+        self.version: int = FIRST_VERSION + migrations
+
+    def db_for_query(self) -> ReadConnection:
+        """Raises RuntimeError after ``release``."""
+        if self._cursor is None:
+            raise RuntimeError(TOO_LATE)
+        return self.db
+
+    @contextmanager
+    def sibling(self) -> Iterator[ReadConnection]:
+        """Another connection of the same readers.  Raises as ``Readers.take``."""
+        db = self._readers.take()
+        try:
+            yield db
+        finally:
+            self._readers.give_back(db)
+
+    def require_current(self) -> None:
+        """After reading.  Raises OSError if what was read may come from another file."""
+        self._readers.require_in_place()
+
+    @contextmanager
+    def for_whole_file(self) -> Iterator[None]:
+        """Like ``with pin``, for a block that reads all tables.  A query may be told "malformed" by a healthy file."""
+        with self:
+            try:
+                yield
+            except Exception as error:
+                self._readers.is_damaged |= shows_damaged_file(error)
+                raise
+
+    def release(self) -> None:
+        """Idempotent."""
+        if self._cursor is not None:
+            self._cursor.close()
+            self._cursor = None
+            self._readers.give_back(self.db)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+
+class LastingPin(Pin):
+    """Is also released when it becomes garbage.  Not for each query, because Python drops a Ctrl-C in ``__del__``."""
+
+    def __del__(self) -> None:
+        self.release()
+
+
+class QueryRun:
+    """One read of the database, beside the commands."""
+
+    def __init__(self, readers: Readers, time: float, view: Callable[[Pin], object]) -> None:
+        """``view`` makes the read-only machine."""
+        self._readers = readers
+        self._time = time
+        self._view = view
+        self._lock = threading.Lock()
+        self._running: ReadConnection | None = None
+        self._is_interrupted = False
+
+    def run(self, function: Callable[[Any], T]) -> T:
+        """Call the function with a read-only machine.  Blocks, in any thread.  Raises what the function raises.
+
+        That machine has the state of the last batch that ended before this call, or of a later one.
+        """
+        with Pin(self._readers) as pin:
+            with self._lock:
+                if self._is_interrupted:
+                    raise InterruptedError("the query was cancelled")
+                self._running = pin.db
+            pin.db.begin_method(self._time)
+            pin.db.steps.begin(has_budget=False)
+            try:
+                return function(self._view(pin))
+            finally:
+                with self._lock:
+                    self._running = None
+                pin.db.finish_method()
+                pin.require_current()
+
+    def interrupt(self) -> None:
+        """Let ``run`` fail soon, also if it has not begun.  Any thread may call this, at any time.  Never waits."""
+        with self._lock:
+            self._is_interrupted = True
+            if self._running is not None:
+                sqlite3.Connection.interrupt(self._running)

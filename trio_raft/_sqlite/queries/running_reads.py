@@ -1,0 +1,74 @@
+"""The reads of a database that have a place (``_runtime/query_places.py``), so that the status can name slow ones.
+
+A read counts until its function returns, also if its caller has given up.  Only reads that are each slow make a
+problem, so a member that is busy with many short ones has none.
+
+House rule: a read is named by its method, never by its arguments or its SQL.
+"""
+
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
+
+from trio_raft._calls.machine_types import Asking
+from trio_raft._runtime.environment import QUERIES_AT_ONCE
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.requests.in_caller import name_of_reader
+from trio_raft._types.messages import Problem
+from trio_raft._values.method_calls import Query
+
+T = TypeVar("T")
+
+_REMEDY = (
+    "Wait if they are only slow. Otherwise cancel or stop their callers, which interrupts their SQL, or restart the "
+    "member. Then correct these methods, and give their callers a timeout"
+)
+
+
+class RunningReads:
+    """Of one server.  Any thread may use it."""
+
+    def __init__(self, server: Server) -> None:
+        self._member = server.node_id
+        self._stopwatch = server.environment.clock.stopwatch
+        self._patience = server.config.timeouts.replication_stall_timeout
+        self._reads: dict[int, tuple[float, object]] = {}
+        """By thread: when its read began, and the query or the function."""
+
+    def call(self, subject: object, run: Callable[[Callable[[Any], T]], T], function: Callable[[Any], T]) -> T:
+        """Call ``run`` with the function, in a thread that has a place.  ``subject``: the query or the function."""
+        thread = threading.get_ident()
+        try:
+            self._reads[thread] = self._stopwatch(), subject
+            return run(function)
+        finally:
+            self._reads.pop(thread, None)
+
+    def note_query(self, question: object) -> None:
+        """This thread's read has decoded its query."""
+        thread = threading.get_ident()
+        if thread in self._reads:
+            began, _ = self._reads[thread]
+            self._reads[thread] = began, question
+
+    def problems(self) -> Iterator[Problem]:
+        """One, while slow reads have all places.  Only a notice, because commands go on and the reads may be right."""
+        now = self._stopwatch()
+        slow = [(began, subject) for began, subject in self._reads.copy().values() if now - began >= self._patience]
+        if len(slow) < QUERIES_AT_ONCE:
+            return
+        seconds = now - max(began for began, _ in slow)
+        counts = Counter(_name_of(subject) for _, subject in slow)
+        names = ", ".join(f"{name} ({count})" for name, count in counts.most_common())
+        text = f"further reads must wait, because {len(slow)} reads have occupied every place for {seconds:.0f} s"
+        yield Problem("reads_slow", self._member, f"{text}: {names}", _REMEDY, degrades=False)
+
+
+def _name_of(subject: object) -> str:
+    if isinstance(subject, Asking):
+        subject = subject.question
+    kind = type(subject)
+    if issubclass(kind, Query):
+        return kind.__qualname__
+    return name_of_reader(subject) or "trio-raft sql or another read"

@@ -1,0 +1,1 @@
+"""``exporting``, ``importing``, ``offline``, ``vacuuming``"""

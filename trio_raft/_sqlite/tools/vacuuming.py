@@ -1,0 +1,68 @@
+"""Gives the free pages of a stopped member's file back to the file system.
+
+A compacted copy replaces the pages in one transaction.  The index stays, so the next start accepts the file.
+"""
+
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+from trio_raft._errors import RecoveryRefused
+from trio_raft._sqlite import snapshots
+from trio_raft._sqlite.connections.connection import Connection
+from trio_raft._sqlite.connections.own_tables import read_label
+from trio_raft._sqlite.file import compaction
+from trio_raft._sqlite.file.integrity import passes
+from trio_raft._sqlite.machine import ReplicatedSQLite
+from trio_raft._sqlite.tools import offline
+from trio_raft._storage.files import ReportProgress
+
+_PAGES_IN_STEP = 1024
+
+
+class Sizes(NamedTuple):
+    """Bytes of the file."""
+
+    before: int
+    after: int
+
+
+def vacuum(path: Path, kind: type[ReplicatedSQLite], progress: ReportProgress) -> Sizes:
+    """Raises RecoveryRefused, ConfigurationError and IncompatibleVersion.  The rows are then as they were."""
+    machine = offline.instance_of(kind, path)
+    with offline.refusing(f"vacuum {path}"):
+        _require_closed(path)
+        before = path.stat().st_size
+        with offline.connected(path, machine.connection_opened) as db:
+            _require_suitable(db)
+            with snapshots.temporary(path, snapshots.COMPACTED) as compacted:
+                offline.compact(db, compacted, progress)
+                _replace_pages(db, compacted, progress)
+        return Sizes(before, path.stat().st_size)
+
+
+def _require_closed(path: Path) -> None:
+    """SQLite would copy a write-ahead log into the file, and only the node may do that (``owned_file.py``)."""
+    with offline.locked(path, "Stop its member first"):
+        wal = Path(f"{path.resolve()}-wal")
+        if wal.exists() and wal.stat().st_size:
+            raise RecoveryRefused(f"{path} was not closed, and still has a -wal. Start its member, and stop it again")
+
+
+def _require_suitable(db: Connection) -> None:
+    if read_label(db) is None:
+        raise RecoveryRefused(f"{db.path} is empty. Name the database of a member")
+    if compaction.has_page_limit(db):
+        raise RecoveryRefused("the class sets max_page_count, so this member would then be full later than the others")
+    if not passes(db, "quick_check"):
+        raise RecoveryRefused(f"{db.path} is damaged. Move it away, and its member builds it again")
+
+
+def _replace_pages(db: Connection, compacted: Path, progress: ReportProgress) -> None:
+    def report(_status: int, remaining: int, total: int) -> None:
+        if remaining:  # After the commit, it is too late for Ctrl-C.
+            progress("writing the database", total - remaining, total)
+
+    with closing(compaction.without_journal(compacted)) as source:
+        sqlite3.Connection.backup(source, db, pages=_PAGES_IN_STEP, progress=report)
