@@ -1,4 +1,7 @@
-"""The rules of Raft as pure functions: Figure 2 of the paper, one module for each of its boxes.
+"""This package holds the rules of Raft, with one module for each box of the paper's Figure 2.
+
+The rules stand apart from the tasks that run them (``_server/raft/``), so that you can compare them with the paper, and
+test them without a network, a disk or a clock.
 
 Functions are synchronous.  They take the state and a message, change the state or return a decision, and do nothing
 else: no await, no clock, no randomness, no input or output.  Time and chance come in as arguments; what has to be
@@ -27,7 +30,7 @@ and the parts of Raft that the figure leaves out::
 Majorities are in ``trio_raft/_types/configuration.py``, because snapshots and the network know configurations, too.
 
 Reading order: log, progress, state; then request_vote, append_entries, commit, install_snapshot, reads, membership,
-bootstrap.
+bootstrap; last window, tail, divergence and trust.
 
 House rule: every check is a ``raise`` statement, since ``python -O`` removes ``assert``.
 

@@ -1,5 +1,7 @@
-"""AppendEntries RPC (Figure 2; paper 5.3): the leader makes a request, the follower answers, the leader handles the
-reply.
+"""This module has the rules of AppendEntries, by which a leader copies its log to a follower (Figure 2; paper 5.3).
+
+The leader makes a request (``make``), the follower answers it (``answer``), and the leader learns from the reply
+(``handle_reply``).
 
 A request says: "after the entry at (prev_log_index, prev_log_term) come these entries".  The follower accepts it only
 if it has that previous entry.  If it has not, its log is inconsistent with the leader's; the reply then contains "the
@@ -21,7 +23,8 @@ all of them, because terms never fall within a log::
     Before an entry of term 1, the leader has no later term.  So the follower skips its terms 8 to 2 at once.
 
 House rule: a follower believes only what a request proves.  Neither match_index nor its commit index passes the last
-entry that this request has verified, even if its log is longer (R3).
+entry that this request has verified, even if its log is longer (R3).  The entries beyond it may be left over from a
+deposed leader, and the follower would apply commands that were never committed.
 """
 
 import enum
@@ -42,8 +45,10 @@ from trio_raft._types.messages import AppendEntries, AppendEntriesReply, Rejecti
 
 @attrs.frozen
 class ReadFromStore:
-    """The next entries are no longer in memory.  Read some of ``first`` to ``last`` from the log store and pass them to
-    ``make``."""
+    """``make`` returns this if the next entries are no longer in memory, because a rule cannot read the disk.
+
+    The caller reads some of ``first`` to ``last`` from the log store, and passes them to ``make``.
+    """
 
     first: LogIndex
     last: LogIndex
@@ -107,12 +112,12 @@ def _check_own(log: Log, entries: Sequence[Entry]) -> None:
 
 
 class BadRequest(ValueError):
-    """An invalid request, which no correct leader sends.  The caller closes the connection."""
+    """The peer sent a request that no correct leader sends.  The caller closes the connection."""
 
 
 @attrs.define
 class Answer:
-    """A follower's reply, and the changes of its log that must be durable before the reply is sent (S1)."""
+    """This holds a follower's reply, and the changes of its log that must be durable before it is sent (S1)."""
 
     reply: AppendEntriesReply
     new_entries: list[Entry]
@@ -243,11 +248,11 @@ def _check_uncommitted(state: RaftState, request: AppendEntries, index: LogIndex
 
 
 class BadReply(ValueError):
-    """An invalid reply, which no correct follower sends to this request.  The caller closes the connection."""
+    """The peer sent a reply that no correct follower gives to this request.  The caller closes the connection."""
 
 
 class ReplyOutcome(enum.Enum):
-    """What the leader learned from a reply."""
+    """An outcome says what the leader learned from a reply, and so what it sends next."""
 
     ADVANCED = "advanced"
     """Success: ``match_index`` is at least the last index of the request."""

@@ -1,4 +1,4 @@
-"""The first configuration: the members agree on the incarnation of each member before the first vote.
+"""This module has the rules by which the founders agree on the first configuration, before anybody votes.
 
 A member is (id, incarnation).  The incarnation is drawn when its data directory is created.  The paper takes the first
 configuration as given, but a server whose directory was emptied has forgotten its vote, and could vote twice in one
@@ -42,7 +42,7 @@ MOST_WITNESSES = 100
 
 @attrs.define
 class Bootstrap:
-    """One server's view of the first configuration."""
+    """This class holds what one server knows of the first configuration, and how far the founders agree on it."""
 
     own_id: ServerId
     own_incarnation: Incarnation
@@ -61,7 +61,8 @@ class Bootstrap:
     processes: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
     """Boot id of each member's process that completed the newest handshake."""
     lost_until: LogPosition | None = None
-    """Set after this server lost entries that it had acknowledged (R6); see ``_server/raft/replication/data_loss.py``."""
+    """Set after this server lost entries that it had acknowledged: the entry that it must have before it counts again
+    (R6, ``_server/raft/replication/data_loss.py``)."""
     has_returned: bool = False
     """Is this the process with which a founder came back, after it had lost its data directory?"""
     removed: bool = False

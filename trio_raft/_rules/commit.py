@@ -1,7 +1,13 @@
-"""When an entry is committed (Figure 2, Rules for Servers; paper 5.3, 5.4.2).
+"""This module decides when an entry is committed (Figure 2, Rules for Servers; paper 5.3, 5.4.2).
 
 An entry is *committed* when a majority stores it durably and it is of the leader's current term.  Entries of earlier
-terms are then committed with it, never by counting replicas: Figure 8 shows why (R2).
+terms are then committed with it, never by counting replicas (R2).
+
+Counting would be unsafe, as Figure 8 shows.  Voters compare logs by their last term first.  So even when a majority
+stores an entry of an old term, a server that lacks it can still win, if its own log ends in a later term, and will then
+overwrite it.  Once that majority also stores an entry of the current term, it refuses every such candidate.
+
+An idle leader would therefore never commit what it has inherited.  That is why each leader begins with a no-op entry.
 """
 
 from collections.abc import Mapping

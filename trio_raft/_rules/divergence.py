@@ -1,4 +1,4 @@
-"""Does a follower's committed log contradict its leader's (O4)?
+"""This module finds out whether a follower's committed log contradicts its leader's (O4).
 
 Raft rules that out, unless a voter has forgotten what it promised, for example because its data directory was restored
 from a backup.  Then one term may even have had two leaders, so equal terms no longer prove equal entries.  A follower
@@ -34,7 +34,7 @@ def with_committed(state: RaftState, reply: HelloReply) -> HelloReply:
 
 
 def fingerprint(entry: Entry) -> int:
-    """32 bits that tell entries apart."""
+    """Return 32 bits that tell entries apart."""
     return int.from_bytes(hashlib.sha256(entry.record[:FINGERPRINTED_BYTES]).digest()[:4])
 
 

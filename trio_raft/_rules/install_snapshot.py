@@ -1,4 +1,4 @@
-"""InstallSnapshot RPC and log compaction (paper section 7, Figure 13; dissertation chapter 5).
+"""This module has the rules of InstallSnapshot and log compaction (paper 7, Figure 13; dissertation chapter 5).
 
 A leader sends a snapshot to a follower that needs entries which the leader has compacted.  The follower first checks
 whether it needs the snapshot (``is_needed``).  When the whole file is durable, it replaces its log (``install``).  The
@@ -89,7 +89,7 @@ def _describe(state: RaftState, index: LogIndex, term: Term) -> str:
 
 @attrs.frozen
 class Installed:
-    """A snapshot has replaced the log up to its last included index."""
+    """``install`` returns this when a snapshot has replaced the log up to its last included index."""
 
     kept: bool
     """The log had the snapshot's last included entry, so the entries after it were kept (N1)."""

@@ -1,4 +1,6 @@
-"""The log as the rules see it: the term of every entry, and the newest entries themselves.
+"""This module holds the log as the rules see it, so that no rule has to read the disk.
+
+It knows the term of every entry, and keeps the newest entries themselves.
 
 How much is known about an index depends on where it is::
 
@@ -43,7 +45,7 @@ class NotInLog(Exception):
 
 
 class Log:
-    """The entries above the base.  Anyone may read its public fields; only its methods change them."""
+    """A log holds the entries above its base.  Anyone may read its public fields; only its methods change them."""
 
     __slots__ = (
         "_memory_bytes",
@@ -58,7 +60,7 @@ class Log:
     def __init__(
         self, *, memory_bytes: int, base: LogPosition = LOG_START, newest_unpacked: int = NEWEST_UNPACKED
     ) -> None:
-        """An empty log.  ``release`` shrinks the entries in memory to about ``memory_bytes``."""
+        """Make an empty log.  ``release`` shrinks the entries in memory to about ``memory_bytes``."""
         self.base_index = self.last_index = base.index
         self.base_term = self.last_term = base.term
         self._memory_bytes = memory_bytes

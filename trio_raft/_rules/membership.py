@@ -1,4 +1,4 @@
-"""Changes of the cluster's membership: which configuration may follow which (paper section 6, dissertation 4).
+"""This module decides which configuration may follow which when the members change (paper 6, dissertation 4).
 
 A change begins with a *plan*: the configuration in force gets the new members as learners, and the voters that the
 cluster shall have in the end (``planned_voters``).  The leader then takes one step after the other (``next_step``)::
@@ -8,7 +8,11 @@ cluster shall have in the end (``planned_voters``).  The leader then takes one s
     voters n1 n2 n4   old voters n1 n2 n3                    joint consensus: majorities of both sets
     voters n1 n2 n4                                          n3 has left
 
-Each line is an entry of the log.  The plan is in the entry too, so if the leader fails, the next one goes on (M5).  A
+Servers learn of a configuration at different times.  If the voters changed from n1 n2 n3 to n1 n2 n4 in one step, n1
+and n3 could elect one leader by the old list, and n2 and n4 another by the new one.  *Joint consensus* prevents that:
+in between, every election and every commit needs a majority of both lists.
+
+Each line above is an entry of the log.  It contains the plan, so if the leader fails, the next one goes on (M5).  A
 step that adds or removes one voter needs no joint consensus: a majority of the old voters and one of the new share a
 server then (dissertation 4.1).
 
@@ -316,7 +320,7 @@ def _checked_size(configuration: Configuration) -> Configuration:
 
 
 def _pruned(configuration: Configuration) -> Configuration:
-    """Without the data directories and addresses of servers that are no members any more."""
+    """Drop the incarnations and addresses of servers that are no longer members."""
     members = configuration.members
     return attrs.evolve(
         configuration,

@@ -1,4 +1,6 @@
-"""A leader's view of one follower: next_index and match_index (Figure 2), and the requests in flight.
+"""This module tracks how much of the log one follower has, so that the leader knows what to send next.
+
+It holds next_index and match_index (Figure 2), and the requests in flight.
 
 ``match_index`` is known: the follower stores every entry up to it durably.  ``next_index`` is a guess: the next entry
 to send.  It may be wrong at first, and it is always above ``match_index``.  The mode says how far the leader relies on
@@ -41,7 +43,7 @@ NEVER = float("-inf")
 
 
 class Mode(enum.Enum):
-    """How the leader sends to a follower; the diagram at the top of this module explains the modes."""
+    """The mode says how the leader sends to a follower.  The diagram at the top of this module explains it."""
 
     PROBE = "probe"
     PIPELINE = "pipeline"
@@ -54,7 +56,7 @@ class ReplyMismatch(Exception):
 
 @attrs.define
 class InFlight:
-    """An AppendEntries request that was sent and not answered yet."""
+    """This records an AppendEntries that is not answered yet, so that its reply can be matched with it."""
 
     request_id: int
     prev_log_index: LogIndex
@@ -68,7 +70,7 @@ class InFlight:
 
 @attrs.define(eq=False, kw_only=True)
 class Progress:
-    """What a leader knows about one follower.  It exists for one leadership."""
+    """This class holds what a leader knows of one follower's log.  Each leadership begins with a new one."""
 
     next_index: LogIndex
     """Index of the next log entry to send; initialized to the leader's last log index + 1."""
@@ -93,11 +95,11 @@ class Progress:
     last_contact: float = NEVER
     """When the newest answered request was *sent*, in seconds.  The follower still followed this leader then (R11)."""
     last_append_contact: float = NEVER
-    """The same for AppendEntries only.  Heartbeats must not hide that replication has stopped (R14)."""
+    """As ``last_contact``, for AppendEntries only: heartbeats must not hide that replication has stopped (R14)."""
     sent_commit: LogIndex = LogIndex(0)
     """The commit index that the follower will know once all requests of this connection have arrived (R12)."""
     in_flight: deque[InFlight] = attrs.field(init=False, factory=deque[InFlight])
-    """Oldest first."""
+    """The requests that wait for a reply, oldest first."""
     in_flight_bytes: int = attrs.field(init=False, default=0)
 
     def __attrs_post_init__(self) -> None:

@@ -1,4 +1,4 @@
-"""Linearizable reads without a log entry: numbered heartbeat rounds (paper section 8, dissertation 6.4).
+"""This module has the rules that make a read linearizable without a log entry (paper 8, dissertation 6.4).
 
 A leader may have been deposed without knowing it, and its answer to a read would then be stale.  So it "must check
 whether it has been deposed before processing a read-only request", by "having the leader exchange heartbeat messages
@@ -39,7 +39,7 @@ class BadRound(ValueError):
 
 
 class ReadRounds:
-    """The rounds of one leadership."""
+    """This class numbers the heartbeat rounds of one leadership, and finds which a majority has acknowledged."""
 
     __slots__ = ("_acknowledged", "_sent", "current")
 
@@ -86,7 +86,7 @@ class ReadRounds:
 
 
 class Asker(NamedTuple):
-    """A member that asks the leader for a read index."""
+    """An asker is a member that asks the leader for a read index.  Its request may stand in for a round."""
 
     id: ServerId
     incarnation: Incarnation

@@ -1,8 +1,15 @@
-"""RequestVote RPC (Figure 2; paper 5.2 and 5.4.1): a candidate requests votes, a voter decides, the candidate counts.
+"""This module has the rules of RequestVote, by which servers elect a leader (Figure 2; paper 5.2 and 5.4.1).
+
+A candidate requests votes (``make``), a voter decides (``decide``), and the candidate counts (``Tally``).
 
 The same message with ``pre_vote`` set is the Pre-Vote of the dissertation (9.6): "would you vote for me in the next
-term?"  A candidate increments its term only after a majority said yes.  So a server that cannot hear its leader does
-not disturb the cluster when it comes back (E8).  A voter decides::
+term?"  A candidate increments its term only after a majority said yes.  Without that, a server that is cut off would
+raise its term at every timeout, and on its return that term would depose a healthy leader (E8).
+
+Pre-Vote alone is not enough: a server that has lost only its link to the leader may have a log that the others would
+vote for.  So voters are *sticky*: while they hear a leader, they refuse everybody else (paper 6, dissertation 4.2.3).
+
+A voter decides::
 
                                    pre-vote                      vote
     bootstrap not finished,
@@ -65,7 +72,7 @@ def make(state: RaftState, *, pre_vote: bool, transfer: bool = False) -> Request
 
 @attrs.frozen
 class VoteDecision:
-    """A voter's decision about one request."""
+    """A decision says how a voter answers one request, and what its caller must change before it replies."""
 
     granted: bool
     adopt_term: Term | None
@@ -167,7 +174,7 @@ def reply(state: RaftState, request: RequestVote, decision: VoteDecision) -> Req
 
 
 class Tally:
-    """The votes of one round: "votes received from majority of servers: become leader" (Figure 2).
+    """A tally counts one round's votes: "votes received from majority of servers: become leader" (Figure 2).
 
     Votes are a set of voters, not a counter, so a repeated reply counts once (E4).
     """

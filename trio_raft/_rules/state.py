@@ -1,4 +1,4 @@
-"""The state of one server (Figure 2, "State") and the legal transitions between roles (Figure 4).
+"""This module holds one server's state (Figure 2), and allows only the legal changes of its role (Figure 4).
 
 ::
 
@@ -45,7 +45,7 @@ NEXT_TERMS = 1 << 32
 
 
 class Role(enum.Enum):
-    """The three server states of Figure 4."""
+    """A server has one of the three roles of Figure 4."""
 
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
@@ -57,7 +57,7 @@ class IllegalTransition(AssertionError):
 
 
 class _Step(enum.Enum):
-    """By how much a transition changes the term."""
+    """A step says by how much a transition changes the term, so that a table can list the legal ones."""
 
     LOWER = enum.auto()
     SAME = enum.auto()
@@ -85,14 +85,14 @@ _TRANSITIONS: dict[tuple[Role, Role], frozenset[_Step]] = {
 
 @attrs.define(eq=False, kw_only=True)
 class RaftState:
-    """What the rules know about this server.  Read the fields freely; change them through the methods."""
+    """This class holds what the rules know of this server.  Read its fields freely; change them by its methods."""
 
     node_id: ServerId
     log: Log
     configuration: Configuration
     """The latest configuration in the log, "regardless of whether the entry is committed" (paper 6)."""
     earlier_configurations: list[Configuration] = attrs.field(factory=list[Configuration])
-    """Those before it, oldest first, as far back as they may be needed again."""
+    """The configurations before it, oldest first, as far back as a truncation or a snapshot may need them."""
     incarnation: Incarnation = Incarnation("")
     """Identifies this server's data directory."""
     current_term: Term = Term(0)
@@ -112,7 +112,7 @@ class RaftState:
     started_election: bool = attrs.field(init=False, default=False)
     """The server is a candidate, and it entered ``current_term`` as one.  False while it only requests pre-votes."""
     refused_candidate: bool = attrs.field(init=False, default=False)
-    """It has refused a candidate because its own log is newer, and has neither heard a leader nor led since (E7)."""
+    """This server has refused a candidate with an older log, and has neither heard a leader nor led since (E7)."""
     _term_leader: ServerId | None = attrs.field(init=False, default=None)
     """Leader of ``current_term``, as far as this server ever knew.  Only a higher term clears it."""
 

@@ -1,4 +1,4 @@
-"""The newest entries of a log, in memory.
+"""This module keeps the newest entries of a log in memory, so that sending and applying them needs no disk.
 
 They are a list.  An entry that is removed from memory leaves an empty slot, and once half of the slots are empty they
 are cut off: so removing old entries costs each append a constant.
@@ -30,18 +30,18 @@ NEWEST_UNPACKED = 1024
 """Entries that stay ``Entry`` objects.  Usually all that followers and the state machine still need are among them."""
 
 PACKED_AT_ONCE = 64
-"""Entries.  Packing has a cost per call."""
+"""So many entries are packed together, because packing has a cost per call."""
 
 _EMPTY = b""
 
 
 class Tail:
-    """Contiguous entries, up to the last entry of the log."""
+    """A tail holds contiguous entries in memory, up to the last entry of the log."""
 
     __slots__ = ("_discarded", "_empty", "_newest_unpacked", "_packed", "_slots", "first_slot", "size")
 
     def __init__(self, next_index: LogIndex, *, newest_unpacked: int = NEWEST_UNPACKED) -> None:
-        """No entries; the first one will be ``next_index``."""
+        """Make an empty tail, whose first entry will be ``next_index``."""
         self.first_slot = next_index
         """The index that belongs to the first slot."""
         self.size = 0

@@ -1,4 +1,4 @@
-"""What a member may do with a state that is in doubt (V4 to V6).  The paper assumes that no state ever is.
+"""This module decides what a member may do with a state that is in doubt (V4 to V6).  The paper knows no such state.
 
 A program can be wrong: its command reads a clock, or a deploy changes what an old command did.  Then members differ,
 although their logs agree.  Each member has one durable value, its ``Trust``, which three things change:
@@ -11,7 +11,12 @@ Its ``Condition`` says whether it can apply entries at the moment.  That is not 
 ``permissions`` is the table that turns the two into what the member may do.
 
 Trust never decides who votes or stores entries.  A member in any doubt does both, and takes the leader's snapshot when
-it is behind the log.  So doubt costs the cluster no quorum.
+it is behind the log.  That is safe, because votes and acknowledgements speak only of the log, and the log is not in
+doubt.  It is also needed: with one of three members fenced, the next failure would otherwise cost the quorum.
+
+A fenced member does not stay leader, because a leader computes results, answers reads and gives snapshots from its own
+state.  But its log may be the only one that can win.  So it campaigns last, and if it wins, it accepts no commands,
+sends its log to the others, and hands over.
 
 A member that differs from a majority is fenced, but nothing repairs it by itself, because the majority can be the wrong
 side.  Where there is no majority, all sides go on serving, and the leader gives its state to those who need one.  Such
@@ -26,24 +31,24 @@ from trio_raft._types.messages import ServerId
 
 
 class Trust(enum.Enum):
-    """How far a member's state is trusted.  The values are stored, and sent to other members."""
+    """This value says how far a member's state is trusted.  It is stored, and sent to other members."""
 
     TRUSTED = "trusted"
     """No difference is known."""
     CHOSEN = "chosen"
-    """The operator has said that it is right.  No majority fences it before one has had the same state."""
+    """The operator has said that this state is right.  No majority fences it until one has agreed with it."""
     DISPUTED = "disputed"
-    """Another member has differed from it, and no majority has said which is right."""
+    """Another member's state has differed from this one, and no majority has said which is right."""
     COPY = "copy"
-    """It has taken a leader's state while that state, or its own, was in doubt."""
+    """The member has taken a leader's state while that state, or its own, was in doubt."""
     WRONG = "wrong"
     """A majority has had another state."""
     REPLACED = "replaced"
-    """It is fenced, and its state is a leader's.  So an equal comparison says nothing about its code."""
+    """The member is fenced, and has a leader's state.  So an equal comparison says nothing about its code."""
 
 
 class Condition(enum.Enum):
-    """Whether a member can apply entries at the moment."""
+    """This value says whether a member can apply entries at the moment.  Unlike ``Trust``, it is not stored."""
 
     ABLE = "able"
     WAITING = "waiting"
@@ -55,12 +60,12 @@ class Condition(enum.Enum):
 
 
 class Permissions(NamedTuple):
-    """One row of the table."""
+    """Permissions say what a member may do.  Callers ask them, so that only this module interprets ``Trust``."""
 
     serve: bool
     """May it accept reads and commands?  Otherwise it is *fenced*."""
     lead: bool
-    """Otherwise it campaigns last, and leads only to send its log and hand over."""
+    """May it stay leader?  Otherwise it campaigns last, and leads only to send its log and hand over."""
     give: bool
     """May it send a snapshot?"""
     take: bool
@@ -98,19 +103,19 @@ def permissions(trust: Trust, condition: Condition = Condition.ABLE) -> Permissi
 
 
 class Opinion(NamedTuple):
-    """What one member says about the state after one entry."""
+    """An opinion is one member's digest of the state after one entry, together with its trust."""
 
     trust: Trust
     digest: str
 
 
 class Finding(enum.Enum):
-    """What a comparison says about one member."""
+    """A finding is what a comparison of digests says about one member."""
 
     MAJORITY = enum.auto()
     """A quorum of the voters has its digest."""
     MINORITY = enum.auto()
-    """A quorum has another one."""
+    """A quorum of the voters has another digest."""
     LIKE_CHOSEN = enum.auto()
     """No digest has a quorum, but a chosen member has this one."""
     TIE = enum.auto()
@@ -135,7 +140,7 @@ _AFTER_COMPARISON = {
 def finding(
     member: ServerId, opinions: Mapping[ServerId, Opinion], is_quorum: Callable[[Container[ServerId]], bool]
 ) -> Finding:
-    """``opinions``: the member's own, and all that can be compared with it."""
+    """Judge a member by ``opinions``, which has its own and all that can be compared with it."""
     own = opinions[member].digest
     for digest in {each.digest for each in opinions.values()}:
         holders = [other for other, each in opinions.items() if each.digest == digest and TABLE[each.trust].vouch]
@@ -178,7 +183,7 @@ def may_ask(own: Trust, giver: Trust) -> bool:
 
 
 def after_taking(own: Trust, giver: Trust) -> Trust:
-    """A new member has nothing against it, so it takes a state like a trusted one."""
+    """Return a member's trust after it has taken the giver's state.  A new member counts as trusted here."""
     if not TABLE[own].serve:
         return Trust.REPLACED
     if giver is Trust.CHOSEN or own is giver is Trust.TRUSTED:
@@ -190,5 +195,8 @@ def after_taking(own: Trust, giver: Trust) -> Trust:
 
 
 def after_unfence(trust: Trust, condition: Condition) -> Trust:
-    """Not for a halted member.  A member in no doubt stays as it is."""
+    """Return the trust after the operator's ``unfence``, which is not for a halted member.
+
+    The state becomes the chosen one, unless it is in no doubt.
+    """
     return trust if trust is Trust.TRUSTED and condition is Condition.ABLE else Trust.CHOSEN

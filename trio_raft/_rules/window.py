@@ -1,4 +1,4 @@
-"""How many bytes may be in flight to one follower: as many as its link delivers within a short time (R15).
+"""This module limits the bytes in flight to one follower to what its link delivers within a short time (R15).
 
 On a slow link, large requests would be answered so late that the leader takes the connection for dead, and a connection
 that breaks often would never carry one completely.  So the window begins small.  It doubles as soon as the answers show
@@ -25,10 +25,10 @@ LONGEST_PATIENCE = 16
 
 @attrs.define(eq=False)
 class Window:
-    """The window of one follower for one kind of data.  It outlives connections."""
+    """A window bounds the entries, or the snapshot chunks, in flight to one follower.  It outlives connections."""
 
     largest: int
-    """Bytes; the limit on a fast link."""
+    """The window's size on a fast link, in bytes."""
     first_patience: float
     """Seconds without any movement after which an unanswered request ends the connection."""
     size: int = attrs.field(init=False)
