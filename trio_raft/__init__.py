@@ -75,8 +75,9 @@ To learn more:
 
 To read the source, begin here::
 
-    _rules/                Figure 2 of the Raft paper, without I/O
-    _server/raft/replication/   a nursery for each follower
+    _rules/                Raft's rules: Figure 2 of the paper, without I/O
+    _server/raft/          Raft's tasks: elections, replication, reads, snapshots and membership
+    _server/               the rest of a node: requests, applying entries, trust and status
     _classes/, _sqlite/    Replicated and ReplicatedSQLite
     store/                 a machine built on the engine
 """

@@ -1,17 +1,25 @@
-"""One Raft server at run time: its state, its journal, and the tasks that act on both.
+"""This package runs one node: Raft itself, and all that turns its log into a service for a program.
 
-``_rules/`` decides; the modules here wait, send, receive and write.  ``Server`` changes its state only in synchronous
-steps.  The tasks call it, and wait for the journal where a promise needs the disk.
+``_rules/`` decides; the modules here wait, send, receive and write.  Read ``raft/`` first.  It has ``Server``, which
+changes its state only in synchronous steps, and the tasks that run the protocol.  The other folders build on it:
+
+* ``applying/`` hands committed entries to the state machine, in order.
+* ``machine/`` calls the program's code.  Its ``host`` hides which kind of state machine that is.
+* ``requests/`` carries commands and reads from callers and clients to the leader, and the answers back.
+* ``snapshots/`` captures the state for a snapshot, and handles snapshots at a close and a restart.
+* ``trust/`` finds out whether this member's state is in doubt, and fences the member if it is wrong.
+* ``members/`` records what is known of the other members, such as their features and limits.
+* ``pacing/`` measures disks and links, and adapts the node to their speed.
+* ``status/`` tells an operator how the members are, and what is wrong.
+
+The modules at this level put the parts together.  Reading order:
+
+* ``services`` starts all tasks of a node, and ``peer_service`` those of a connection.
+* ``stores``, ``startup``, ``recall``, ``listening`` and ``round_trips`` recover a node's data, and connect the node.
+* ``guard`` keeps a state through deploys.
+* ``leader_jobs``, ``version_switch`` and ``switch_trial`` do a leader's work that is not Raft.
+* ``notes`` saves what the log does not tell, and ``counts`` and ``statistics`` describe the running node.
 
 Ids such as (S5) or (N7) name the rules of correctness in ``docs/rules.md``.  "The paper" and "the dissertation" are
 those of Raft; ``_rules/__init__.py`` has their titles.
-
-The modules at this level start the tasks, so read them first: ``services`` (all tasks of a node), ``leader`` (those of
-a leadership) with ``leader_jobs``, ``version_switch`` and ``switch_trial``, ``peer_service`` (those of a connection),
-``stores`` and ``startup`` (recovery) with ``recall``, ``guard`` (what keeps a state through deploys), ``listening``,
-and ``round_trips``.
-
-``core/`` has ``Server`` and its parts.  The tasks that act on it are in one package for each topic, which imports only
-earlier ones: ``machine/``, ``reads/``, ``elections/``, ``snapshots/``, ``trust/``, ``replication/``, ``membership/``,
-``requests/``, ``status/``.
 """

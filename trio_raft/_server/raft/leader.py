@@ -1,13 +1,16 @@
-"""The leader's tasks: one nursery holds them all, and ending the leadership cancels it.
+"""This module runs the tasks of a leader in one nursery, so that the end of the leadership cancels them all.
 
-``lead`` starts the replication to each follower (``raft/replication/sending.py``), the task that follows changes of the
-members (``raft/membership/reconfiguration.py``), the one that lets another server lead (``transfer.py``), and the one that
-waits for the end of jobs from earlier leaderships (``leader_jobs.py``).
+``lead`` starts the replication to each follower (``replication/sending.py``), and one task each for changes of the
+members (``membership/reconfiguration.py``), for unconfirmed reads (``reads/confirming.py``), for transfers
+(``elections/transfer.py``), and for the end of jobs from earlier leaderships (``_server/leader_jobs.py``).
 
-Two more tasks make a leader step down when it can no longer serve.  ``_watch_contact`` does when no majority answers
-its heartbeats (dissertation 6.2).  ``_watch_log`` does when no majority acknowledges entries although heartbeats are
-answered, or when the leader's own state machine makes no progress while callers wait; it also reports each follower to
-which replication makes no progress.
+Two more tasks make a leader step down when it can no longer serve.  Without them, a leader that can send but not
+receive would keep its followers from electing another, while it commits nothing.
+
+* ``_watch_contact`` steps down when no majority answers heartbeats.  This is *check-quorum* (dissertation 6.2).
+* ``_watch_log`` steps down when no majority acknowledges entries, although heartbeats are answered.  It hands over when
+  the leader's own state machine makes no progress while callers wait.  It also reports each follower to which
+  replication makes no progress.
 """
 
 import math
@@ -152,7 +155,7 @@ def _quorum_contact(server: Server, leadership: Leadership) -> float:
 
 
 def _quorum_append_contact(server: Server, leadership: Leadership) -> float:
-    """The same for AppendEntries.
+    """As ``_quorum_contact``, for AppendEntries.
 
     Followers that lost data do not count: they keep answering, but their refusals commit nothing.
     """

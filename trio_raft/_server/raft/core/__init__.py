@@ -1,10 +1,14 @@
-"""``Server``, its parts, and what all tasks use.
+"""This package has ``Server`` and the state that Raft's tasks share.  The other folders of ``raft/`` act on it.
 
-Reading order: ``server``, ``proposals``, ``standing``, ``journal``, ``leadership``, ``follower_progress``,
-``slow_disk``, ``pace``, ``leader_link`` with ``late_commands``, ``election_timer``, ``log_time``, ``command_check``,
-``machine_thread``, ``change_lot``, ``waiters``, ``roster``, ``reply_queue``, ``snapshot_state`` with
-``snapshot_timing``, ``log_sizes``, ``snapshot_io``, ``peers``, ``addresses``, ``member_facts`` with ``features``,
-``member_limits`` and ``member_vocabularies``, ``rivals``, ``quarantine``, ``notes``, ``candidacy``, ``digests``,
-``outcomes``, ``mismatches``, ``trust``, ``counts``, ``statistics``, ``machine_calls``, ``tenancy``, ``slow_links``,
-``confirmations``, ``distance``, ``quick_writes``, ``late_followers``, ``outbox``, ``message_buffer``.
+Reading order:
+
+* ``server`` changes term, role and log, and answers the requests of peers.
+* ``journal`` writes those changes to disk, and ``reply_queue`` holds a follower's replies until they are durable.
+* ``proposals`` decides whether a command is appended, waits or is refused.
+* ``leadership``, ``follower_progress`` and ``confirmations`` hold the state that ends with a leadership.
+* ``election_timer`` says when to campaign, and ``candidacy`` remembers how the last round went.
+* ``standing`` says whether this server may take part in its cluster.
+* ``snapshot_state``, ``snapshot_timing`` and ``snapshot_io`` know the snapshots, and compact the log.
+* ``peers`` and ``addresses`` connect to the other members.
+* ``change_lot`` lets tasks wait until the server has changed.
 """

@@ -1,4 +1,4 @@
-"""Where the other members may be reached.
+"""This module remembers where the other members may be reached, because their addresses can change.
 
 An address is only a hint: the handshake proves which server answers there (M6).  Hints come from this node's settings,
 from the configurations in the log, and from what a server says about itself when it connects.  So a cluster whose
@@ -21,12 +21,12 @@ STRANGERS = 100
 
 
 class AddressBook:
-    """The addresses of all servers that this one knows."""
+    """The address book keeps a few addresses for each known server, and chooses the one to dial next."""
 
     def __init__(self, *sources: Mapping[ServerId, str]) -> None:
         """Each source has one address for some servers.  Those of earlier sources are tried first."""
         self._known: dict[ServerId, list[str]] = {}
-        """The first one is used next."""
+        """The addresses of each server.  The first one is dialled next."""
         self._announced: dict[ServerId, str] = {}
         """What each server said about itself when it last connected; empty if that may have been an impostor."""
         self.told: Mapping[ServerId, str] = {}
@@ -48,7 +48,10 @@ class AddressBook:
         self.learn_all(addresses)
 
     def note_found(self, server: ServerId, address: str) -> None:
-        """This server answered at this address, and no other one is there.  So one that lies cannot fill the memory."""
+        """Record that this server answered at this address, and forget any other that was said to be there.
+
+        So a server that lies about its id cannot fill the memory.
+        """
         others = {other: used for other, used in self.told.items() if not same_address(used, address)}
         self.told = {**others, server: address}
 
@@ -85,7 +88,7 @@ class AddressBook:
             known.append(known.pop(0))
 
     def is_certain(self, server: ServerId, address: str) -> bool:
-        """If nobody listens at this address, is the process gone that connected last?"""
+        """Does a refused connection to this address prove that the server's last known process is gone?"""
         announced = self._announced.get(server)
         return self._known[server] == [address] if announced is None else same_address(announced, address)
 

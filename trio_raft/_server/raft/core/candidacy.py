@@ -1,4 +1,4 @@
-"""What a server remembers from one round of an election to the next."""
+"""This module holds what a server remembers between the rounds of an election, which run as separate calls."""
 
 import attrs
 
@@ -9,12 +9,12 @@ from trio_raft.events import NoMajority
 
 @attrs.define
 class Candidacy:
-    """The state of the tasks in ``elections/``."""
+    """A candidacy tells the next round of ``elections/election.py`` what to ask for, and how the last one went."""
 
     term: Term | None = None
     """The term for which a pre-vote found a majority.  Only then does ``campaign`` ask for votes in it."""
     ordered_term: Term | None = None
-    """The term for which a leader ordered this server to campaign, without a pre-vote (``transfer.py``)."""
+    """The term for which a leader ordered this server to campaign, without a pre-vote (``elections/transfer.py``)."""
     ordered_by: ServerId | None = None
     """The leader that gave that order."""
     no_majority: NoMajority | None = None

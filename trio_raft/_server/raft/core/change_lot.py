@@ -1,4 +1,4 @@
-"""Waiting for a change of a server that is visible from outside.
+"""This module lets tasks wait until a server has changed, without waking thousands of them at each change.
 
 ``park`` wakes its task at each change, and the task looks whether it is the one that it waits for.  That is simple,
 but costs a switch of tasks each time.  The program may have thousands of tasks that wait for a condition
@@ -25,13 +25,15 @@ SHARE_OF_TIME = 0.1
 
 @attrs.define(eq=False)
 class _Waiter:
+    """A waiter is a sleeping task, with the condition for which ``ChangeLot.run`` wakes it."""
+
     condition: Callable[[], bool]
     task: trio.lowlevel.Task
 
 
 @protected_from_ctrl_c
 class ChangeLot:
-    """Where tasks wait for a change."""
+    """Tasks wait here for the server's next change, or until a condition of theirs holds."""
 
     def __init__(self) -> None:
         self._lot = trio.lowlevel.ParkingLot()
@@ -65,7 +67,7 @@ class ChangeLot:
         await trio.lowlevel.wait_task_rescheduled(give_up)
 
     def unpark_all(self) -> None:
-        """Something has changed."""
+        """Report a change: wake the parked tasks, and let ``run`` look at the conditions."""
         self._changes += 1
         if self._lot:
             self._lot.unpark_all()

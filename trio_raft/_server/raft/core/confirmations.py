@@ -1,4 +1,4 @@
-"""What a leader keeps for confirming reads.  ``raft/reads/confirming.py`` uses it."""
+"""This module holds the state with which a leader confirms reads.  ``raft/reads/confirming.py`` acts on it."""
 
 import math
 from collections import deque
@@ -15,14 +15,14 @@ READ_GAP = 0.001
 come sooner, one is in flight at a time, and many reads share it."""
 
 MOST_ROUNDS = 32
-"""In flight to one follower."""
+"""So many rounds may be in flight to one follower."""
 
 
 class Confirmer(Protocol):
-    """The connection for heartbeats to a voter that answers ``Confirm``."""
+    """A confirmer is the heartbeat connection to a voter, over which reads can send a ``Confirm``."""
 
     asked: deque[int]
-    """The round of each that is in flight, oldest first."""
+    """The round of each ``Confirm`` in flight, oldest first."""
 
     def ask(self, round_number: int) -> bool:
         """Send a ``Confirm``.  False if that cannot be done without waiting.  Never raises."""
@@ -30,7 +30,7 @@ class Confirmer(Protocol):
 
 
 class WaitingRead(NamedTuple):
-    """One that has no task."""
+    """This read waits for its round with a callback, so that it needs no task of its own."""
 
     round: int
     go_on: Callable[[], object]
@@ -39,22 +39,25 @@ class WaitingRead(NamedTuple):
 
 @attrs.define(eq=False)
 class Confirmations:
-    """The numbers are rounds (``_rules/reads.py``), and only rise."""
+    """This class tracks which rounds (``_rules/reads.py``) are wanted, sent and confirmed, and who waits for them.
+
+    The numbers of the rounds only rise.
+    """
 
     wanted: int = 0
-    """The newest for which a read waits."""
+    """The newest round for which a read waits."""
     asked: int = 0
-    """The newest that was sent for reads."""
+    """The newest round that was sent for reads."""
     asked_at: float = -math.inf
-    """When that was, in seconds."""
+    """When that round was sent, in seconds."""
     confirmed: int = 0
     for_all: int = 0
-    """The newest that every follower gets at once, in a heartbeat."""
+    """The newest round that every follower gets at once, in a heartbeat."""
     is_gathering: bool = False
     """Will a task send the wanted round in the next turn?  Until then, other tasks only join it."""
     confirmers: dict[ServerId, Confirmer] = attrs.field(factory=dict[ServerId, Confirmer])
     chosen: list[Confirmer] | None = None
-    """Those that were asked last.  None after news, which may change the choice."""
+    """The confirmers that were asked last.  None after an ``offer``, which may change the choice."""
     waiting: deque[WaitingRead] = attrs.field(factory=deque[WaitingRead])
     lots: dict[int, trio.lowlevel.ParkingLot] = attrs.field(factory=dict[int, trio.lowlevel.ParkingLot])
     """Where tasks wait for a round.  Each has its own, so that an answer wakes none that must wait for the next."""
@@ -62,7 +65,7 @@ class Confirmations:
     """Where the task that watches for a silent follower waits while there are no reads."""
 
     def offer(self, follower: ServerId, confirmer: Confirmer | None) -> None:
-        """This follower may be asked; with None, it may not."""
+        """Let reads ask this follower through ``confirmer``.  With None, they may no longer ask it."""
         self.chosen = None
         if confirmer is None:
             self.confirmers.pop(follower, None)
@@ -70,12 +73,12 @@ class Confirmations:
             self.confirmers[follower] = confirmer
 
     def may_ask(self, confirmer: Confirmer) -> bool:
-        """Not if it has too many rounds in flight, or owes the answer to one that others have confirmed."""
+        """May it get another round?  Not if it has too many in flight, or still owes one that others have confirmed."""
         asked = confirmer.asked
         return not asked or (asked[0] > self.confirmed and len(asked) < MOST_ROUNDS)
 
     def lot_of(self, number: int) -> trio.lowlevel.ParkingLot:
-        """Its tasks are woken when this round is confirmed, or the leadership has ended."""
+        """Return the lot whose tasks are woken when this round is confirmed, or the leadership has ended."""
         if number not in self.lots:
             self.lots[number] = trio.lowlevel.ParkingLot()
         return self.lots[number]
@@ -88,5 +91,5 @@ class Confirmations:
             self.waiting.popleft().go_on()
 
     def end(self) -> None:
-        """The leadership has ended."""
+        """Wake all reads, because the leadership has ended."""
         self.wake(math.inf)

@@ -1,4 +1,4 @@
-"""The election timer: when a follower that hears no leader becomes a candidate (paper 5.2, E9).
+"""The election timer decides when a follower that hears no leader becomes a candidate (paper 5.2, E9).
 
 Three things follow from when a leader was last heard:
 
@@ -16,8 +16,9 @@ term ahead waits one heartbeat interval, so that the other candidate can win.
 A fast failover ends when a leader is heard, and after ``heartbeat_timeout`` in any case.  A cluster without a leader by
 then has another problem, and elections in quick succession would make it worse.
 
-A leader that serves lease reads asks for a *promise* with its heartbeats (Q2, ``lease.py``): for ``heartbeat_timeout``,
-this server votes for no other, not even for itself, and not even if the leader is proved to be gone.
+A leader that serves lease reads asks for a *promise* with its heartbeats (Q2, ``reads/lease.py``).  For
+``heartbeat_timeout``, this server then votes for nobody, not even for itself, and not even if the leader is proved to
+be gone.
 
 A leader sends no heartbeats while a call blocks its event loop.  So the shortest timeout is longer than
 ``heartbeat_timeout`` by ``LATE_HEARTBEATS``: a leader that was blocked for all of ``heartbeat_timeout`` is still heard
@@ -40,7 +41,7 @@ LATE_HEARTBEATS = 2
 
 
 class ElectionTimer:
-    """The election timer of one server."""
+    """The timer turns what this server hears of leaders into two times: when it may vote, and when it campaigns."""
 
     def __init__(self, environment: Environment, timeouts: Timeouts, *, restarted: bool = False) -> None:
         """``restarted``: before this start, the server may have heard a leader that is still alive."""

@@ -1,4 +1,4 @@
-"""One follower as its leader sees it: the state that the leader's tasks for it share.
+"""This module holds what a leader knows of one follower, so that its tasks for that follower can share it.
 
 ``Progress`` (``_rules/progress.py``) is the part on which the rules decide.
 """
@@ -39,7 +39,7 @@ SMOOTHING = 0.2
 
 @attrs.define(eq=False)
 class Offer:
-    """A snapshot that is offered to a follower.  It may take several transfers."""
+    """An offer is a snapshot for one follower.  It outlasts a broken transfer, so that the next can resume it."""
 
     snapshot: StoredSnapshot
     began: float = 0.0
@@ -84,7 +84,7 @@ class Offer:
 
 @attrs.define(eq=False)
 class HeartbeatSchedule:
-    """When the next heartbeats leave.  All followers of a leadership share it.
+    """The schedule says when the next heartbeats leave.  All followers of a leadership share it.
 
     So their heartbeats leave in one turn of the event loop: on an idle server, waking up costs more than sending.
     """
@@ -95,7 +95,7 @@ class HeartbeatSchedule:
 
 @attrs.define(eq=False)
 class EncodedRequest:
-    """The newest AppendEntries of a leadership.  Followers that need the same entries are sent the same bytes."""
+    """This keeps the newest AppendEntries, so that it is encoded once for all followers that need the same entries."""
 
     key: tuple[LogIndex, LogIndex, LogIndex, bool] | None = None
     """What the bytes depend on: the first index, the leader's last index and commit index, and whether the header is
@@ -106,7 +106,10 @@ class EncodedRequest:
 
 @attrs.define(eq=False)
 class Lateness:
-    """How long a follower has kept entries waiting, since the leader began to doubt its own disk (``slow_disk.py``)."""
+    """This adds up how long a follower has kept entries waiting, since the leader began to doubt its own disk.
+
+    A leader with a slow disk hands over only if its followers are faster (``pacing/slow_disk.py``).
+    """
 
     limit: float
     """Seconds from which a reply is late."""
@@ -123,7 +126,7 @@ class Lateness:
 
 @attrs.define(eq=False)
 class Follower:
-    """One other server during a leadership: its progress, and what the leader's tasks for it share."""
+    """This class stands for one other server during a leadership.  The leader's tasks for that server share it."""
 
     id: ServerId
     incarnation: Incarnation
@@ -134,32 +137,33 @@ class Follower:
     snapshot_window: Window
     """How much of a snapshot may be in flight."""
     distance: Distance
-    """According to the heartbeats."""
+    """How long its answers take, as measured by the heartbeats."""
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     """Holds all tasks for this follower.  Cancelled when it is no member any more."""
     is_member: bool = True
-    """False once a newer configuration lacks it.  Its tasks are cancelled then, but one that was awake already must not
-    send it the entry that removes it: if that is never committed, this server could not vote for one that lacks it."""
+    """False once a newer configuration lacks this follower.  Its tasks are cancelled then, and one that is already
+    awake must check this before it sends.  If the follower got the entry that removes it, and that entry were never
+    committed, its longer log would keep it from voting for the members that lack the entry."""
     is_served: bool = False
     """Were the tasks for it started?"""
     round_end: LogIndex = LogIndex(0)
     """The log's last index when the present round of catching up began (``has_caught_up``)."""
     round_began: float = NEVER
-    """Seconds on the leader's clock."""
+    """When that round began; seconds on the leader's clock."""
     ready: bool = True
     """Did its last heartbeat reply say that it may vote and acknowledge?"""
     is_fenced: bool = False
-    """Did it say so?  Then it cannot lead, and a snapshot would replace its state."""
+    """Did its last heartbeat reply say that it is fenced?  Then it cannot lead, and the log is kept for it."""
     asks_to_return_since: float = NEVER
     """Since when a server with its id and another data directory asks for its place; seconds on the leader's clock."""
     process: str = ""
     """Boot id of the process that answers the heartbeats; empty while there is no connection for them."""
     state_version: int = 0
-    """What that process announces; 0 until it has answered."""
+    """The version of the state machine that this process announces; 0 until it has answered."""
     scripts: int = 0
     switch_failed_at: LogIndex = LogIndex(0)
     retry_at: LogIndex = LogIndex(0)
-    """These three are those of its last ``HeartbeatReply``."""
+    """This field, ``scripts`` and ``switch_failed_at`` are copied from its last ``HeartbeatReply``."""
     pipeline_boot_id: str = ""
     """Identifies the process at the other end of the replication connection."""
     pipeline_scope: trio.CancelScope | None = None
@@ -175,7 +179,7 @@ class Follower:
     failures: int = 0
     """Failed attempts to replicate to it in this leadership."""
     problem: str = ""
-    """Why the last of them failed."""
+    """Why the last of these attempts failed."""
     failed_at: float = NEVER
     """When it failed; seconds on the leader's clock.  The follower's process may have ended then."""
     refused_at: float = NEVER
@@ -251,11 +255,11 @@ class Follower:
             self.pipeline_scope.cancel()
 
     def reads_log_after(self, base_index: LogIndex, *, heard_since: float, advanced_since: float) -> LogIndex | None:
-        """The last index that it needs no more, if it lives and reads the log, which begins after ``base_index`` (N7).
+        """Return the index after which the log must be kept for this follower; None if it keeps nothing (N7).
 
-        Until a probe succeeded it is unknown which entries it needs, so it needs all.  If it stores nothing new for
-        long, the log is not kept: otherwise one follower with a full disk would fill the disks of the others.
-        For a fenced one it is kept also while that is away, because a snapshot would replace its state.
+        The log begins after ``base_index``.  Until a probe has succeeded, the follower may need all of it.  If it is
+        away, or stores nothing new for long, the log is not kept: otherwise one follower with a full disk would fill
+        the disks of the others.  A fenced one keeps the log while it is away, because a snapshot replaces its state.
         """
         progress = self.progress
         is_away = progress.last_contact < max(heard_since, self.refused_at)
@@ -299,7 +303,7 @@ def new_follower(
     acknowledged: LogIndex,
     now: float,
 ) -> Follower:
-    """A follower about which nothing is known yet.
+    """Make a follower about which nothing is known yet.
 
     ``next_index`` is the leader's last index + 1 (paper 5.3).  ``acknowledged`` is a committed entry that the follower
     had acknowledged to an earlier leader, or 0.

@@ -1,16 +1,22 @@
-"""The journal: an ordered queue, and the only writer of the log, the term and the vote to disk.
+"""The journal is the only writer of the log, the term and the vote to disk.  It writes them in order, from a queue.
 
-A rule changes memory at once and queues here what must survive a crash.  Each queued item has a *position*.  A task
-that wants to promise something that depends on an item first awaits ``wait_durable(position)``.
+A rule changes memory at once, and queues here what must survive a crash.  So memory may be ahead of the disk, but
+messages may not: a server that granted a vote and then lost it in a crash could vote twice in one term, and one that
+acknowledged an entry and then lost it could undo a commit.  Each queued item therefore has a *position*, and a message
+that promises the item waits until that position is durable (``wait_durable``).
 
 ``run`` takes everything that is queued, up to a byte bound, and stores it with one write and one sync.  This is group
-commit.  The leader's disk works in parallel with replication, not before it (dissertation 10.2.1).  A lone write on a
-quick disk needs no switch to that task: ``write_lone`` starts it, and ``run`` only finishes one that lasts.
+commit.  An unbatched write on a quick disk needs no switch to that task: ``write_lone`` starts it and lets the event
+loop wait for it (``pacing/quick_writes.py``).  ``run`` takes over only if it lasts.
+
+The leader sends its entries while it writes them, so a commit waits for the slower of two disks, and not for both in
+turn (dissertation 10.2.1).  That is safe because sending an entry promises nothing: the leader counts itself towards
+the majority only up to ``durable_index``, like any follower.
 
 House rules:
 
-* Items are written in the order in which they were queued, and all of them, even entries that were truncated while
-  they waited.  So a reply that is sent late promises exactly what it would have promised earlier.
+* Items are written in the order in which they were queued, and all of them, even entries that were truncated while they
+  waited.  So a reply that is sent late promises exactly what it would have promised earlier.
 * ``durable_index`` is about the entries *in memory*.  Each queued ``Append`` stores the value that ``durable_index``
   gets when its write is done.  A truncation lowers this value in all unfinished writes.  So when an older write ends,
   it does not count for newer entries at the same index (S5).
@@ -62,7 +68,7 @@ SMALL_ITEM_BYTES = 1024
 
 @attrs.define
 class JournalStatistics:
-    """Counts since the start of the node."""
+    """These statistics count the journal's writes since the start of the node."""
 
     way: str = "thread"
     """Always ``thread``."""
@@ -76,23 +82,23 @@ class JournalStatistics:
 
 @attrs.define
 class _Write:
-    """A batch on its way to the disk."""
+    """A write is one batch on its way to the disk, with all that is needed to finish it."""
 
     batch: list[JournalItem]
     started: float
     plan: object = None
-    """None while the store has no prepared space."""
+    """What the store will write.  None while the store has no prepared space."""
     rest: Rest | None = None
-    """Set if it has been started on the short way, and has not ended well."""
+    """Finishes a write for which the event loop has waited, and which has failed or is still running."""
     is_lone: bool = False
-    """Is it short, while the event loop has no other work?"""
+    """Is the write unbatched: short, and made while the event loop has no other work?"""
     is_inline: bool = False
     seconds: float = 0.0
-    """Measured around the store's call, so that a busy event loop is no slow disk."""
+    """How long the store's call took.  It is measured around that call, so a busy event loop is no slow disk."""
 
 
 class JournalOwner(Protocol):
-    """The server for which a journal writes."""
+    """The journal reports to its server through this protocol, so that it need not import ``Server``."""
 
     @property
     def closed(self) -> bool: ...
@@ -105,7 +111,7 @@ class JournalOwner(Protocol):
         ...
 
     def write_ended(self) -> None:
-        """Everything is noted that follows from a write.  The last call of a fast write's step."""
+        """Do what waited for the write.  Called after ``note_durable``, in the same step."""
 
     def note_slow_write(self) -> None:
         """The write that has just ended was slow.  Called before the next one starts."""
@@ -114,15 +120,15 @@ class JournalOwner(Protocol):
         """``Journal.is_removing_entries`` may have become false."""
 
     def step_down(self, reason: str) -> None:
-        """The disk is stalled."""
+        """Stop leading, because the disk is stalled."""
 
     def hand_over(self, reason: str, *, urgent: bool) -> None:
-        """The disk is full, or there are no file descriptors."""
+        """Let another server lead, because the disk is full, or there are no file descriptors."""
 
 
 @protected_from_ctrl_c
 class Journal:
-    """An ordered queue in front of a ``LogStore``."""
+    """A journal queues changes for a ``LogStore``, writes them in order, and knows how far they are durable."""
 
     def __init__(
         self,
@@ -180,7 +186,7 @@ class Journal:
         self.commit_index = LogIndex(0)
         """The commit index that the next record of a vote carries.  ``Server.save_commit_index`` sets it."""
         self.vote_to_repeat: SaveVote | None = None
-        """Is written with the next entries, so that it costs no sync of its own."""
+        """A record of the vote with a newer commit index.  It joins the next entries, so it costs no sync."""
         self.is_upgraded: Callable[[Sequence[JournalItem]], bool] | None = None
         """Must the store be marked as upgraded before this batch?  None once it is."""
         self.full: StorageFull | None = None
@@ -318,7 +324,7 @@ class Journal:
                 await self._finish_write(write, owner)
 
     def write_lone(self, queue: Callable[[*Ts], T], /, *args: *Ts) -> T:
-        """Call a function that queues items.  If their write takes the short way, make it in this step.
+        """Call a function that queues items.  If their write is unbatched and the disk is quick, write in this step.
 
         Then the owner's ``write_ended`` may run in this step, too.  Raises only what the function raises.
         """
@@ -369,7 +375,7 @@ class Journal:
         return batch
 
     def _start_write(self, owner: JournalOwner) -> _Write | None:
-        """Begin to write the next batch.  None if that has ended already, on the short way."""
+        """Begin to write the next batch.  Returns None if the event loop has waited for it, and it has ended."""
         write = _Write(self._take_batch(), self._environment.clock.now())
         self._batch_in_progress = write.batch
         self.is_writing = True
@@ -413,7 +419,7 @@ class Journal:
         return self.shortages.wait_for_descriptors(attempt, StorageFull)
 
     def _execute(self, write: _Write) -> None:
-        """The only part that a thread may run."""
+        """Write and sync.  This is the only part of a write that a thread may run."""
         stopwatch = self._environment.clock.stopwatch
         began = stopwatch()
         self._store.execute(write.plan)

@@ -1,11 +1,10 @@
-"""One leadership of this server: the state that begins with it and ends with it.
+"""This module holds the state that begins and ends with one leadership, so that none of it reaches the next.
 
 ``Server.transition`` creates a ``Leadership`` when this server becomes leader and drops it when the leadership ends.  A
 task of the leader keeps the object with which it started.  After every await it asks whether
 ``server.leadership is leadership``; if not, it returns.
 
-The tasks are elsewhere: ``leader.py`` starts them, those in ``replication/`` serve one follower
-each.
+The tasks are elsewhere: ``raft/leader.py`` starts them, and those in ``raft/replication/`` serve one follower each.
 """
 
 from collections.abc import Collection, Iterator
@@ -28,7 +27,7 @@ from trio_raft._types.messages import Incarnation, ServerId
 
 
 class Sender(Protocol):
-    """The sender of a pipeline (``raft/replication/pipeline.py``)."""
+    """The leadership tells a pipeline (``raft/replication/pipeline.py``) to send through this protocol."""
 
     @property
     def follower(self) -> Follower: ...
@@ -51,7 +50,7 @@ class Sender(Protocol):
 
 @attrs.define(eq=False)
 class Transfer:
-    """The wish that another server leads.  ``transfer.py`` carries it out."""
+    """A transfer is the wish that another server leads.  ``raft/elections/transfer.py`` carries it out."""
 
     to: ServerId | None
     """The server that shall lead; None: the best voter."""
@@ -69,7 +68,7 @@ class Transfer:
 
 @attrs.define(eq=False)
 class LeaderJob:
-    """Code of the program that may run only while this server leads (``leader_jobs.py``)."""
+    """A job is code of the program that may run only while this server leads (``_server/leader_jobs.py``)."""
 
     term: Term
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
@@ -86,10 +85,10 @@ class LeaderJob:
 @protected_from_ctrl_c
 @attrs.define(eq=False)
 class Jobs:
-    """The jobs of one server."""
+    """This class tracks a server's jobs.  It outlives a leadership, because a cancelled job takes time to end."""
 
     running: dict[LeaderJob, None] = attrs.field(factory=dict[LeaderJob, None])
-    """A job may go on for a while after its leadership."""
+    """The jobs that have not ended.  One may go on for a while after its leadership."""
     lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where tasks wait until a job may begin."""
     leader_replaced_at: float = NEVER
@@ -104,7 +103,7 @@ class Jobs:
 @protected_from_ctrl_c
 @attrs.define(eq=False)
 class Leadership:
-    """The followers, the waiting clients, and the places where the leader's tasks wait."""
+    """A leadership holds one term's followers, its waiting callers, and the places where its tasks wait."""
 
     term: Term
     """Constant.  Every entry and every request of this leadership carries it (R1)."""
@@ -113,7 +112,7 @@ class Leadership:
     most_pending_bytes: int
     """``limits.pending_bytes``; 0 during a transfer, so that new commands wait (T1)."""
     pace: Pace
-    """Of ``pending_bytes``."""
+    """Limits how much of ``pending_bytes`` the commands of sessions may fill."""
     time_read_at: float = NEVER
     """This server's date when ``time`` was read."""
     followers: dict[ServerId, Follower] = attrs.field(factory=dict[ServerId, Follower])
@@ -134,7 +133,7 @@ class Leadership:
     awaited_learners: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
     """Members for which a change of the voters waits, with the reason."""
     awaited_newcomers: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
-    """The same for servers that a call wants to add, and that do not answer."""
+    """Servers that a call wants to add and that do not answer, with the reason."""
 
     timed: tuple[LogIndex, float] | None = None
     """An entry whose commit is being timed, and the stopwatch when it was appended.  One at a time costs little."""
@@ -142,7 +141,7 @@ class Leadership:
     awaited_index: LogIndex = LogIndex(0)
     """The newest entry for which callers at other servers wait.  The highest ``Follower.awaited_index``."""
     eager_members: list[ServerId] = attrs.field(factory=list[ServerId])
-    """Those at which queries wait, so that each commit is awaited.  One with two connections is here twice."""
+    """Members at which queries wait, so they are told each commit at once.  One is listed once per connection."""
     idle_senders: list[Sender] = attrs.field(factory=list[Sender])
     """The open pipelines that have nothing to send."""
     heartbeat_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
@@ -152,7 +151,7 @@ class Leadership:
     waiting: WaitingCommands = attrs.field(factory=WaitingCommands)
     """Commands that wait for room, for the log time, or until a refusal is confirmed."""
     queued_bytes: int = 0
-    """Size of those from ``queue_with_ticket``."""
+    """Size of the waiting commands that came through ``queue_with_ticket``."""
     transfer: Transfer | None = None
     """The transfer of this leadership that is in progress."""
     transfer_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
@@ -160,9 +159,9 @@ class Leadership:
     awaits_versions: bool = False
     """Do commands wait, because the cluster may be about to switch its version (``version_switch.py``)?"""
     needs_switch: bool = False
-    """Do they wait for that switch however long it takes, because the machine is of no use before it?"""
+    """Do commands wait for that switch however long it takes, because the machine is of no use before it?"""
     is_trying_switch: bool = False
-    """Do they wait for the trial of a switch (``switch_trial.py``)?"""
+    """Do commands wait for the trial of a switch (``switch_trial.py``)?"""
     reads_after: LogIndex = LogIndex(0)
     """Reads wait until this entry is committed, as they do for the no-op."""
     needs_lease: bool = False
@@ -174,7 +173,7 @@ class Leadership:
     leadership has no lease and runs no jobs any more (Q5)."""
 
     def serves_reads(self, commit_index: LogIndex) -> bool:
-        """Before the no-op is committed, the commit index may lag behind what earlier leaders committed (Q3)."""
+        """May reads use this commit index?  Until the no-op commits, it may miss earlier leaders' commits (Q3)."""
         return commit_index >= self.no_op_index and commit_index >= self.reads_after
 
     def match_indexes(self) -> dict[ServerId, LogIndex]:
@@ -231,7 +230,7 @@ class Leadership:
         return self.confirmations.for_all
 
     def wake_senders(self) -> None:
-        """There is something to send, and their tasks do it."""
+        """Wake the tasks of the idle pipelines, because there is something to send."""
         idle = self.idle_senders
         self.idle_senders = []
         for sender in idle:
@@ -270,7 +269,7 @@ class Leadership:
 
 @attrs.define(eq=False)
 class _TicketedCommand(WaitingCommand):
-    """A waiting command whose caller has a ticket already."""
+    """This command waits although its caller cannot: the caller already has the ticket that gets its outcome."""
 
     promised: Ticket[Any] = attrs.field(kw_only=True)
     leadership: Leadership = attrs.field(kw_only=True)

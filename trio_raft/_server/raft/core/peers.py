@@ -1,6 +1,6 @@
-"""Connections to the other members: dialling them, and which of them have one open to this server.
+"""This module dials the other members, and keeps track of the connections that they have opened to this server.
 
-Serving what they ask over their connections is in ``peer_service.py``.
+Serving what they ask over their connections is in ``_server/peer_service.py``.
 """
 
 from collections import Counter
@@ -56,7 +56,7 @@ async def _standby_or_dial(server: Server, peer: ServerId, purpose: Purpose) -> 
 
 
 async def _compared(server: Server, leadership: Leadership | None, channel: Channel, reply: HelloReply) -> Channel:
-    """The channel, after ``_compare_logs`` if this leadership still lasts.  After an error, it is dropped."""
+    """Return the channel, after ``_compare_logs`` if this leadership still lasts.  An error drops the channel."""
     try:
         if leadership is not None and server.leadership is leadership:
             await _compare_logs(server, leadership, reply, may_read=channel.purpose is Purpose.REPLICATION)
@@ -184,12 +184,11 @@ async def connected(
 
 
 class Strangers:
-    """The connections whose other end is not known to be a member.  They use at most a quarter of the open files that
-    the system allows to this process.
+    """This class bounds the unauthenticated connections, whose other end is not yet known to be a member.
 
-    They have a limit of their own, and the newest one always finds room.  So strangers cannot keep members out, unless
-    they open ``limits.max_strangers`` connections in the time of one handshake (A2).  Even then, one host cannot keep
-    out others.
+    They use at most a quarter of the files that this process may open.  They have a limit of their own, and the newest
+    one always finds room.  So strangers cannot keep members out, unless they open ``limits.max_strangers`` connections
+    in the time of one handshake (A2).  Even then, one host cannot keep out others.
     """
 
     def __init__(self, limit: int) -> None:
@@ -201,7 +200,7 @@ class Strangers:
 
     @contextmanager
     def admit(self, host: str, *, free_for_clients: int = 0) -> Iterator[None]:
-        """A new connection, which is served in this block.
+        """Count a new connection for as long as this block serves it.
 
         If there are too many, the oldest block of the host that has the most is cancelled.  The free places for
         clients count as room: a crowd of them would otherwise end each other's handshakes, again and again.  Clients
@@ -224,7 +223,7 @@ class Strangers:
 
 @attrs.define(eq=False)
 class Connection:
-    """A connection that a peer opened, past the handshake."""
+    """This records a connection that a peer has opened, past the handshake, so that a newer one can end it."""
 
     channel: Channel
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
@@ -239,11 +238,11 @@ class Connection:
 
 
 class Connections:
-    """The open connections from peers, past the handshake."""
+    """This class tracks the open connections from peers, to close stale ones and to notice a leader's end."""
 
     def __init__(self) -> None:
         self._open: dict[tuple[ServerId, Purpose], dict[Channel, Connection]] = {}
-        """Oldest first."""
+        """The connections of each peer and purpose, oldest first."""
 
     def add(self, channel: Channel) -> tuple[Connection, list[Connection]]:
         """Record a new connection.  Returns it, and the older ones of this peer and purpose, which must be closed.

@@ -1,11 +1,11 @@
-"""Proposals: whether a command enters the log now, waits, goes to the leader, or is refused.
+"""This module decides whether a command enters the log now, waits, goes to the leader, or is refused.
 
 A leader appends a command at once, unless too many bytes are pending (backpressure), the log time is not known, or the
 state machine's ``check`` cannot run yet.  Then the command waits in the queue of the ``Leadership``, and
 ``admit_waiting`` appends it later.  A follower gives the command to its link to the leader.
 
-The commands of sessions, and so all those of clients and of the store, are also paced (``pace.py``).  Other commands
-may fill ``limits.pending_bytes``, as ``Node.submit`` promises.
+The commands of sessions, and so all those of clients and of the store, are also paced (``pacing/pace.py``).  Other
+commands may fill ``limits.pending_bytes``, as ``Node.submit`` promises.
 
 House rule: every write passes through ``submit_if_possible`` and ``_submit``, so each call that they make costs
 throughput.
@@ -42,7 +42,7 @@ _COMMAND = EntryKind.COMMAND  # Used once per command, and looking up a member o
 
 
 class ProposalsOwner(Protocol):
-    """What proposals need of ``Server``."""
+    """This protocol names what ``Proposals`` needs of ``Server``, which it cannot import."""
 
     config: Config
     environment: Environment
@@ -70,7 +70,7 @@ class ProposalsOwner(Protocol):
 
 @protected_from_ctrl_c
 class Proposals:
-    """Takes the commands that are proposed to one server."""
+    """Every command that is proposed to this server passes through here, on a leader and on a follower."""
 
     def __init__(self, server: ProposalsOwner, command_check: CommandCheck | None) -> None:
         self._server = server
@@ -79,7 +79,7 @@ class Proposals:
         self._check_was_slow = False
         """Did ``check`` take long for the last command, or for the last that waited together?  Then it may again."""
         self.checks_rest_until = -math.inf
-        """A heartbeat interval after the last slow call of the state machine."""
+        """Until then a slow ``check`` is not called: a heartbeat interval after the machine's last slow call."""
 
     def submit_nowait(self, data: bytes, is_current: Callable[[], bool] | None = None) -> Ticket[Any]:
         """Append an encoded command, or pass it on to the leader, and return its ticket.
@@ -109,9 +109,9 @@ class Proposals:
         raise trio.WouldBlock
 
     def submit_and_write(self, data: bytes) -> Ticket[Any] | None:
-        """``submit_if_possible``.  A leader may also send a lone command in this step, and write it.
+        """As ``submit_if_possible``, but a leader may also send and write an unbatched command in this step.
 
-        But nothing is applied in it: the caller's stack may be too deep for that.
+        Nothing is applied in this step: the caller's stack may be too deep for that.
         """
         server = self._server
         if server.state.last_applied < server.state.log.last_index or server.is_alone:
@@ -149,7 +149,7 @@ class Proposals:
         return link.submit_if_possible(data, kind, urgent) if link is not None else None
 
     def _has_no_room(self, leadership: Leadership, kind: EntryKind, urgent: bool) -> bool:
-        """Must such a command wait?  If commands are checked, also until everything is applied that was inherited."""
+        """Must such a command wait?  With a ``check``, it also waits until the earlier leaders' entries are applied."""
         return (
             leadership.pending_bytes >= leadership.most_pending_bytes
             or (kind is not _COMMAND and not urgent and not leadership.pace.has_room(leadership.pending_bytes))
@@ -220,7 +220,11 @@ class Proposals:
         return ticket
 
     def _has_applied_all_copies(self, waited: WaitingCommand | None) -> bool:
-        """Urgent commands overtake the one that waits, so the whole log may never be applied."""
+        """Is every entry applied that could be an earlier copy of this command?
+
+        Urgent commands overtake one that waits, so the log may never be applied to its end.  It is enough to reach the
+        index at which the command was first refused.
+        """
         state = self._server.state
         if waited is None or waited.refused_at is None:
             return state.last_applied == state.log.last_index

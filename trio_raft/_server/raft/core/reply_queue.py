@@ -1,4 +1,7 @@
-"""The replies of one replication connection, which wait until their entries are durable.
+"""This module holds back a follower's replies until the entries that they acknowledge are durable (S1).
+
+The leader counts each reply towards a commit.  If a reply left before the sync, a crash could take the entry from this
+follower, and a leader could then be elected that lacks a write which a caller has seen succeed.
 
 The journal calls ``send_ready`` in the step in which a write becomes durable, so no task has to wake for a reply.  Only
 when the connection does not take everything at once, the task ``run`` sends the rest.
@@ -17,6 +20,8 @@ from trio_raft._types.messages import Message
 
 @attrs.define
 class _Reply:
+    """A reply waits here with the journal position that it promises."""
+
     position: int
     """Journal position that must be durable before the reply is sent."""
     request_id: int
@@ -26,7 +31,7 @@ class _Reply:
 
 
 class ReplyQueue:
-    """Sends replies in order.  The reader of the connection keeps the queue within its bounds."""
+    """The queue sends one connection's replies in order.  The reader of the connection keeps it within bounds."""
 
     def __init__(self, channel: Channel, journal: Journal) -> None:
         self._channel = channel

@@ -1,4 +1,4 @@
-"""One Raft server: its state, its journal, and the answer to each request of a peer.
+"""This module has ``Server``, which holds the state of one Raft server and answers each request of a peer.
 
 Everything here is synchronous.  Between two awaits a Trio program is atomic, so there is no lock.  A rule decides,
 ``Server`` changes memory and queues on the journal what must survive a crash, and the tasks in the other modules wait,
@@ -119,7 +119,11 @@ NO_PROCESS = (ServerId(""), "")
 
 @protected_from_ctrl_c
 class Server:
-    """State, journal and wake-ups of one server."""
+    """A server applies the rules to its state, queues the changes for the disk, and wakes the tasks that wait.
+
+    All tasks of a node share it.  So beside Raft's state it also holds the parts from the other folders of
+    ``_server/``.
+    """
 
     family_missing: FamilyMissing | None = None
     """Set while ``listen`` lacks the family of this server's address, and no member has connected in spite of it."""
@@ -160,7 +164,7 @@ class Server:
         self.transport = transport
         self.vocabularies = MemberVocabularies(config.node_id)
         self.host = host
-        """Of the state machine."""
+        """Does all that differs between the kinds of state machines (``machine/host.py``)."""
         self.roster = Roster(config.node_id, environment.clock, host.is_blocked, lambda: handshake.most_clients)
         self.handshake = self._completed(handshake)
         self.events = events
@@ -225,7 +229,7 @@ class Server:
         self.membership_lot = trio.lowlevel.ParkingLot()
         """Where tasks wait until a configuration is appended or committed."""
         self.has_apply_failed = False
-        """Then a command may be half done, and the node is about to close."""
+        """True once applying has failed.  A command may then be half done, and the node is about to close."""
         self.apply_lot = trio.lowlevel.ParkingLot()
         """Where the apply task waits while there is nothing to apply."""
         self.apply_now: Callable[[], object] = self.apply_lot.unpark_all
@@ -298,7 +302,7 @@ class Server:
         self.jobs.lot.unpark_all()
 
     def job_ended(self, job: LeaderJob) -> None:
-        """All tasks of a job have ended."""
+        """Forget a job whose tasks have all ended, and wake whoever waits for that."""
         self.jobs.running.pop(job, None)
         self.jobs.lot.unpark_all()
         # A transfer waits for it, too.
@@ -358,7 +362,10 @@ class Server:
         return self.features.common_format(leadership.followers) if self.host.has_formats else FIRST_FORMAT
 
     def _lead_only_to_hand_over(self, leadership: Leadership) -> None:
-        """A transfer holds back all commands.  It may take long, because the successor needs the whole log."""
+        """Begin a transfer, which holds back all commands.  It may take long: the successor needs the whole log.
+
+        A fenced server may have to win an election, because only its log can.  But it must not answer from its state.
+        """
         within = self.config.timeouts.replication_stall_timeout
         transfer = leadership.transfer or self.begin_transfer(None, within=within)
         transfer.leaving = "it is fenced"
@@ -367,7 +374,10 @@ class Server:
         self.jobs.end_all(transfer.leaving)
 
     def note_trust_changed(self) -> None:
-        """``trust.may`` has other permissions."""
+        """Act on new permissions in ``trust.may``: keep the log, hand over, or end the waiting calls (V4).
+
+        Votes and acknowledgements go on, whatever the permissions are (``_rules/trust.py``).
+        """
         may = self.trust.may
         if may.give:
             self.snapshots.unpin(self.node_id)
@@ -412,7 +422,7 @@ class Server:
             self.append_no_op(leadership)
 
     def _follow_configuration(self, leadership: Leadership) -> None:
-        """The followers are the other members of the configuration in force."""
+        """Make the followers match the other members of the configuration in force."""
         configuration = self.state.configuration
         followers = leadership.followers
         for member in [*followers, *configuration.members]:
@@ -426,7 +436,7 @@ class Server:
         leadership.lease_until = math.inf if self.is_alone else NEVER
 
     def begin_following(self, member: ServerId, incarnation: Incarnation) -> Follower:
-        """What a leader knows of another server when it begins to send to it.  It does not count it yet."""
+        """Make the leader's record of a server to which it begins to send.  That server does not count yet."""
         return new_follower(
             member,
             incarnation,
@@ -473,7 +483,7 @@ class Server:
     # ------------------------------------------------------------------------------------ the leader's side
 
     def begin_transfer(self, to: ServerId | None, *, within: float) -> Transfer:
-        """This leader lets another server lead, and accepts no commands meanwhile (``transfer.py``)."""
+        """Begin to let another server lead, and accept no commands meanwhile (``elections/transfer.py``)."""
         leadership = self.require_leadership()
         now = self.environment.clock.now()
         leadership.transfer = transfer = Transfer(to, ends=now + within, settled_by=now + within / 2)
@@ -540,11 +550,19 @@ class Server:
         return configuration.index
 
     def append_no_op(self, leadership: Leadership, data: bytes = b"") -> LogIndex:
-        """Append an entry that changes nothing.  When it is committed, a majority still followed this leader."""
+        """Append an entry that changes nothing.  When it is committed, a majority still followed this leader.
+
+        Each term begins with one.  A leader commits older entries only together with an entry of its own term, and
+        until then does not know how far its log is committed (paper 5.4.2 and 8).
+        """
         return self.append(leadership, EntryKind.NO_OP, data).index
 
     def advance_commit(self) -> None:
-        """Compute the commit index again, after a match index or the durable index has risen (paper 5.3, 5.4.2)."""
+        """Compute the commit index again, after a match index or the durable index has risen (paper 5.3, 5.4.2).
+
+        The leader counts like any voter, with what its own disk has synced.  So a majority of followers may commit an
+        entry before the leader has written it (dissertation 10.2.1).
+        """
         state = self.state
         leadership = self.leadership
         if leadership is None:
@@ -607,7 +625,7 @@ class Server:
             self.change_lot.unpark_all()
 
     def raise_start_index(self, index: LogIndex) -> None:
-        """During the start.  This entry has reached the machine before, so it is committed."""
+        """Record, during the start, that this entry has reached the machine before, and so is committed."""
         self.start_index = max(self.start_index, index)
         self.state.raise_commit(self.start_index)
         self._follow_committed_configuration()
@@ -719,7 +737,7 @@ class Server:
         self.election_timer.vote_granted()
 
     def accept_leader(self, term: Term, leader: ServerId) -> None:
-        """The sender leads ``term``, and that is the current term or a later one.
+        """Follow the sender of a message, which leads ``term``.  That is the current term or a later one.
 
         Raises Contradiction, and changes nothing, if another server leads it, or if no election can have led to it.
         """
@@ -886,13 +904,13 @@ class Server:
         self._reads_until = self.environment.clock.now() + MORE_READS_SECONDS
 
     def write_ended(self) -> None:
-        """The journal's step ends: do at once what waited for this write.  Replies first: ``apply`` may be slow."""
+        """Do at once what waited for the journal's write.  Replies go first, because ``apply`` may be slow."""
         for queue in self.reply_queues:
             queue.send_ready()
         self.apply_now()
 
     def note_removal_ended(self) -> None:
-        """A close may wait for that."""
+        """Wake a close that waits until the journal has removed compacted entries from the disk."""
         self.change_lot.unpark_all()
 
     def note_slow_write(self) -> None:

@@ -1,4 +1,4 @@
-"""The blocking work on snapshot files: it runs in threads, and abandoned files are removed.
+"""This module runs the blocking work on snapshot files in threads, and removes what cancelled work leaves behind.
 
 ``SnapshotIO`` calls the methods of the ``SnapshotStore`` in worker threads.  A task may be cancelled while a thread
 works for it.  Then nobody learns what the thread leaves behind, for example a file that is half written.  So every file
@@ -38,14 +38,14 @@ UnfinishedT = TypeVar("UnfinishedT", SnapshotWriter, SnapshotReceiver)
 
 
 class Unfinished(Protocol):
-    """Work that holds space on the disk, such as a ``SnapshotWriter``."""
+    """Unfinished work, such as a ``SnapshotWriter``, holds space on the disk until it is aborted."""
 
     def abort(self) -> None:
         """Give the space back.  Does nothing a second time.  Never raises."""
 
 
 class SnapshotIO:
-    """The blocking work on the snapshots of one server."""
+    """This class calls a server's ``SnapshotStore`` in threads, so that no file blocks the event loop."""
 
     def __init__(self, store: SnapshotStore, run_blocking: RunBlocking) -> None:
         self.store = store
@@ -117,7 +117,7 @@ class SnapshotIO:
 
 @attrs.define(eq=False)
 class _PendingOpen:
-    """A snapshot file that a thread is opening.  The task that waits for it may be cancelled first."""
+    """This opens a snapshot file in a thread, and closes it again if the task that wanted it was cancelled."""
 
     _store: SnapshotStore
     _snapshot: StoredSnapshot
@@ -126,7 +126,7 @@ class _PendingOpen:
     _abandoned: bool = attrs.field(init=False, default=False)
 
     def open(self) -> SnapshotReader:
-        """Runs in the thread."""
+        """Open the file.  Runs in the thread."""
         reader = self._store.read(self._snapshot)
         with self._mutex:
             self._reader = reader

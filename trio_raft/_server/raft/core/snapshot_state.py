@@ -1,4 +1,4 @@
-"""The snapshots of one server, and log compaction (paper section 7).
+"""This module tracks a server's snapshots and compacts its log, which would otherwise grow for ever (paper 7).
 
 ``ServerSnapshots`` knows the newest snapshot, the transfers in progress, and how far the log may be compacted.
 
@@ -62,7 +62,7 @@ _DEFAULTS = Snapshots()
 
 @attrs.define(eq=False)
 class SnapshotTransfer:
-    """Progress of a snapshot that is being sent or received, for statistics and events."""
+    """This measures how far a snapshot has been sent or received, for statistics and events."""
 
     index: LogIndex
     total: int
@@ -98,7 +98,7 @@ class SnapshotTransfer:
 @protected_from_ctrl_c
 @attrs.define(eq=False, repr=False, slots=False)
 class ServerSnapshots:
-    """The snapshots of one server."""
+    """This class holds what the tasks that take, send and install snapshots share, and compacts the log."""
 
     io: SnapshotIO
     settings: Snapshots
@@ -110,7 +110,7 @@ class ServerSnapshots:
     supported: bool
     """Does the state machine define ``snapshot`` and ``restore``?"""
     restores_only: bool = attrs.field(default=False, kw_only=True)
-    """Does it take no snapshots, but restore those that exist?"""
+    """Does the state machine take no snapshots, but restore those that exist?"""
     found_damage: bool = attrs.field(default=False, kw_only=True)
     """Has the start ignored damaged snapshots that are newer than the one it has taken?"""
     _journal: Journal = attrs.field(alias="journal")
@@ -124,13 +124,13 @@ class ServerSnapshots:
         self.taken = 0
         """Snapshots taken since the start."""
         self.is_taking_first = False
-        """Is one in progress that was due, and the first since the start?"""
+        """Is the first snapshot since the start being taken, because it was due?"""
         self.has_failed = False
-        """Has the last attempt to take one?"""
+        """Has the last attempt to take a snapshot failed?"""
         self.asked_for = LogIndex(0)
         """This server's replay has failed, and it needs a leader's snapshot that covers this entry."""
         self.promised_at = 0.0
-        """When a leader has last said that it will send that; seconds on this server's clock."""
+        """When a leader last said that it will send that snapshot; seconds on this server's clock."""
         self.installed = 0
         """Snapshots from a leader that were installed since the start."""
         self.pins: dict[ServerId, LogIndex] = {}
@@ -139,7 +139,7 @@ class ServerSnapshots:
         self.log_readers: Callable[[], Iterable[LogIndex]] = tuple
         """Returns, for each live follower, the last index that it needs no more.  The server sets this."""
         self.sending: dict[ServerId, SnapshotTransfer] = {}
-        """By follower."""
+        """The transfer in progress to each follower."""
         self.receiving: SnapshotTransfer | None = None
         self.timing = SnapshotTiming(self.settings)
         self.keeps_way_back = False
@@ -170,7 +170,7 @@ class ServerSnapshots:
 
     @property
     def are_automatic(self) -> bool:
-        """If the settings turn them off, the program may rely on the whole log."""
+        """Are snapshots taken by themselves?  If the settings turn that off, the program may rely on the whole log."""
         settings = self.settings
         return bool(settings.threshold_entries or settings.threshold_bytes or settings.interval)
 
@@ -291,7 +291,7 @@ class ServerSnapshots:
         return min(entries, covered - self._sizes.reach(covered, size))
 
     def _lowest_pin(self, newest: StoredSnapshot) -> LogIndex:
-        """No follower keeps the entries up to this one."""
+        """Return the index up to which the log may be compacted, whatever followers still need."""
         state = self._state
         entries = self.settings.pinned_entries
         size = _scaled(PINNED_FACTOR * max(self._kept_bytes, newest.size), entries, _DEFAULTS.pinned_entries)
@@ -317,11 +317,11 @@ class ServerSnapshots:
         self.pins[follower] = index
 
     def unpin(self, follower: ServerId) -> None:
-        """The follower no longer needs them.  Calling this twice does no harm."""
+        """Stop keeping entries for this follower.  Calling this twice does no harm."""
         if self.pins.pop(follower, None) is not None:
             self.compact()
 
 
 def _scaled(size: int, entries: int, default: int) -> int:
-    """Whoever has raised a number of entries above its default wants a longer log, and gets bytes in proportion."""
+    """Scale a bound in bytes: whoever raises a number of entries above its default wants a longer log."""
     return size * max(entries, default) // default

@@ -1,6 +1,6 @@
-"""When the next snapshot is due: by the entries since the newest one, by their bytes, or by time.
+"""This module decides when the next snapshot is due: by the entries since the newest one, their bytes, or time.
 
-A restart resets none of these (``snapshots/restarts.py``).
+A restart resets none of these (``_server/snapshots/restarts.py``).
 """
 
 import math
@@ -11,12 +11,12 @@ _DEFAULT_BYTES = Snapshots().threshold_bytes
 
 
 class SnapshotTiming:
-    """Of one server."""
+    """This class counts what was applied since the newest snapshot, and compares that with the thresholds."""
 
     def __init__(self, settings: Snapshots) -> None:
         self._settings = settings
         self.entries = 0
-        """Applied since the newest snapshot was taken or installed."""
+        """How many entries were applied since the newest snapshot was taken or installed."""
         self.size = 0
         """Bytes of these entries."""
         self.seconds = 0.0
@@ -35,7 +35,7 @@ class SnapshotTiming:
         self.seconds += seconds
 
     def count_anew(self) -> None:
-        """A snapshot holds all that was applied so far."""
+        """Count from zero, because a snapshot holds all that was applied so far."""
         self.entries = 0
         self.size = 0
         self.seconds = 0.0
@@ -56,7 +56,7 @@ class SnapshotTiming:
 
     @property
     def interval_ends(self) -> float:
-        """Seconds on this server's clock; infinite without an interval."""
+        """When the next snapshot is due by time, in seconds on this server's clock; infinite without an interval."""
         return self.since + (self._settings.interval or math.inf)
 
     def is_old(self, now: float) -> bool:
@@ -65,5 +65,5 @@ class SnapshotTiming:
 
     @property
     def replay_is_long(self) -> bool:
-        """Has applying taken long enough?"""
+        """Would a start replay the log for so long that a snapshot is due?"""
         return self.seconds >= self.replay_seconds

@@ -1,4 +1,7 @@
-"""A server's standing in its cluster: whether it may take part, and if not, why.
+"""This module knows whether a server may take part in its cluster, and if not, why.
+
+Raft assumes that every server keeps its disk, and belongs to the cluster that it talks to.  The *standing* covers the
+cases in which that is not so, or not yet known:
 
 * A server is not *ready* until the first configuration is settled and durable.  It neither votes nor acknowledges (O1).
 * A server that *lost data* receives entries, but neither votes nor acknowledges until it has them all again (R6).
@@ -7,8 +10,8 @@
 * A server has *caught up* once its data directory has held all that a leader had committed when it first reached this
   server.  Until then, its state says nothing about the cluster's.
 
-All of this survives a restart: quarantine as a note (``quarantine.py``), catching up as a saved commit index, and the
-rest in the record of ``Bootstrap``.
+All of this survives a restart: quarantine as a note (``members/quarantine.py``), catching up as a saved commit index,
+and the rest in the record of ``Bootstrap``.
 """
 
 import math
@@ -33,7 +36,7 @@ from trio_raft.events import BootstrapDone, CannotReturn, DataLost, DataRegained
 
 
 class StandingOwner(Protocol):
-    """What the standing needs of ``Server``."""
+    """This protocol names what ``Standing`` needs of ``Server``, which it cannot import."""
 
     node_id: ServerId
     config: Config
@@ -55,7 +58,7 @@ class StandingOwner(Protocol):
 
 @protected_from_ctrl_c
 class Standing:
-    """Whether one server is ready, has lost data, is quarantined, or was removed."""
+    """The standing says whether a server is ready, has caught up, has lost data, is quarantined, or was removed."""
 
     def __init__(self, server: StandingOwner, bootstrap: Bootstrap, *, has_caught_up: bool) -> None:
         self._server = server
@@ -147,7 +150,10 @@ class Standing:
         return self.bootstrap.lost_until is not None
 
     def answer_loss_notice(self, notice: LossNotice) -> tuple[LossNoticeReply, int]:
-        """This server lost entries that it had acknowledged (``data_loss.py``).  Returns also the journal position."""
+        """Record the leader's notice that this server lost acknowledged entries (``replication/data_loss.py``).
+
+        Returns the reply, and the journal position that it must wait for.
+        """
         server = self._server
         noted = self.ready and notice.term >= server.state.current_term
         if noted:
@@ -159,7 +165,7 @@ class Standing:
         return LossNoticeReply(server.state.current_term, noted), max(server.vote_position, self.bootstrap_position)
 
     def readmit(self, reply: AppendEntriesReply) -> AppendEntriesReply:
-        """The reply of a server that lost data: an acknowledgement only if it has everything again (R6)."""
+        """Turn a success into NOT_READY until this server has all lost entries back, and may count again (R6)."""
         server = self._server
         state, until = server.state, self.bootstrap.lost_until
         if until is not None and (

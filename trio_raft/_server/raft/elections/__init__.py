@@ -1,4 +1,9 @@
-"""Who leads.
+"""This package decides who leads (paper 5.2).  ``_rules/request_vote.py`` has the rules for a vote.
 
-Reading order: ``election``, ``failure_detector``, ``transfer``.
+Reading order:
+
+* ``election`` has the tasks of a follower and of a candidate.
+* ``failure_detector`` starts an election early if the leader's process is gone.
+* ``standing_by`` keeps connections open, so that an election needs no new one.
+* ``transfer`` hands the leadership to another voter.
 """

@@ -1,4 +1,4 @@
-"""Leader election (paper 5.2): the tasks of a follower (``follow``) and of a candidate (``campaign``).
+"""This module elects a leader (paper 5.2), by the tasks of a follower (``follow``) and a candidate (``campaign``).
 
 A follower waits for its election timer and becomes a candidate.  Two kinds of followers differ (E13):
 
@@ -100,7 +100,7 @@ async def campaign(server: Server) -> None:
 
 
 class _Round:
-    """One round: ask all other voters at the same time, and count their votes."""
+    """A round asks all other voters at the same time, for pre-votes or for votes, and acts on a majority."""
 
     def __init__(self, server: Server, *, pre_vote: bool) -> None:
         self._server = server
@@ -187,7 +187,7 @@ class _Round:
             await server.environment.clock.sleep(backoff.next_pause())
 
     async def _ask_on_new_connection(self, voter: ServerId) -> None:
-        """Afterwards it is the standby for the next round, or for heartbeats."""
+        """Dial a voter and ask it.  The connection then stays as the standby for the next round, or for heartbeats."""
         standby = await dial_standby(self._server, voter)
         try:
             await self._ask(voter, partial(standby.channel.request, reply_type=RequestVoteReply))

@@ -1,4 +1,4 @@
-"""Failure detection: when the leader's connections close, check whether its process is gone, and campaign if it is.
+"""This module checks whether a leader whose connections close is gone, so that an election can begin early.
 
 When a process ends, its machine closes its sockets immediately.  A follower sees that long before its election timer
 expires.  But a closed connection proves nothing: a middlebox may have forgotten it, a frame may have been damaged, or
@@ -41,7 +41,7 @@ ROLES_WITHOUT_LEADERSHIP = frozenset({Role.FOLLOWER.value, Role.CANDIDATE.value}
 
 
 class FailureDetector:
-    """The failure detector of one server."""
+    """The detector dials this server's leader after a connection has ended, and reports only what it can prove."""
 
     def __init__(self, server: Server, connections: Connections) -> None:
         self._server = server

@@ -1,8 +1,9 @@
-"""The task with which a voter keeps a standby connection to each other voter (``members/standbys.py``, E15).
+"""This module keeps a standby connection open to each other voter, so that an election needs no new one (E15).
 
-It dials them anew after each ``request_timeout``.  That needs no message that an earlier version lacks, and covers all
-that can happen to an idle connection: a middlebox forgets it, the voter restarts, moves or is removed, or a certificate
-is replaced.  It goes on while there is no leader: then one dial that gets through a crowd is enough for an election.
+``members/standbys.py`` holds the connections, and the task here dials them anew after each ``request_timeout``.  That
+needs no message that an earlier version lacks, and covers all that can happen to an idle connection: a middlebox
+forgets it, the voter restarts, moves or is removed, or a certificate is replaced.  The task goes on while there is no
+leader: then one dial that gets through a crowd of clients is enough for an election.
 
 House rule: a leader keeps none.  A newer control connection from it would pass for that of its heartbeats
 (``failure_detector.py``).
@@ -22,7 +23,7 @@ CONNECTIONS_PER_MEMBER = 4
 
 
 async def keep_standbys(server: Server) -> None:
-    """Runs until cancelled."""
+    """Keep the standby connections until cancelled, and then drop them."""
     standbys = server.standbys
     try:
         async with trio.open_nursery() as nursery:

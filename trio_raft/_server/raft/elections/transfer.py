@@ -1,4 +1,4 @@
-"""Leadership transfer: the leader asks another voter to take over (dissertation 3.10).
+"""This module hands the leadership to another voter, without the wait for an election timeout (dissertation 3.10).
 
 On the leader, ``Leadership.transfer`` says that a transfer is wanted, and ``run_transfers``, a task of every
 leadership, carries it out::

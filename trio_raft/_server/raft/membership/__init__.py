@@ -1,4 +1,11 @@
-"""Who belongs to the cluster.
+"""This package decides who belongs to the cluster (paper 6, dissertation 4).
 
-Reading order: ``reconfiguration``, ``change_guard``, ``joining``, ``admission``, ``bootstrap``.
+``_rules/membership.py`` and ``_rules/bootstrap.py`` have the rules.
+
+Reading order:
+
+* ``reconfiguration`` carries a change of the members through its steps.
+* ``change_guard`` appends a step only if its majority is there.
+* ``joining`` lets a server ask to be a member, and ``admission`` is the leader's answer.
+* ``bootstrap`` lets the founders agree on the first configuration.
 """

@@ -1,4 +1,4 @@
-"""Admission: the leader answers a server that asks to be a member (``joining.py``).
+"""This module is the leader's side of ``joining.py``: it decides whether a server that asks becomes a member.
 
 The leader admits a returning member without an operator, under two conditions: the old one has been silent for an
 election timeout, and the voters that are alive and have their data are a majority of all voters, the returning one

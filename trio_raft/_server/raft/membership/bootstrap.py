@@ -1,4 +1,4 @@
-"""The first start of a cluster: exchange statements with every other member until all agree on the members.
+"""This module runs a cluster's first start, in which the founders exchange statements until all agree on the members.
 
 ``_rules/bootstrap.py`` has the rules.  Here they meet the journal and the network.  The exchange runs inside the role
 loop, after ``open_node`` has returned, so a program may start its members in any order.  Members that have finished

@@ -1,4 +1,4 @@
-"""What a leader makes sure of before it appends a configuration.
+"""This module checks a configuration before the leader appends it, because a wrong one can stop the cluster for good.
 
 A configuration is in force as soon as it is appended (M2).  If its majority is not there, it can be neither committed
 nor taken back: this server's log is the longest, so it votes for no other.  An answer from a moment ago proves nothing,

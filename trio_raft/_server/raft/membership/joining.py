@@ -1,4 +1,4 @@
-"""Joining a cluster, and coming back to it: a server asks the leader to be a member, and the leader decides.
+"""This module lets a server ask to join a cluster, or to rejoin it.  The leader decides (``admission.py``).
 
 Three kinds of servers ask, all in the same way:
 

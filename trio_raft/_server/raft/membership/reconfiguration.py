@@ -1,4 +1,4 @@
-"""Changes of the members: what the leader does for them, and the calls of ``Node``.
+"""This module changes the members of a cluster: it has the calls of ``Node``, and the task that completes them.
 
 ``_rules/membership.py`` has the rules.  A call appends the first configuration of a change, and waits until the change
 is complete.  The task ``manage_members`` of the leader takes all further steps: it starts the replication to new
@@ -294,7 +294,10 @@ async def change_members(server: Server, voters: Mapping[ServerId, str], *, expe
 
 @attrs.frozen
 class _Met:
-    """A member, or a server that has answered at this address."""
+    """This records what a server has said in its handshake, so that a change can name and check it.
+
+    For a server that is a member already, the configuration is used in place of a handshake.
+    """
 
     id: ServerId
     address: str
@@ -403,7 +406,7 @@ def _require_leadership(server: Server) -> Leadership:
 
 @attrs.frozen
 class Member:
-    """One member of the cluster, as this node knows it."""
+    """This describes one member of the cluster, as this node knows it."""
 
     id: ServerId
     address: str

@@ -1,4 +1,4 @@
-"""Confirms the rounds of reads with one small exchange, and only with a majority (dissertation 6.4).
+"""This module proves for waiting reads that this server still leads, by asking only a majority (dissertation 6.4).
 
 Reads share the next round.  It leaves when the last one is confirmed, or is older than ``READ_GAP``.  No timer watches
 that: each new read and each answer looks.  A round in heartbeats always waits for the last one.
@@ -59,7 +59,7 @@ def send_round(server: Server, leadership: Leadership) -> None:
 
 
 def _choose(server: Server, leadership: Leadership) -> list[Confirmer] | None:
-    """The fastest that may be asked, and are a majority with the leader; None if there are too few."""
+    """Choose the fastest voters that may be asked, and make a majority with the leader; None if there are too few."""
     configuration, state = server.state.configuration, leadership.confirmations
     confirmers = state.confirmers
     ready = [

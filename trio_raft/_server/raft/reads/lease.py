@@ -1,4 +1,7 @@
-"""The leader's lease: how long it may be sure, without asking, that no other server leads (dissertation 6.4.1).
+"""This module knows how long a leader may be sure, without asking, that no other server leads (dissertation 6.4.1).
+
+That time is the leader's *lease*.  It saves a read the round trip to a majority.  The price is that safety now depends
+on clocks: a leader that overrated its lease would answer from a state that its successor has already changed.
 
 A voter that hears a leader votes for no other server for ``heartbeat_timeout`` (E9), also after a restart (E12).  So
 when a majority has answered a heartbeat, no other server can win an election before this time has passed since the
@@ -7,12 +10,12 @@ exceptions:
 
 * Once this server has asked another one to take over, the voters grant that one their votes at any time.  So it has no
   lease for the rest of its term (Q5).
-* A follower that has proof that this process is gone does not wait (``failure_detector.py``).
+* A follower that has proof that this process is gone does not wait (``elections/failure_detector.py``).
 
 A leader that removes itself has no lease from that moment on.  If one voter is left, it may lead without asking anyone.
 
 *Lease reads* (``Node.read(..., consistency="lease")``) must not depend on the second exception.  So their leader asks
-for promises, which a follower keeps also then (Q2).  So a failover after the end of the leader's process takes longer.
+for promises, which a follower keeps even with such a proof (Q2).  The failover after a leader's crash is slower then.
 
 *Jobs* must not depend on it either, but ask for no promises.  Instead, the next leader begins none until the lease of
 the last one has ended (``earlier_lease_lasts``).  That delays only jobs, not commands.
@@ -76,7 +79,7 @@ def covers_read(server: Server, leadership: Leadership) -> bool:
 
 
 def is_current(server: Server) -> bool:
-    """As ``may_read``, but by a lease without promises."""
+    """As ``may_read``, but it relies on the voters' stickiness alone, and asks for no promises."""
     leadership, state = server.leadership, server.state
     return (
         leadership is not None

@@ -1,8 +1,12 @@
-"""Linearizable reads without a log entry (dissertation 6.4).
+"""This module makes a read wait until the state has every write that completed before it (dissertation 6.4).
 
 The leader notes its commit index, proves with a new round that it still leads (``confirming.py``), and waits until the
 state machine has applied that index.  Reads that arrive together share a round.  The request of a follower that
 is a majority with the leader needs none.
+
+Each step is needed.  A new leader's commit index may be too low until its no-op is committed, so reads wait for that
+first (Q3).  Without the round, a deposed leader would miss its successor's writes (Q1).  And the state machine may be
+behind the commit index (Q5).
 """
 
 from collections.abc import Callable
@@ -47,7 +51,7 @@ async def confirm_applied(server: Server) -> None:
 
 @attrs.define(eq=False)
 class BegunReads:
-    """Reads that join a round as they arrive."""
+    """These reads share one round, which they join as they arrive, so that none needs a task of its own."""
 
     _server: Server
     _leadership: Leadership
@@ -125,7 +129,7 @@ async def _confirm_read_index(server: Server, leadership: Leadership) -> LogInde
 
 
 async def _confirm_round(server: Server, leadership: Leadership) -> None:
-    """Always a checkpoint."""
+    """Join the next round, and wait until it is confirmed.  Always a checkpoint, so that other reads can join."""
     number = join_round(leadership)
     confirmations = leadership.confirmations
     if not confirmations.is_gathering:
@@ -147,7 +151,7 @@ async def _wait_for_round(server: Server, leadership: Leadership, number: int) -
 
 
 async def _confirm_by_heartbeats(server: Server, leadership: Leadership) -> None:
-    """Unlike a ``Confirm``, they also renew the lease."""
+    """Confirm a new round by heartbeats.  Unlike a ``Confirm``, they also renew the lease."""
     number = leadership.begin_round()
     while not _is_confirmed(server, leadership, number):
         await _park(server, leadership)

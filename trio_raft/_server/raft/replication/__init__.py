@@ -1,4 +1,6 @@
-"""Log replication.  A leader has one nursery for each follower::
+"""This package copies the leader's log to its followers (paper 5.3).
+
+The leader has one nursery for each follower, so that a slow one delays no other::
 
     follower                 sending.py    cancelled when the leadership ends or the follower is removed
     +-- heartbeat            heartbeat.py  on its own connection: no disk and no large batch delays it
@@ -9,8 +11,9 @@
             +-- decoder                    reads the replies, and advances the commit index
             +-- late entries               with ``inline_writes``: sends what was held back (``pacing/late_followers``)
 
-``exchange`` makes the requests and handles the replies, for both probe and pipeline.  ``data_loss`` tells a follower
-that it has lost entries.  ``receiving`` is the follower's side.
+Reading order: ``sending``, ``replicate`` and ``pipeline``; ``exchange``, which makes the requests and handles the
+replies for both probe and pipeline; ``receiving``, which is the follower's side; ``heartbeat`` with ``heartbeat_link``;
+and ``data_loss``, which tells a follower that it has lost entries.
 
 House rules: after every await, ask whether this server still leads.  The time of the last contact is when the request
 was sent, not when the reply came.

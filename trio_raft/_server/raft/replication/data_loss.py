@@ -1,8 +1,10 @@
-"""A follower that lost entries that it had acknowledged: it was started on an older copy of its disk (R6, S12).
+"""This module repairs a follower that has lost entries which it had acknowledged (R6, S12).
 
-It has lost votes as well as entries.  If it voted or acknowledged as before, a leader could be elected without
-committed entries, or a second one in the same term.  Its leader notices the loss, because the follower rejects an entry
-that it had acknowledged.
+That happens if it is started on an older copy of its disk.  The paper assumes that it never does.
+
+Such a follower has lost votes as well as entries.  If it voted or acknowledged as before, a leader could be elected
+without committed entries, or a second one in the same term.  Its leader notices the loss, because the follower rejects
+an entry that it had acknowledged.
 
 1. The leader no longer counts it, and appends a no-op entry.
 2. It tells the follower the index of that entry (``LossNotice``).  The follower notes it durably.  From then on it
@@ -29,7 +31,7 @@ from trio_raft._types.messages import LossNotice, LossNoticeReply, Purpose
 
 
 async def send_loss_notice(server: Server, leadership: Leadership, follower: Follower) -> None:
-    """Step 1 and 2, on the leader.  Returns once the follower has noted its loss, or when the leadership ends.
+    """Do steps 1 and 2 on the leader.  Returns once the follower has noted its loss, or when the leadership ends.
 
     Raises ChannelBroken, also if the follower does not note it, and ProtocolError.
     """

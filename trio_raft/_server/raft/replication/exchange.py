@@ -1,4 +1,4 @@
-"""What the probe and the pipeline share: making an AppendEntries, and learning from its reply."""
+"""This module makes each AppendEntries and learns from its reply, so that probe and pipeline do it the same way."""
 
 from trio_raft._rules import append_entries
 from trio_raft._rules.append_entries import ReadFromStore, ReplyOutcome
@@ -13,7 +13,7 @@ from trio_raft.events import PeerLostData
 
 
 class Exchange:
-    """The requests to one follower and its replies.  Outlasts the connections."""
+    """An exchange makes the requests to one follower, and handles its replies.  It outlasts the connections."""
 
     def __init__(self, server: Server, leadership: Leadership, follower: Follower) -> None:
         self._server, self._leadership, self._follower = server, leadership, follower
@@ -30,7 +30,7 @@ class Exchange:
         """The last entry that was too large for the follower."""
         is_founder = server.standing.bootstrap.incarnations.get(follower.id) == follower.incarnation
         self.prefers_fresh_snapshot = gives_fresh_state(server) and server.snapshots.are_automatic and not is_founder
-        """If the follower is empty, its code shall not run the old commands (V2).  False once that has failed."""
+        """Shall an empty follower get a snapshot, so that it runs no old commands (V2)?  False once that has failed."""
 
     def leads(self) -> bool:
         """Is this leadership current, and the follower still one of its followers?"""
@@ -121,7 +121,10 @@ class Exchange:
         return outcome
 
     def note_oversized(self, entry: Entry, channel: Channel) -> ChannelBroken:
-        """The follower's limits are too low for an entry that is in the log already.  A snapshot travels in chunks."""
+        """Ask for a snapshot that covers an entry which is too large for the follower, and return the error.
+
+        A snapshot travels in chunks, so it fits the follower's limits.
+        """
         follower, self.oversized = self._follower, entry.index
         self._server.snapshots.want(entry.index)
         forget_older_offer(self._server, follower, entry.index)

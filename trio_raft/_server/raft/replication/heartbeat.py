@@ -1,4 +1,4 @@
-"""Heartbeats to one follower, during one leadership.
+"""This module sends heartbeats to one follower, so that it starts no election while this server leads (paper 5.2).
 
 Heartbeats have a connection of their own and say nothing about the log.  So no disk and no large batch delays them, on
 either side.  Their replies prove that the follower still follows.  Reads use the connection, too (``heartbeat_link``).
@@ -25,7 +25,7 @@ from trio_raft.events import ContactLost, ContactResumed, Event
 
 
 class HeartbeatTask:
-    """The task that sends heartbeats to one follower."""
+    """This task sends heartbeats to one follower during one leadership, and learns from the replies."""
 
     def __init__(self, server: Server, leadership: Leadership, follower: Follower) -> None:
         self._server = server
@@ -41,7 +41,7 @@ class HeartbeatTask:
         self._sent_at = 0.0
         """When the last heartbeat left."""
         self._waiting: trio.CancelScope | None = None
-        """Contains the wait for its answer."""
+        """The scope of the wait for its answer; None while no heartbeat is in flight."""
         self._shared: Shared = {}
         """The vocabularies that the present connection has told."""
         self._silent_since: float | None = None
@@ -110,11 +110,11 @@ class HeartbeatTask:
             self._silent_since = None
 
     def _offer(self, link: HeartbeatLink | None) -> None:
-        """Reads may use this link; with None, they may use none."""
+        """Let reads confirm their rounds over this link.  With None, they no longer ask this follower."""
         self._leadership.confirmations.offer(self._follower.id, link)
 
     def _note_confirmation(self, round_number: int) -> None:
-        """0: the follower has refused, or the connection has failed."""
+        """Take the round that a ``Confirm`` has confirmed.  It is 0 if the follower refused, or the link failed."""
         if not self._leads():
             return
         leadership = self._leadership
@@ -128,11 +128,11 @@ class HeartbeatTask:
                 leadership.begin_round()
 
     def _publish(self, event: Event) -> None:
-        """A follower may fail and resume as often as it likes, so these events are counted."""
+        """Publish an event with a rate limit, because a follower may fail and resume as often as it likes."""
         self._server.events.publish_problem(event, host=self._follower.id)
 
     async def _send_heartbeat(self, link: HeartbeatLink) -> bool:
-        """One round trip.  False once the leadership is over."""
+        """Send one heartbeat, and handle its reply.  Returns False once the leadership is over."""
         if not self._leads():
             return False
         server, sent_at, lease_begins = self._server, self._clock.now(), self._clock.now_for_leases()

@@ -1,4 +1,4 @@
-"""The leader's connection for heartbeats to one follower.  It also carries the ``Confirm`` of reads.
+"""This module lets heartbeats and the ``Confirm`` messages of reads share one connection to a follower.
 
 At most one heartbeat is in flight, and ``MOST_ROUNDS`` of ``Confirm``, which are answered in order.  A decoder reads
 the replies, so a read is answered in the step in which its confirmation arrives.
@@ -19,7 +19,7 @@ from trio_raft._types.messages import Confirm, ConfirmReply, Feature, Heartbeat,
 
 
 class HeartbeatLink:
-    """Run ``decode`` beside its calls."""
+    """A link matches the replies on that connection with their requests.  A task must run ``decode`` meanwhile."""
 
     def __init__(self, channel: Channel, term: Term, note_answer: Callable[[int], object]) -> None:
         """``note_answer`` gets the round that a ``Confirm`` has confirmed, and 0 if none will."""
@@ -30,7 +30,7 @@ class HeartbeatLink:
         self.asked: deque[int] = deque()
         """See ``Confirmer``."""
         self._request_id = 0
-        """Of the heartbeat in flight; 0 if there is none."""
+        """The id of the heartbeat in flight; 0 if there is none."""
         self._reply: HeartbeatReply | None = None
         self._failure: ChannelBroken | ProtocolError | None = None
         self._reply_lot = trio.lowlevel.ParkingLot()
@@ -40,7 +40,10 @@ class HeartbeatLink:
         return self._can_confirm and self._failure is None
 
     async def request(self, heartbeat: Heartbeat) -> HeartbeatReply:
-        """Raises ChannelBroken and ProtocolError.  Cancelled: the link is of no more use."""
+        """Send a heartbeat, and return its reply.
+
+        Raises ChannelBroken and ProtocolError.  Cancelled: the link is of no more use.
+        """
         if self._failure is None:
             self._request_id = self._channel.next_request_id()
             await self._channel.send(heartbeat, request_id=self._request_id)
@@ -57,7 +60,7 @@ class HeartbeatLink:
         return self._channel.send_soon(encode_frame(Confirm(self._term, round_number), request_id=0))
 
     async def decode(self) -> None:
-        """Returns when the connection has failed."""
+        """Read replies, and return when the connection has failed."""
         try:
             while True:
                 for frame in await self._channel.receive_batch():

@@ -1,4 +1,7 @@
-"""A pipeline keeps several requests in flight on one connection: a sender writes them, and a decoder reads the replies.
+"""A pipeline sends entries without waiting for replies, so that the round trip does not limit throughput.
+
+It keeps several requests in flight on one connection (dissertation 10.2.2): a sender writes them, and a decoder reads
+the replies.
 
 House rule: the pipeline repairs nothing.  In any doubt (a rejection, a reply out of order, silence, a broken
 connection) it ends.  The connection is dropped, and the probe continues from ``match_index + 1``.
@@ -23,7 +26,7 @@ from trio_raft._types.messages import AppendEntries, AppendEntriesReply
 
 
 class Pipeline:
-    """The pipeline of one connection."""
+    """A pipeline streams the log to a follower whose log agrees with the leader's.  It ends with its connection."""
 
     def __init__(
         self, server: Server, leadership: Leadership, follower: Follower, exchange: Exchange, channel: Channel

@@ -1,4 +1,4 @@
-"""The follower's side of AppendEntries.
+"""This module is the follower's side of AppendEntries: it reads the leader's requests, and queues the replies.
 
 A reader answers each request at once and puts the reply into a bounded queue, where it waits for the disk.  So the next
 requests are read, and join the next write, while the entries of earlier ones are synced.  A serial loop would need one

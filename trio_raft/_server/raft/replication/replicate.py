@@ -1,4 +1,4 @@
-"""The task that owns the replication connection to one follower: dial, probe, open a pipeline, and start again.
+"""This module keeps one follower supplied with the log: it dials, probes, opens a pipeline, and starts again.
 
 The *probe* sends one request at a time, until one succeeds: then leader and follower agree up to there.  If the log no
 longer holds what the follower needs, the newest snapshot is sent first (``raft/snapshots/sending.py``).
@@ -38,7 +38,7 @@ PROBE_BYTES = 4 << 10
 
 
 class ReplicateTask:
-    """Sends the log to one follower."""
+    """This task owns the replication connection to one follower, and chooses between probe, pipeline and snapshot."""
 
     def __init__(self, server: Server, leadership: Leadership, follower: Follower) -> None:
         self._server, self._leadership, self._follower = server, leadership, follower

@@ -1,6 +1,6 @@
-"""The nursery of each follower.
+"""This module gives each follower a nursery, with one task for its log and one for its heartbeats.
 
-Its two tasks are supervised separately, so that a problem with the log never stops the heartbeats.
+The two tasks are supervised separately, so that a problem with the log never stops the heartbeats.
 """
 
 from collections.abc import Awaitable, Callable

@@ -1,1 +1,10 @@
-"""``receiving``, ``sending``, ``taking``"""
+"""This package replaces the old part of the log by a snapshot of the state, which bounds the log (paper 7).
+
+``_rules/install_snapshot.py`` has the rules, and ``core/snapshot_state.py`` the state that these tasks share.
+
+Reading order:
+
+* ``taking`` writes a snapshot of this server's own state.
+* ``sending`` sends one to a follower that needs entries which the log no longer has.
+* ``receiving`` installs it on that follower.
+"""

@@ -1,4 +1,4 @@
-"""Receiving a snapshot from the leader, and installing it (InstallSnapshot, paper section 7).
+"""This module receives a snapshot from the leader, and installs it in place of the log (InstallSnapshot, paper 7).
 
 1. The leader asks for the status, with a message without data.  The reply says from which byte to send.
 2. The leader sends chunks.  Each is written to a file before it is acknowledged.
@@ -51,7 +51,7 @@ CHUNKS_READ_AHEAD = 1
 
 @attrs.frozen
 class _SnapshotKey:
-    """Identifies a snapshot.  Two transfers with the same key send the same bytes."""
+    """A key identifies a snapshot, so that a transfer can resume: two with the same key send the same bytes."""
 
     index: LogIndex
     term: Term
@@ -64,7 +64,7 @@ class _Unreadable(RaftError):
 
 
 class SnapshotInstaller:
-    """Receives and installs the snapshots of one server."""
+    """The installer receives one snapshot at a time.  It outlives connections, so that a transfer can resume."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -87,7 +87,7 @@ class SnapshotInstaller:
         self._unreadable: _SnapshotKey | None = None
         """The last snapshot that the machine cannot read.  It is refused without its bytes from then on."""
         self._is_readable = False
-        """Has the header of the one that is being received shown that?"""
+        """Has the header of the snapshot that is being received shown that the machine can read it?"""
         self._giver = Trust.TRUSTED
         """How far the state that is being received is trusted."""
         self._install_lot = trio.lowlevel.ParkingLot()
@@ -233,7 +233,7 @@ class SnapshotInstaller:
         return True
 
     def _check_header(self, receiver: SnapshotReceiver, key: _SnapshotKey) -> None:
-        """Raises IncompatibleVersion."""
+        """Raise IncompatibleVersion as soon as the header shows that this server's code cannot read the snapshot."""
         meta = None if self._is_readable else receiver.received_meta()
         if meta is None:
             return
@@ -313,7 +313,10 @@ class SnapshotInstaller:
         return self._key is not None and self._is_covered() and not self._is_asked_for(self._key.index)
 
     def _is_asked_for(self, index: LogIndex) -> bool:
-        """Then it is kept like one of this server's own, and ``trust/refusal.py`` has it restored."""
+        """Has this server asked for such a snapshot, because its replay was refused?
+
+        It then keeps the snapshot like one of its own, and ``trust/refusal.py`` has it restored.
+        """
         return 0 < self._snapshots.asks_for <= index
 
     async def _install(self) -> None:
@@ -351,7 +354,10 @@ class SnapshotInstaller:
         await snapshots.retain()
 
     def _check(self, receiver: SnapshotReceiver, key: _SnapshotKey) -> None:
-        """Runs in a thread.  Raises ProtocolError, _Unreadable, and the errors of reading."""
+        """Check that the file is the announced snapshot, and that the machine can restore it.
+
+        Runs in a thread.  Raises ProtocolError, _Unreadable, and the errors of reading.
+        """
         found = receiver.position
         if found not in (None, LogPosition(key.index, key.term)):
             # The announced position was checked, not this one.  And on the disk it would count at the next start.
@@ -365,7 +371,7 @@ class SnapshotInstaller:
                 raise _Unreadable(foreign_log_text(error).removeprefix("ValueError: ")) from None
 
     def _machine_part(self, state: Iterator[bytes], *, has_sessions: bool) -> Iterator[bytes]:
-        """Reads nothing for a host that checks nothing."""
+        """Yield the state without the sessions.  It is lazy, so nothing is read for a host that checks nothing."""
         if has_sessions:
             _, state = take_sessions(state)
         for piece in state:
@@ -380,7 +386,7 @@ class SnapshotInstaller:
 
 @attrs.define(eq=False)
 class _ChunkReader:
-    """Reads chunks from a connection while the previous one is written.
+    """This task reads the next chunk from a connection while the previous one is written.
 
     If the connection breaks, the chunks that have arrived are still written.  Cancelling the write would leave the file
     in an unknown state, and all received bytes would be lost.

@@ -1,6 +1,6 @@
-"""Sending a snapshot to a follower that needs entries which the log no longer holds (InstallSnapshot, paper section 7).
+"""This module sends a snapshot to a follower that needs entries which the log no longer holds (paper 7).
 
-``raft/replication/replicate.py`` calls ``send_snapshot`` and then continues with the log.  The transfer has a connection of
+``replication/replicate.py`` calls ``send_snapshot`` and then continues with the log.  The transfer has a connection of
 its own, so it delays neither heartbeats nor other followers (W4).
 
 1. Ask for the status.  The reply says how many bytes of this snapshot the follower has already; the transfer continues
@@ -90,7 +90,11 @@ def gives_fresh_state(server: Server) -> bool:
 
 
 def would_decide_tie(server: Server) -> bool:
-    """Release 0.7.0 counts a copy like any state.  Beside it, only a member behind the log gets one."""
+    """Could a copy of this leader's state, which is in doubt, decide which side is right?
+
+    Release 0.7.0 counts a copy like any state.  So while a member may run it, only a follower that is behind the log
+    gets a copy.
+    """
     if server.versions.format >= THIRD_FORMAT or not makes_copies(server.trust.value):
         return False
     return bool(server.features.lacking(Feature.THIRD_FORMAT, server.state.configuration.members))
@@ -132,7 +136,7 @@ async def wait_for_fresh_snapshot(server: Server, leadership: Leadership) -> boo
 
 
 def _require_no_fence(server: Server, follower: Follower) -> None:
-    """Raises ChannelBroken."""
+    """Raise ChannelBroken if this leader may not give its state to another member (V4)."""
     if not server.trust.may.give:
         raise ChannelBroken(follower.id, "it needs a snapshot, but the leader is fenced")
 
@@ -199,6 +203,8 @@ async def _open_snapshot(server: Server, follower: Follower) -> tuple[Offer, Sna
 
 @attrs.frozen
 class _InFlight:
+    """This records a chunk that is not answered yet, so that its reply can be matched with it."""
+
     request_id: int
     start: int
     """Offset of the chunk."""
@@ -208,7 +214,7 @@ class _InFlight:
 
 
 class _SnapshotSender:
-    """One transfer of a snapshot to one follower."""
+    """A sender carries out one transfer of a snapshot, over one connection to one follower."""
 
     def __init__(
         self, server: Server, leadership: Leadership, follower: Follower, offer: Offer, reader: SnapshotReader

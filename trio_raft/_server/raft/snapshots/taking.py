@@ -1,4 +1,4 @@
-"""Taking snapshots of this server's own state machine (paper section 7).
+"""This module takes snapshots of this server's own state machine, so that the log can be compacted (paper 7).
 
 A snapshot is taken after so many entries, so many bytes or so much time (``Config.snapshots``), or when the program
 asks for one (``Node.snapshot``).  A machine's host may also want one when a start would replay the log for too long.
@@ -62,13 +62,13 @@ time to its commands."""
 
 @attrs.define(eq=False)
 class _SnapshotRequest:
-    """One call of ``take``.  It wants a snapshot that is captured after this moment."""
+    """A request stands for one call of ``take``, which wants a snapshot that is captured after it began."""
 
     outcome: StoredSnapshot | SnapshotUnavailable | None = None
 
 
 class SnapshotTaker:
-    """The one task of a node that takes snapshots."""
+    """This task takes all snapshots of a node, so that only one is written at a time."""
 
     def __init__(
         self,
@@ -82,7 +82,8 @@ class SnapshotTaker:
         self._history = history or MachineHistory()
         self._is_stored = is_stored
         self._reads_in: MachineThread | None = None
-        """Set once a capture could be read only there.  Not the default: it may hold a lock that ``apply`` needs."""
+        """The machine's thread, once a capture has proved readable only there.  It is not the default, because reading
+        may hold a lock that ``apply`` needs."""
         self._server = server
         self._snapshots = server.snapshots
         self._machine = machine
@@ -139,7 +140,10 @@ class SnapshotTaker:
             await self._snapshots.io.remove_abandoned()
 
     async def _keep_only_newest(self) -> None:
-        """If the settings say so.  That is how an operator makes room, so it must not wait for the next snapshot."""
+        """Remove the older snapshots at the start, if the settings keep only one.
+
+        That is how an operator makes room, so it must not wait for the next snapshot.
+        """
         snapshots = self._snapshots
         if snapshots.settings.keep > 1 or snapshots.newest is None:
             return
@@ -274,9 +278,10 @@ class SnapshotTaker:
         return stored
 
     def _machine_is_ahead(self) -> bool:
-        """After a start, a machine with its own storage has a later state than ``last_applied`` says (S8).
+        """Must a snapshot wait until the replay after a start has ended?
 
-        And one that guards its state has not passed the check of its replay (V2).
+        Until then, a machine with its own storage has a later state than ``last_applied`` says (S8), and one that
+        guards its state has not passed the check of its replay (V2).
         """
         server = self._server
         return (self._is_stored or server.host.guards_state) and server.state.last_applied < server.start_index
