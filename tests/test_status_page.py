@@ -15,7 +15,7 @@ PLACES_OF_CODES = {"Problem": 0, "self._own": 0, "_own": 1}
 def problems_in_the_code():
     """Each (code, effect)."""
     packages = ("_server/status", "_server/trust", "_classes", "_sqlite", "store/_host")
-    for path in [path for package in packages for path in ROOT.glob(f"trio_raft/{package}/*.py")]:
+    for path in [path for package in packages for path in ROOT.glob(f"trio_raft/{package}/**/*.py")]:
         for call in ast.walk(ast.parse(path.read_bytes())):
             place = PLACES_OF_CODES.get(ast.unparse(call.func)) if isinstance(call, ast.Call) else None
             if place is not None and isinstance(code := call.args[place], ast.Constant):
