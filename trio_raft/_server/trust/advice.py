@@ -1,4 +1,7 @@
-"""The steps that ``status`` gives for states in doubt.  A member knows only its own, so these need all reports.
+"""This module words the remedies that ``status`` gives for states in doubt.
+
+A member knows only its own state.  But whether it may be stopped, or which state should win, depends on the others.  So
+these steps are made from the reports of all members.
 
 House rules: no I/O.  The cheapest step comes first, and none may cost the cluster its quorum.
 """
@@ -54,7 +57,7 @@ def problems_of_trust(member: ServerId, trust: MemberTrust) -> Iterator[Problem]
 
 @attrs.frozen
 class Advisor:
-    """Gives the steps for one round of reports."""
+    """Gives the steps for one round of reports, so that the operator never stops a member that the quorum needs."""
 
     _reports: Mapping[ServerId, StatusReply]
     _configuration: Configuration
@@ -63,7 +66,7 @@ class Advisor:
 
     @property
     def _voters(self) -> list[ServerId]:
-        """The working ones."""
+        """The voters that work."""
         return sorted(each for each in self._working if self._configuration.is_voter(each))
 
     @property
@@ -106,7 +109,7 @@ class Advisor:
         return Problem("no_leader", ServerId(""), text, remedy)
 
     def completed(self, problem: Problem) -> Problem:
-        """With the steps that depend on the other members."""
+        """The problem, with the steps that depend on the other members."""
         if problem.code not in ("fenced", "diverged") or problem.member not in self._reports:
             return problem
         member = problem.member

@@ -1,4 +1,4 @@
-"""The digests of this server's state, for comparing it with the others' (``status/verifying.py``).
+"""This module keeps digests of this server's state, so that members can compare them (``status/verifying.py``).
 
 The leader appends a *mark*: a no-op entry with the data ``MARK``.  Every server calls ``StateMachine.state_digest``
 when it reaches that entry, so all look at the same state.  To earlier releases it is an ordinary no-op entry.
@@ -25,10 +25,12 @@ FRESH_SECONDS = 60.0
 
 
 MOST_PARTS = 400
-"""Of one digest in a status report.  It may have as many again for its declared types."""
+"""Parts of one digest in a status report.  It may have as many again for its declared types."""
 
 
 class Digest(NamedTuple):
+    """A digest is a hash of the whole state after one entry, with the hashes of its parts."""
+
     scheme: str
     """Only digests of one scheme are compared."""
     hash: str
@@ -58,13 +60,13 @@ def report_key(index: int) -> str:
 
 
 def indexes_in(keys: Iterable[str]) -> list[LogIndex]:
-    """Those for which these are the ``report_key``."""
+    """The indexes of which these keys are the ``report_key``."""
     parts = (key.partition("/") for key in keys)
     return [LogIndex(int(index)) for index, _, rules in parts if index.isdecimal() and rules == str(RULES)]
 
 
 class Digests:
-    """See the top of this module."""
+    """Holds this server's newest digests and the work towards the next, so that other members can ask for them."""
 
     def __init__(self) -> None:
         self.by_index: dict[LogIndex, Digest | None] = {}
@@ -78,7 +80,7 @@ class Digests:
         self.seconds = 0.0
         """CPU time of hashing the last state."""
         self.capture_seconds = 0.0
-        """That of capturing it."""
+        """CPU time of capturing it."""
         self.lot = trio.lowlevel.ParkingLot()
         """Where the task that hashes waits."""
         self.diverged: dict[ServerId, tuple[int, bool]] = {}

@@ -1,7 +1,10 @@
-"""A member's trust in its own state, so that it serves nothing from one that is in doubt (V4).
+"""This module holds a member's trust in its own state, so that it serves nothing from one that is in doubt (V4).
 
 ``_rules/trust.py`` decides.  This module stores the value, tells the operator of each change, and lets the rest of the
-server read ``may``.  The tasks that act on it are in ``_server/trust/``.
+server read ``may``.  ``Server.note_trust_changed`` acts on each change.
+
+Nothing in ``may`` is about voting or storing entries.  A fenced member goes on with both, because only its state is in
+doubt and not its log, and because the quorum may need it.
 
 The notes have two items.  Release 0.7.0 lets the second override the first::
 
@@ -30,7 +33,7 @@ from trio_raft.events import KEEP_AND_REPLACE, Fenced, FenceLifted
 
 
 class TrustOwner(Protocol):
-    """What ``MemberTrust`` needs of ``Server``."""
+    """This protocol is what ``MemberTrust`` needs of ``Server``, which it cannot import."""
 
     node_id: ServerId
     config: Config
@@ -41,7 +44,7 @@ class TrustOwner(Protocol):
 
 
 class Saved(NamedTuple):
-    """What outlasts a restart."""
+    """This is the part of the trust that is stored, so that a restart lifts no fence."""
 
     value: Trust = Trust.TRUSTED
     since: LogIndex = LogIndex(0)
@@ -68,7 +71,7 @@ class Saved(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """Why a member does not go on with its replay."""
+    """A refusal says why a member does not go on with its replay, and how it could."""
 
     finding: str
     last: LogIndex
@@ -82,7 +85,7 @@ class Refusal(NamedTuple):
 
 
 class Parts(Protocol):
-    """What a machine that guards its state provides (``_server/guard.py``)."""
+    """``Guard`` takes these steps for ``MemberTrust``, if the machine guards its state (``_server/guard.py``)."""
 
     def keep_state(self, name: str) -> Awaitable[bool]:
         """Save the machine's state in these notes.  False if the log store has none."""
@@ -156,13 +159,13 @@ class MemberTrust:
     # ------------------------------------------------------------------------------------ its condition
 
     def halt(self, error: CannotApply, reject_command: str) -> None:
-        """The next start meets the same entry.  ``reject_command`` may be empty."""
+        """Stop applying.  The next start meets the same entry.  ``reject_command`` may be empty."""
         other_way = f". So does this, with the member stopped: {reject_command}" if reject_command else ""
         self._halt = Fenced(error.problem, error.remedy + other_way)
         self._become(Condition.HALTED)
 
     def refuse(self, refusal: Refusal) -> None:
-        """``trust/refusal.py`` goes on from here."""
+        """Stop applying, because the replay has differed.  ``refusal.py`` goes on from here."""
         self.refusal = refusal
         self._become(Condition.WAITING)
         self.refusal_lot.unpark_all()
@@ -186,7 +189,7 @@ class MemberTrust:
     # ------------------------------------------------------------------------------------ its trust
 
     async def conclude(self, found: Finding, index: LogIndex) -> bool:
-        """From a comparison after this entry.  True if that changes the trust.  Raises StorageError."""
+        """Act on a comparison after this entry.  True if that changes the trust.  Raises StorageError."""
         value = rules.after_comparison(self.value, found)
         if value is self.value or index <= max(self.since, self._taken_at):
             return False

@@ -30,7 +30,7 @@ MOST_WAITING = 256
 
 @attrs.define
 class Mismatch:
-    """With one follower."""
+    """A mismatch records that one follower's outcomes differ from the leader's, and when to compare digests again."""
 
     event: OutcomesDiffer
     """Its first occurrence."""
@@ -46,7 +46,7 @@ class Mismatch:
 
 
 class Mismatches:
-    """Of one server."""
+    """Finds the followers whose outcomes differ from this leader's, and asks for a comparison of digests."""
 
     def __init__(self, outcomes: Outcomes, clock: Clock, publish: Callable[[OutcomesDiffer], None]) -> None:
         self._outcomes = outcomes

@@ -1,11 +1,13 @@
-"""Checksums of what the newest commands have done here (V3).  Only for a machine that guards its state.
+"""This module keeps checksums of what the newest commands have done here, if the machine guards its state (V3).
+
+Hashing a whole state is slow, so it happens seldom.  These checksums are cheap, and show a difference at once.
 
 Each entry has two.  That of its *change* is what a database has written, and for other machines whether the command was
 rejected.  That of its *result* is what its caller gets.  Both are 0 for an entry without a command.
 
     who uses them        which            a difference
     the leader           both             starts a comparison of digests (``mismatches.py``)
-    a replay             the changes      stops the node (``applying/replay.py``)
+    a replay             the changes      refuses the replay (``applying/replay.py``)
 
 A correct deploy may change results, for example by a new field.  So they only raise the question.
 
@@ -25,7 +27,7 @@ from trio_raft.abc import Committed
 T = TypeVar("T")
 
 KEPT = 1 << 18
-"""Entries, at least.  That is several seconds of the fastest writes."""
+"""Entries whose checksums are kept, at least.  That is several seconds of the fastest writes."""
 
 UNKNOWN = 0xFFFF_FFFF
 """No change has this checksum."""
@@ -39,7 +41,7 @@ def no_checksums(count: int = 0, value: int = 0) -> "array[int]":
 
 
 class Outcomes:
-    """Of one server."""
+    """Holds the checksums of this server's newest entries, for the leader's comparison and the check of a replay."""
 
     def __init__(self) -> None:
         self.first = LogIndex(1)
@@ -103,18 +105,18 @@ class Outcomes:
         return apply_and_note
 
     def note_change(self, index: int, checksum: int) -> None:
-        """Of the running command: 32 bits, and 0 for none.  Raises ReplayDiffers."""
+        """Note the running command's change: 32 bits, and 0 for none.  Raises ReplayDiffers."""
         change = checksum % UNKNOWN
         self._changes[index - self.first] = change
         if index <= self._checked_through:
             self._check(index, change)
 
     def changes(self, first: int, last: int) -> "array[int]":
-        """Of applied entries that are kept."""
+        """The checksums of the changes of these entries, which must be applied and kept."""
         return self._changes[first - self.first : last + 1 - self.first]
 
     def checksum(self, first: int, last: int) -> int | None:
-        """Of these applied entries.  None if they are not all kept."""
+        """One checksum of the outcomes of these applied entries.  None if they are not all kept."""
         if first < self.first:
             return None
         results = self._results[first - self.first : last + 1 - self.first]

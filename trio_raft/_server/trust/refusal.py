@@ -1,11 +1,13 @@
 """A member whose replay has failed its check asks for the leader's state in its place (V2).
 
 Its own record proves that replay wrong, so no majority has to say so.  It asks in its replies to heartbeats.  A leader
-that may give its state says in its heartbeats that a snapshot will come, and sends one (``raft/replication/replicate.py``).
+that may give its state says in its heartbeats that a snapshot will come, and sends one
+(``raft/replication/replicate.py``).
 
 Meanwhile calls wait, as during any restore.  If no leader promises a snapshot, the member is fenced, but still asks.
 
-House rule: it votes and stores entries all the time.  It applies none, and saves no state.
+House rule: it votes and stores entries all the time, because its log is not in doubt.  It applies none, and saves no
+state.
 """
 
 import logging

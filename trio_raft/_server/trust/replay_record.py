@@ -1,4 +1,7 @@
-"""The notes of ``applying/record.py``: checksums of the changes of entries, and the digest of one state."""
+"""This module reads and encodes the record against which a replay is checked (V2).
+
+The record has checksums of the changes of entries, and the digest of one state.  ``applying/record.py`` writes it.
+"""
 
 import logging
 import zlib
@@ -24,6 +27,8 @@ _CHANGES, _STATE = range(2)
 
 
 class RecordedState(NamedTuple):
+    """This is the digest of the state after one entry, which a replay must reach again."""
+
     position: LogPosition
     digest: Digest
     code: int
@@ -37,14 +42,14 @@ class RecordedState(NamedTuple):
 
 @attrs.define
 class ReplayRecord:
-    """What the notes say."""
+    """Holds what the notes say that the entries did before this start, so that a replay can be checked."""
 
     last: LogPosition = LOG_START
     changes: "array[int]" = attrs.field(factory=no_checksums)
-    """Of the entries up to that one."""
+    """The checksums of the entries up to that one."""
     state: RecordedState | None = None
     scheme: int = FIRST_SCHEME
-    """Of the checksums."""
+    """The scheme of the checksums."""
 
     @classmethod
     def read(cls, notes: Notes) -> "ReplayRecord":
