@@ -1,4 +1,4 @@
-"""What the members can read, during and after a rolling upgrade.
+"""This module tracks what the members can read, so that old and new releases work together in a rolling upgrade.
 
 Each member tells its ``Feature`` bits in every handshake.  For a member that is down, a server goes by what it has
 heard last, also before its own restart, and otherwise by what the log proves.
@@ -31,7 +31,7 @@ FORMAT_FEATURES = {SECOND_FORMAT: Feature.SECOND_FORMAT, THIRD_FORMAT: Feature.T
 
 
 class MemberFeatures(MemberFacts[int]):
-    """The features of the members, as this server knows them."""
+    """Remembers each member's features, and whether the cluster has finished its upgrade."""
 
     batches_writes = True
 

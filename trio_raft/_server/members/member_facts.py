@@ -1,4 +1,4 @@
-"""A value that each member tells in its handshakes, remembered across restarts in case the member is down."""
+"""This module remembers a value that each member tells in its handshakes, so that it is known while one is down."""
 
 from contextlib import suppress
 from typing import Generic, TypeVar
@@ -17,7 +17,7 @@ MOST_KEPT = 256
 
 
 class MemberFacts(Generic[T]):
-    """What each member has told last."""
+    """Keeps what each member has told last, and saves it in notes so that it outlasts a restart."""
 
     batches_writes = False
     """Wait before each write, so that one serves several handshakes?"""

@@ -1,4 +1,4 @@
-"""How large an entry each member accepts, so that limits can change one server at a time.
+"""This module tracks how large an entry each member accepts, so that limits can change one server at a time.
 
 Each member tells its ``limits.max_frame_body`` in every handshake.  For a member that is down, a server goes by what it
 has heard last, also before its own restart.  A member that it has never met sets no limit.
@@ -15,7 +15,7 @@ from trio_raft._types.messages import ServerId
 
 
 class MemberLimits(MemberFacts[int]):
-    """The ``max_frame_body`` of the other members, as this server knows it."""
+    """Remembers the other members' ``max_frame_body``, and refuses an entry that one of them would not accept."""
 
     safe_bytes = sys.maxsize
     """An entry with no more data fits everywhere, and needs no ``check``."""

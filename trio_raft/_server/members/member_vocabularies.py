@@ -1,4 +1,4 @@
-"""Which commands each member can decode, so that the program's classes can change one server at a time (C5).
+"""This module tracks which commands each member can decode, so that classes can change one server at a time (C5).
 
 A member announces its vocabulary (``_values/vocabulary.py``) when it accepts the handshake of another one; a Hello has
 no room for it.  The leader dials all members, and tells its followers what it has heard.  So the next leader knows a
@@ -29,10 +29,10 @@ from trio_raft._values.vocabulary import Vocabulary
 from trio_raft.abc import StateMachine
 
 MOST_BYTES, MOST_UNPACKED_BYTES = 16 << 10, 256 << 10
-"""Of one announcement, and of its terms before compression.  That is several hundred classes."""
+"""Bytes of one announcement, and of its terms before compression.  That is several hundred classes."""
 
 MOST_SHARED_BYTES = 40 << 10
-"""Of the announcements and ids in one heartbeat, whose header is bounded."""
+"""Bytes of the announcements and ids in one heartbeat, whose header is bounded."""
 
 Shared = Mapping[bytes, tuple[ServerId, ...]]
 """Announcements, and the members that made each."""
@@ -42,7 +42,7 @@ _Readers = list[tuple[Vocabulary | None, list[ServerId]]]
 
 
 class MemberVocabularies(MemberFacts[bytes]):
-    """The announcements of the other members, as this server knows them."""
+    """Remembers what the other members have announced, and refuses a command that one of them cannot decode."""
 
     batches_writes = True
 

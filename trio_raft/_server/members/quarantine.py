@@ -1,8 +1,10 @@
-"""Quarantine: a server whose data contradicts its cluster's runs on, but serves nothing (O3, O4).
+"""This module keeps a quarantine: a server whose data contradicts its cluster's runs on, but serves nothing (O3, O4).
 
 It neither votes nor acknowledges, refuses every connection, and raises IncarnationRefused from its calls.  It does not
 repair itself, because its log may be the only one with some acknowledged writes.  ``Standing.quarantine`` begins this
 state; a note keeps it across restarts.
+
+A fenced member (``trust/``) still votes, because only its state is in doubt.  Here the log itself is.
 """
 
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Two clusters under one name: which of them gives way (O3)?
+"""This module decides which of two clusters with one name gives way, so that they do not both accept writes (O3).
 
 Founders that have lost their data cannot tell that from a first start.  If they begin a second cluster, the first one
 still knows their ids, but they know nothing of the members that were added later.  Hence the rule: **a server gives

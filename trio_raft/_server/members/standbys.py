@@ -1,7 +1,8 @@
-"""Standby connections: control connections to the other voters that are open before an election needs them (E15).
+"""This module holds standbys: control connections to the other voters, open before an election needs them (E15).
 
 When the leader dies, all its clients dial the other members, and a candidate's dials would queue among theirs.  So one
-connection to each voter carries the pre-vote, the vote and then the heartbeats.  ``raft/elections/standing_by.py`` opens it.
+connection to each voter carries the pre-vote, the vote and then the heartbeats.  The task that opens it is in
+``raft/elections/standing_by.py``.
 
     state    meaning                                       next
     idle     no request is under way                       busy when a candidate asks; or heartbeats take it
@@ -26,7 +27,7 @@ from trio_raft._types.messages import HelloReply, RequestVote, RequestVoteReply,
 
 @attrs.define(eq=False)
 class Standby:
-    """A control connection to one voter."""
+    """A standby is an open control connection to one voter, with the state of its last request."""
 
     channel: Channel
     greeting: HelloReply
@@ -40,7 +41,7 @@ class Standby:
 
 
 class Standbys:
-    """The standby connections of one server, at most one to each voter."""
+    """Holds at most one standby to each voter, and lends it to a candidate or hands it over to the heartbeats."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
