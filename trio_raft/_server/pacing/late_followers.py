@@ -27,7 +27,7 @@ QUIET_ENTRIES = 10_000
 
 
 class LateFollowers:
-    """Of one server."""
+    """Chooses which followers get a leader's new entry at once, and which get it later with others."""
 
     def __init__(self, node_id: ServerId, state: RaftState) -> None:
         self._node_id = node_id

@@ -1,4 +1,4 @@
-"""How many bytes the applied entries of the log take, to bound in bytes what stays in it (N7).
+"""This module counts the bytes of the applied entries, so that what stays in the log can be bounded in bytes (N7).
 
 The sizes are counted as entries are applied, so this works with every log store.  Only *marks* are kept: an index, with
 the bytes that were applied up to it.  Entries from before the start were not counted, and are taken to be as large as
@@ -17,7 +17,7 @@ _INDEX, _TOTAL = itemgetter(0), itemgetter(1)
 
 
 class LogSizes:
-    """The sizes of one unbroken run of applied entries."""
+    """Keeps the sizes of one unbroken run of applied entries, and finds how far back so many bytes reach."""
 
     def __init__(self) -> None:
         self._marks = [(0, 0)]

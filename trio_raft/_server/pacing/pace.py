@@ -1,4 +1,4 @@
-"""How many bytes of commands may be under way, so that an urgent command behind them does not wait long (X15).
+"""This module bounds the bytes of commands under way, so that an urgent one behind them does not wait long (X15).
 
 Nothing overtakes a command once it is in the log, or on a connection.  So only as many bytes get there as have lately
 passed in a *period*, a part of ``heartbeat_timeout``.  The other commands wait where an urgent one can overtake them.
@@ -20,7 +20,7 @@ PERIOD_OF_LINK = 1 / 3
 
 
 class Pace:
-    """The window of a leader's log, or of a connection to the leader."""
+    """Sizes the window of a leader's log, or of a connection to the leader, by the bytes that have lately passed."""
 
     def __init__(self, clock: Clock, config: Config, period: float) -> None:
         self._now = clock.now

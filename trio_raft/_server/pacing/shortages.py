@@ -1,4 +1,4 @@
-"""What a running server waits out: a disk without free space, and a process without file descriptors.
+"""This module lets a running server wait out a disk without free space, or a lack of file descriptors.
 
 Both are one state, ``Journal.full``.  It lasts while any task waits to repeat its work.  Meanwhile the server refuses
 commands, hands over its leadership, and does not campaign.
@@ -20,7 +20,7 @@ QUIET_ATTEMPTS = 10
 
 
 class Shortages:
-    """Of one server."""
+    """Tracks the tasks of one server that wait for space or descriptors, and reports the oldest shortage."""
 
     def __init__(self, clock: Clock, report: Callable[[StorageFull | None], None], *, pause: float) -> None:
         """``report`` gets the oldest shortage after each change.  ``pause``: the seconds between two attempts."""

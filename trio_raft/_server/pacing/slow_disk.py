@@ -1,4 +1,4 @@
-"""A disk that is slow but not stalled: how a server notices it, and when a leader hands over because of it (S9).
+"""This module notices a disk that is slow but not stalled, and decides when a leader hands over because of it (S9).
 
 A leader applies only what its own disk has (S11), so its slow disk delays every write, however fast the others are.
 
@@ -49,6 +49,8 @@ REPORT_SECONDS = 60.0
 
 @attrs.define
 class _Trial:
+    """A trial counts the writes since a slow one, to tell a slow disk from a short burst."""
+
     began: float
     writes: int = 0
     slow_writes: int = 0

@@ -1,10 +1,10 @@
-"""The members to which a round trip takes too long for the timeouts, and the settings that would allow it.
+"""This module tracks the members whose round trip is too long for the timeouts, and names settings that allow it.
 
 The timeouts cannot follow the network by themselves: they bound the failover, and lease reads rely on them.
 
     state       meaning                                    next
     fast        no dial has been slow                      suspected when one is, whether it succeeds or not
-    suspected   a task measures (``round_trips.py``)       slow if the round trips are; otherwise fast
+    suspected   ``_server/round_trips.py`` measures        slow if the round trips are; otherwise fast
     slow        errors and the status say so               fast when a round trip is short, or the member is gone
 """
 
@@ -26,7 +26,7 @@ ADVISED_ROUND_TRIPS = 5
 
 
 class SlowLinks:
-    """The links from one server."""
+    """Holds the state of each link from this server, so that errors and the status can name a slow network."""
 
     def __init__(self, config: Config) -> None:
         timeouts = config.timeouts
