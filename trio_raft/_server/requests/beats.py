@@ -1,4 +1,4 @@
-"""Beats: a member tells its clients that it lives, who leads, and until when their waiting queries are current.
+"""A member sends its clients beats, which say that it lives, who leads, and until when waiting queries are current.
 
 A probe gets the same answer.  But a thousand probes each wake a task, and are decoded and answered one by one.  A beat
 is encoded once, and costs one system call for each client.  So a client that gets beats seldom probes.
@@ -20,11 +20,11 @@ BEATS_PER_PROBE = 12
 """Probes show that the client lives, and relate its clock to the member's, from which it drifts in between."""
 
 BEATS_PER_TURN = 256
-"""Of the event loop (X5)."""
+"""Beats that are sent in one turn of the event loop (X5)."""
 
 
 class Beats:
-    """Of one member, for all its clients."""
+    """Sends one member's beats to all its clients from one task, and answers their probes."""
 
     def __init__(self, server: Server) -> None:
         timeouts = server.config.timeouts

@@ -1,6 +1,7 @@
-"""Bounds on the work that other processes cause: in one turn of the event loop (A3), and for one large value (K1).
+"""This module bounds the work that other processes cause, in one turn of the event loop (A3) and for one value (K1).
 
-A sender checks its commands too (``command_encoder.py``), but by its own settings, and earlier versions check nothing.
+A sender checks its commands too (``_calls/command_encoder.py``), but by its own settings, and earlier versions check
+nothing.
 
 House rule: what has more than ``QUICK_BYTES`` is weighed before it is decoded, and waits for its turn to do either.
 Fewer bytes cannot hold too many values.  Few values in up to ``LIGHT_BYTES`` need no turn while they prove quick.
@@ -25,7 +26,7 @@ LIGHT_BYTES = 8 * QUICK_BYTES
 
 
 class Share:
-    """What one connection gets of one turn of the event loop: a full batch of calls, or ``SLICE_SECONDS``.
+    """A share is what one connection gets of one turn of the event loop: a full batch of calls, or ``SLICE_SECONDS``.
 
     It counts calls and not frames, so a client whose calls begin one by one gets as much as one that sends batches.
     """
@@ -46,7 +47,7 @@ class Share:
 
 
 class Bounds:
-    """Weighs and decodes large values, one at a time.  All methods raise ValueError."""
+    """Weighs and decodes large values one at a time, so that they delay no heartbeat.  All methods raise ValueError."""
 
     def __init__(self, server: Server) -> None:
         timeouts = server.config.timeouts

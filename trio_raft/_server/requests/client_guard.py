@@ -1,4 +1,4 @@
-"""What a member refuses a limited client, before a call is logged, forwarded or answered (A7).
+"""This module refuses what a limited client may not do, before its call is logged, forwarded or answered (A7).
 
 The state machine decides about commands and queries.  This module adds what holds for every machine: a client that may
 only read sends no command, a session belongs to the namespace that opened it, and a blocked namespace is not served.
@@ -16,7 +16,7 @@ from trio_raft._types.rights import Rights
 
 
 class Guard:
-    """Of one connection."""
+    """Checks the calls of one connection against the rights in its client's certificate."""
 
     def __init__(self, server: Server, machine: Any, rights: Rights) -> None:
         self._server = server

@@ -1,4 +1,4 @@
-"""Answering the queries of a client, also those that wait (``requests/waiters.py``).
+"""This module answers the queries of a client, also those that wait (``waiters.py``).
 
 A query joins a round, or a request to the leader, as it arrives.  So it does not wait for the round trips of earlier
 ones, although one task answers them all, in order.
@@ -52,20 +52,20 @@ ANSWERING_SECONDS = 0.005
 SHARED_BYTES = 4 << 20
 
 MOST_TOPICS = 4 * MOST_WAITING_QUERIES
-"""Of the waiting queries of one client together.  A few bytes of a query may name a topic, which takes hundreds."""
+"""Topics of all waiting queries of one client.  A few bytes of a query may name a topic, which takes hundreds."""
 
 
 class NodeRead(Protocol):
-    """``Node._read_for_client``."""
+    """This is the type of ``Node._read_for_client``, by which a query reaches the state machine."""
 
     async def __call__(self, function: Callable[[Any], T]) -> T:
-        """See there."""
+        """Call the function with the state machine."""
         ...
 
 
 @attrs.define(eq=False)
 class ClientQuery:
-    """One query, from its arrival to its last reply."""
+    """Holds one query of a client, from its arrival to its last reply."""
 
     number: int
     data: bytes
@@ -79,7 +79,7 @@ class ClientQuery:
 
 @attrs.frozen(eq=False)
 class _Group:
-    """New queries that share a read index."""
+    """A group holds new queries that share a read index, so that one confirmation serves them all."""
 
     begun: BegunReads | AskedReads | None
     """None if no leader could be asked when the first one arrived."""
@@ -92,7 +92,7 @@ class _Group:
 
 @attrs.frozen
 class _More:
-    """An answer to a query that stays open, with the next question, which must wait."""
+    """This is an answer to a query that stays open, together with the next question, which must wait."""
 
     answer: bytes
     question: bytes
@@ -103,7 +103,7 @@ Outcome = Reply | _More | Exception
 
 
 class SharedAnswers:
-    """The latest answers to queries that stay open, by question.  They hold until the next entry is applied."""
+    """Keeps the answers to queries that stay open until the next entry is applied, so that mirrors share them."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -126,7 +126,7 @@ class SharedAnswers:
 
 
 class Queries:
-    """The queries of one client."""
+    """Answers one client's queries once the state is current, and keeps those that must wait."""
 
     def __init__(
         self,
@@ -173,7 +173,7 @@ class Queries:
             self._new_lot.unpark_all()
 
     def _go_on(self) -> None:
-        """The wait for a round is over.  A lone, small query is answered in this step; all others by the task."""
+        """The wait for a round is over.  A small, unbatched query is answered in this step; others by the task."""
         if self._new_lot and len(self._new) == 1 and self._may_answer_now(self._new[0]):
             self._answer_now(self._new.pop().queries[0])
         else:

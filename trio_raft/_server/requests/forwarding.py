@@ -1,4 +1,4 @@
-"""Forwarding: a member passes the calls of its program on to the leader, so that every call works on every member.
+"""A member forwards the calls of its program to the leader, so that every call works on every member.
 
 A member connects to the leader when a caller first needs it, and keeps this connection for as long as that leadership
 lasts.  ``leader_link.py`` has its state.  Beside the tasks of ``_transport/calls.py``, one ends the connection when
@@ -265,7 +265,7 @@ async def wait_until_current(server: Server) -> None:
 
 @attrs.frozen(eq=False)
 class AskedReads:
-    """Reads that join a request to the leader as they arrive.  A leader has ``BegunReads`` instead."""
+    """Holds reads that join one request to the leader as they arrive.  A leader has ``BegunReads``."""
 
     _server: Server
     _link: LeaderLink
@@ -455,7 +455,7 @@ async def _pass_on(again: Ticket[Any], ticket: Ticket[Any]) -> None:
 
 
 class _Tasks:
-    """The tasks of one connection to a leader."""
+    """Runs the tasks of one connection to a leader, and ends its link when they end."""
 
     def __init__(self, server: Server, link: LeaderLink, channel: Channel) -> None:
         self._server = server
@@ -537,7 +537,7 @@ class _Tasks:
 
 
 class OwnOrigin:
-    """The ``Origin`` of a member."""
+    """Tells which cluster this member's command keys belong to.  It is the member's ``Origin``."""
 
     def __init__(self, server: Server) -> None:
         self._server = server

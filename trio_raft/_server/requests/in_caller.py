@@ -1,4 +1,4 @@
-"""Lease and stale reads that a plain thread makes itself, without crossing to the node's thread (Q8).
+"""This module lets a plain thread make lease and stale reads itself, without crossing to the node's thread (Q8).
 
     the machine              is read                                    see
     a replicated class       while the event loop sleeps                ``IdleLoopReads``
@@ -35,11 +35,11 @@ so each system call for these entries would take the whole switch interval."""
 
 
 class UsualWay(BaseException):
-    """The node must make this read.  It passes the handlers of the read's function."""
+    """This exception says that the node must make the read.  It passes the handlers of the read's function."""
 
 
 class CallerReads:
-    """Of one server.  Any thread may use it, except the node's own."""
+    """Makes a read in its caller's thread where that is safe.  Any thread may use it, except the node's own."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -102,7 +102,7 @@ class CallerReads:
 
 
 class IdleLoopReads(CallerReads, trio.abc.Instrument):
-    """For a machine on the event loop.  One thread at a time reads while the loop sleeps, and keeps it from going on.
+    """Lets one thread at a time read a machine on the event loop while the loop sleeps, and keeps it from going on.
 
     So the read is like one more step of the loop.  No other code needs a lock, and a function that is slow or hangs
     has the effects that it has on the loop.  Once the loop is awake, it waits for one read at most.

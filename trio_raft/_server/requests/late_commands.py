@@ -1,6 +1,6 @@
-"""Urgent commands that this server has forwarded, and whose callers must not wait for its disk or its backlog (X15).
+"""This module watches urgent forwarded commands, whose callers must not wait for this server's disk or backlog (X15).
 
-``requests/late_outcomes.py`` asks the leader for the outcomes of those that are *late*.
+``late_outcomes.py`` asks the leader for the outcomes of those that are *late*.
 """
 
 from collections import deque
@@ -20,9 +20,11 @@ LATE = 0.25
 
 
 class Watched(NamedTuple):
+    """This is one watched command, with the time from which it is late."""
+
     ticket: ForwardedTicket
     data: bytes
-    """Of its entry."""
+    """The data of its entry."""
     late_at: float
 
     @property
@@ -32,7 +34,7 @@ class Watched(NamedTuple):
 
 @protected_from_ctrl_c
 class LateCommands:
-    """See the top of this module."""
+    """Queues the urgent commands that this server has forwarded, and hands out each one that becomes late."""
 
     def __init__(self, clock: Clock, timeouts: Timeouts) -> None:
         self._clock = clock
@@ -41,7 +43,7 @@ class LateCommands:
         """Oldest first."""
         self._lot = trio.lowlevel.ParkingLot()
         self.newest_fetched = LogIndex(0)
-        """Of the entries whose outcomes have come from the leader."""
+        """The newest of the entries whose outcomes have come from the leader."""
 
     def watch(self, ticket: Ticket[Any] | None, data: bytes) -> None:
         """For a command of a session.  What opens a session is left out: a client's guard looks it up here."""

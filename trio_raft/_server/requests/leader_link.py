@@ -1,4 +1,4 @@
-"""The state of a connection to the leader, with the calls that wait there.  ``forwarding.py`` has its tasks.
+"""This module holds the state of a connection to the leader, with its waiting calls.  ``forwarding.py`` has its tasks.
 
 A command takes these steps::
 
@@ -63,7 +63,7 @@ _NOWHERE = LogIndex(0), Term(0)
 
 @attrs.define(eq=False)
 class ForwardedTicket(Ticket[Any]):
-    """The ticket of a command that another server appends.  Its index and term are 0 until that server has done so."""
+    """This ticket stands for a command that another server appends.  Its index and term are 0 until then."""
 
     data: bytes = b""
     """The encoded command, until the other server has appended it."""
@@ -79,7 +79,7 @@ class ForwardedTicket(Ticket[Any]):
 
 @protected_from_ctrl_c
 class LeaderLink:
-    """See the top of this module."""
+    """Tracks the calls forwarded to one leadership, and matches each command with the result that is applied here."""
 
     def __init__(
         self,
@@ -457,7 +457,7 @@ class LeaderLink:
 
 @protected_from_ctrl_c
 class LeaderLinks:
-    """All links of one server, and the commands that are between two leaders."""
+    """Holds all links of one server, and keeps the commands that are between two leaders in their order."""
 
     def __init__(self, ended_calls: EndedCalls) -> None:
         self._ended_calls = ended_calls

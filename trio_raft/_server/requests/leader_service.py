@@ -1,4 +1,4 @@
-"""The leader's side of forwarding: it carries out the calls that members pass on (``forwarding.py``).
+"""This module is the leader's side of forwarding: it carries out the calls that members send (``forwarding.py``).
 
 Commands go into the log, or into the queue of those that wait for room, in the order in which they arrive, except that
 urgent ones get room first: there is no difference to the leader's own callers (X5).  The reply is sent once a command
@@ -162,7 +162,7 @@ async def serve_calls(server: Server, channel: Channel) -> None:
 
 @attrs.define(eq=False)
 class _ForwardedCommand(WaitingCommand):
-    """A command of another server's caller, which waits for room in this leader's log."""
+    """This is a command of another server's caller, which waits for room in this leader's log."""
 
     number: int = attrs.field(kw_only=True)
     note_admitted: Callable[[int, Ticket[Any] | None, Exception | None], None] = attrs.field(kw_only=True)
@@ -174,7 +174,7 @@ class _ForwardedCommand(WaitingCommand):
 
 @attrs.define(eq=False)
 class _Run:
-    """What became of consecutive commands: see ``CommandsReply``."""
+    """A run says what became of consecutive commands, so that one ``CommandsReply`` answers them all."""
 
     first: int
     count: int
@@ -184,7 +184,7 @@ class _Run:
 
 
 class _Service:
-    """Serves the calls of one member."""
+    """Serves the calls that one member forwards on one connection."""
 
     def __init__(self, server: Server, channel: Channel) -> None:
         self._server = server

@@ -1,4 +1,4 @@
-"""The clients of one member, also those of the gateway: who they are, what they use, and when they must go.
+"""This module lists one member's clients, also the gateway's: who they are, what they use, and when they must go.
 
 A connection ends when its namespace is blocked, or its certificate has expired (A8).  One task looks at all of them, so
 a connection needs no timer, and a step of the wall clock counts at once.
@@ -24,7 +24,7 @@ NATIVE = "native"
 LOOK_SECONDS = 0.25
 
 ENDED_PER_TURN = 16
-"""Of the event loop (X5).  A whole fleet may have one certificate."""
+"""Connections that are ended in one turn of the event loop (X5).  A whole fleet may have one certificate."""
 
 RESERVE_FILES_DIVISOR = 16
 """The reserve takes its descriptors from the quarter for unauthenticated connections, and leaves them most of it."""
@@ -32,7 +32,7 @@ RESERVE_FILES_DIVISOR = 16
 
 @attrs.define(eq=False)
 class Listed:
-    """One connection."""
+    """This is the roster's entry for one connection, with the means to end it."""
 
     namespace: str
     address: str
@@ -46,7 +46,7 @@ class Listed:
 
 
 class Roster:
-    """Of one member."""
+    """Admits and lists the clients of one member, and ends the connections that may no longer be served."""
 
     def __init__(
         self, node_id: str, clock: Clock, is_blocked: Callable[[str], bool], most_clients: Callable[[], int]
@@ -71,7 +71,7 @@ class Roster:
 
     @property
     def places(self) -> Places:
-        """Of native connections."""
+        """The places for native connections."""
         self._places.limit = self._most_clients()  # The program may have raised its limit of open files.
         return self._places
 

@@ -1,4 +1,6 @@
-"""Spare connections: clients of other members have shaken hands here, in case they lose theirs (``_client/spare.py``).
+"""This module holds spare connections, which clients of other members open in case they lose theirs.
+
+A client that moves here then needs no handshake.  ``_client/spare.py`` is the other side.
 
 A spare is no client.  It can make no call, and counts in no limit or list of clients until it is activated.  Then it is
 admitted like a client that has just dialled.
@@ -20,7 +22,7 @@ from trio_raft._types.rights import namespace_of
 
 
 class Spares:
-    """The spare connections to one member."""
+    """Holds the spare connections to one member until they are activated, or must give way."""
 
     def __init__(self, server: Server, free_places: Callable[[], int]) -> None:
         """``free_places``: how many more clients this member could take."""

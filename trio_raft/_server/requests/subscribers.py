@@ -1,4 +1,4 @@
-"""Serves subscribers from this server's message buffer: those in the node's own program, and those of clients.
+"""This module serves subscribers from this server's message buffer: those of its own program, and those of clients.
 
 A subscriber that has read everything is a waiting query, with its topics (``Waiters``).  So it costs nothing while it
 waits, and it is woken if this server is fenced or cut off.

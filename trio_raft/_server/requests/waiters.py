@@ -1,6 +1,6 @@
-"""Queries that wait: they raised ``NotYet(topic)``, and are asked again after ``StateMachine.notify(topic)``.
+"""This module keeps the queries that have raised ``NotYet(topic)``, and wakes them at ``StateMachine.notify(topic)``.
 
-A waiter costs nothing until one of its topics is notified.  ``requests/waiting.py`` keeps this server current while
+A waiter costs nothing until one of its topics is notified.  ``waiting.py`` keeps this server current while
 there are waiters.
 
 House rule: a waiter is added in the step in which its query raised, so that no command is applied in between (Q6).
@@ -29,7 +29,7 @@ LONGEST_REST = 0.005
 
 @attrs.define(eq=False)
 class Waiter:
-    """One query that waits."""
+    """A waiter stands for one query that waits until one of its topics is notified."""
 
     topics: tuple[Hashable, ...]
     wake: Callable[[Exception | None], object]
@@ -40,7 +40,7 @@ class Waiter:
 
 @protected_from_ctrl_c
 class Waiters:
-    """The waiters of one server, by topic."""
+    """Keeps one server's waiters by topic, and wakes only so many in each turn that other tasks still run."""
 
     def __init__(self) -> None:
         self._all: dict[Waiter, None] = {}

@@ -1,4 +1,4 @@
-"""Keeping a server current while queries wait on it (``requests/waiters.py``).
+"""This module keeps a server current while queries wait on it (``waiters.py``).
 
 A waiter makes no calls, so it cannot notice that its server is cut off, or applies nothing.  One task asks for all of
 them, as a linearizable read does.  If that fails, they are woken with the error (Q6).
