@@ -1,4 +1,7 @@
-"""The machine's state as the header and the pieces of a snapshot.  Its exceptions become SnapshotUnavailable."""
+"""This module turns the machine's state into the header and the pieces of a snapshot, for every kind of snapshot.
+
+The machine's exceptions become SnapshotUnavailable.
+"""
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
@@ -65,7 +68,7 @@ def _joined(sessions: Iterable[bytes], state: Iterator[bytes]) -> Iterator[bytes
 
 @attrs.frozen
 class UnreadPieces:
-    """Those of a snapshot that has failed.  They may hold a temporary file, and the error's traceback holds them."""
+    """Closes the pieces of a failed snapshot.  They may hold a temporary file, and the error's traceback holds them."""
 
     _pieces: Iterator[bytes]
 

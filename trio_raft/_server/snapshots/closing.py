@@ -1,4 +1,4 @@
-"""The snapshot of an orderly close.  The next start restores it, so new code replays no old command (V2).
+"""An orderly close takes a snapshot, and the next start restores it, so that new code replays no old command (V2).
 
 It is kept in the notes, and not in the snapshot store.  So it compacts nothing, no follower is sent it, and a machine
 that cannot read it starts as if it did not exist.  So do earlier releases.
@@ -33,7 +33,7 @@ from trio_raft._types.entry import LogIndex, LogPosition, LogTime, Term
 
 
 class _Header(NamedTuple):
-    """The first note.  The pieces follow it."""
+    """The header is the first note of a closing snapshot, and says which state the pieces after it have."""
 
     last_index: LogIndex
     last_term: Term
@@ -50,6 +50,8 @@ class _Header(NamedTuple):
 
 @attrs.define
 class _Place:
+    """A place is one of the two notes files that can hold a closing snapshot."""
+
     name: str
     notes: Notes
     header: _Header | None = None
@@ -57,7 +59,7 @@ class _Place:
 
 
 class ClosingSnapshots:
-    """Of one server."""
+    """Takes one server's snapshot at its close, and finds the newest usable one at its start."""
 
     def __init__(self, server: Server, notes: Callable[[str], Notes]) -> None:
         self._server = server

@@ -92,7 +92,7 @@ async def _next_step(server: Server, pieces: Iterator[bytes]) -> list[bytes]:
 
 @attrs.define
 class _File:
-    """One attempt to write a state.  Its methods block."""
+    """Writes one kept state into notes, and clears them if the attempt fails.  Its methods block."""
 
     _notes: Notes
     _encoder: SnapshotEncoder

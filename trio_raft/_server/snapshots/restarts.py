@@ -11,14 +11,14 @@ from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import NO_TIME, LogIndex, LogTime, seconds_of, times_in
 
 CLOSING_SHARE = 0.25
-"""Of ``close_timeout``, counted from the beginning of the close.  The rest is for the closing snapshot."""
+"""The share of ``close_timeout`` for that wait, from the close's beginning.  The rest is for the closing snapshot."""
 
 FIRST_ENTRIES = 100
 """So many are searched for a log time.  A cluster's first entries may have none."""
 
 
 async def continue_interval(server: Server) -> None:
-    """At the start.  Raises LogCorrupt and StorageError."""
+    """At the start, go on with the snapshot interval where it was.  Raises LogCorrupt and StorageError."""
     newest = server.snapshots.newest
     time = await _first_time(server) if newest is None else newest.meta.time
     age = 0.0 if time == NO_TIME else server.log_clock.estimate() - seconds_of(time)
