@@ -1,7 +1,12 @@
-"""What operators want to know: the state of all members, their problems, and whether their states are equal.
+"""This package tells an operator how all members are, what is wrong, and whether their states are equal.
 
-Reading order: ``reporting`` (one member about itself), ``disks`` and ``figures`` (its disks and its state machine),
-``gathering`` (asking all), ``refusals`` (who is at fault), ``judging`` with ``client_limits`` (what follows from the
-answers), ``listing`` (all clients), ``verifying`` with ``comparing`` (digests).  Only their verdict changes what a
-server does.
+Only the comparison of states changes what a server does (``trust/``).  Reading order:
+
+* ``reporting`` makes one member's report of itself.
+* ``disks`` and ``figures`` add what its disks and its state machine show.
+* ``gathering`` asks all members for their reports.
+* ``judging`` turns the answers into the problems and the health of the cluster.
+* ``refusals`` finds who is at fault for a failed handshake, and ``client_limits`` which limit clients have reached.
+* ``listing`` asks all members for their clients.
+* ``verifying`` lets all members hash their states, and ``comparing`` says whose differs.
 """

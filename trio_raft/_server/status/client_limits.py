@@ -1,4 +1,4 @@
-"""The problems of a member whose clients have reached one of its limits, or nearly.
+"""This module finds the problems of a member whose clients have reached one of its limits, or nearly.
 
 House rule: no I/O.
 """

@@ -1,4 +1,4 @@
-"""What follows from the members' digests.
+"""This module compares the digests in the members' reports, and says whose state differs.
 
 House rules: no I/O.  A missing digest is no mismatch, and only digests of one scheme are compared (V1).
 """

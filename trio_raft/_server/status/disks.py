@@ -23,7 +23,7 @@ GROWTH_BYTES = 64 << 20
 
 @attrs.frozen
 class Space:
-    """The bytes of the data directory, and the free ones of its volume."""
+    """This is one measurement of the bytes that the data directory takes, and of the free ones of its volume."""
 
     used: int = 0
     free: int | None = None
@@ -43,7 +43,7 @@ async def measure(server: Server, measure_disk: Callable[[], tuple[int, int | No
 
 
 def problems(server: Server, space: Space) -> Iterator[Problem]:
-    """Those that hold now."""
+    """The problems that the disks have now."""
     full = server.journal.full
     if full is not None and is_about_descriptors(full):
         remedy = "Raise its limit of open files (ulimit -n), or find out what keeps so many open"

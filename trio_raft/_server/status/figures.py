@@ -1,4 +1,4 @@
-"""The figures of the state machine (``StateMachine.status_figures``), and the problems that follow from them.
+"""This module asks the machine for its figures (``StateMachine.status_figures``), and finds the problems in them.
 
 A machine on the event loop is asked whenever somebody wants its figures.  One in a thread is asked once a second, and
 for each status report; ``Node.statistics`` cannot wait for it.
@@ -53,7 +53,7 @@ logger = logging.getLogger("trio_raft.node")
 
 
 class Figures:
-    """Asks one machine."""
+    """Asks one machine for its figures, and rests a slow hook so that it cannot hold up the node."""
 
     def __init__(self, server: Server, hook: Callable[[float], Iterable[object]]) -> None:
         self.failure = ""

@@ -1,4 +1,4 @@
-"""Asking all members for their reports.
+"""This module asks all members for their reports, from which the status is judged and digests are compared.
 
 Each round dials anew, so it shows who can be reached now.  It needs no leader and no quorum.
 
@@ -30,7 +30,7 @@ CATCH_UP_SECONDS = 0.5
 
 @attrs.define
 class Answers:
-    """The outcome of a round."""
+    """Holds the outcome of one round: each member's report, or why it gave none."""
 
     configuration: Configuration
     members: Mapping[ServerId, Member]
@@ -65,7 +65,7 @@ class Answers:
 
 
 class Gatherer:
-    """Makes the rounds of one server."""
+    """Asks all members for their reports, in rounds that concurrent callers share."""
 
     def __init__(self, reporter: Reporter) -> None:
         self.reporter = reporter

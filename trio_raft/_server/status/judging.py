@@ -1,4 +1,4 @@
-"""What follows from the members' reports: the table, the problems, and the health of the cluster.
+"""This module turns the members' reports into the status: the table, the problems, and the health of the cluster.
 
 House rule: no I/O.
 """
@@ -94,7 +94,7 @@ def _patience(server: Server, member: ServerId) -> float:
 
 
 def _figures(answers: Answers) -> tuple[Figure, ...]:
-    """Of the newest state; the leader's if several are as new.  None from a member that lags."""
+    """The figures of the newest state; the leader's if several are as new.  None from a member that lags."""
     behind = {*answers.behind()} - {answers.leader}
     reports = [each for member, each in sorted(answers.reports.items()) if each.figures and member not in behind]
     newest = max(reports, key=lambda each: (each.last_applied, each.role == "leader"), default=None)

@@ -1,4 +1,4 @@
-"""Asking all members for their clients.  It needs no leader and no quorum.
+"""This module asks all members for their clients, so that an operator sees them all.  It needs no leader or quorum.
 
 House rule: one round at a time, since a member keeps only two such connections of each peer, and one is the status's.
 """
@@ -17,7 +17,7 @@ from trio_raft._types.messages import ServerId
 
 
 class Lister:
-    """Makes the rounds of one server."""
+    """Asks all members for their clients, in rounds that concurrent callers share."""
 
     def __init__(self, server: Server) -> None:
         self._server = server

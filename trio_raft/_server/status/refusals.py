@@ -1,4 +1,4 @@
-"""Whose fault it is when two running members do not accept each other, and what to do about it.
+"""This module decides whose fault it is when two running members do not accept each other, and names the remedy.
 
 Many refusals look the same from both sides: each distrusts the other's CA, or finds the other's cluster id wrong.  Then
 a member is in the right if some server has accepted it since it started, with the certificate that it has now.

@@ -1,4 +1,4 @@
-"""What one server says about itself: its progress, and its current problems with their remedies.
+"""This module makes a server's report of itself: its progress, and its current problems with their remedies.
 
 House rule: a report is small, takes a moment also while the disk hangs, and has nothing of the program's data.
 """
@@ -45,7 +45,7 @@ SPACE_SECONDS = 5.0
 
 @attrs.define
 class Reporter:
-    """Makes the reports of one server."""
+    """Makes one server's reports, for its own statistics and for the members that ask."""
 
     server: Server
     measure_disk: Callable[[], tuple[int, int | None]] | None
@@ -378,7 +378,7 @@ QUARANTINED = (
 
 
 def _fits(reply: StatusReply) -> bool:
-    """Into a frame.  Only the longest problems together with long figures or namespaces do not."""
+    """Does it fit into a frame?  Only the longest problems together with long figures or namespaces do not."""
     try:
         encode_message(reply)
     except ValueError:

@@ -1,4 +1,4 @@
-"""Finding replicas that have diverged: all members hash their state at one mark in the log (``trust/digests.py``).
+"""This module finds members that have diverged: all hash their state at one mark in the log (``trust/digests.py``).
 
 The leader compares the digests now and then, and at once if outcomes differ.  Any member does when its program asks.
 A member whose machine guards its state compares its own at every mark, and fences itself (``trust/member_trust.py``).
@@ -46,7 +46,7 @@ FENCING_TIMEOUTS = 3
 
 
 class Verifier:
-    """The digests and comparisons of one server."""
+    """Hashes this server's state at each mark, compares the members' digests, and lets its trust follow the result."""
 
     def __init__(self, gatherer: Gatherer) -> None:
         self._gatherer = gatherer
