@@ -1,4 +1,4 @@
-"""What a server counts from its start, beside its journal and its followers."""
+"""This module holds what a server counts from its start, apart from what its journal and its followers count."""
 
 import attrs
 
@@ -7,7 +7,7 @@ from trio_raft._types.histogram import Histogram
 
 @attrs.define
 class Counts:
-    """See ``Statistics``."""
+    """Collects the counts and durations that ``Statistics`` shows."""
 
     leader_changes: int = 0
     failed_proposals: int = 0

@@ -1,4 +1,6 @@
-"""What a node does at its start and its close for a machine that guards its state (``StateMachine.guards_state``).
+"""This module adds the steps at a node's start and close that guard a state (``StateMachine.guards_state``).
+
+A restart replays the log, perhaps with new code.  Without these steps, it could build another state unnoticed.
 
 at the start      it loads its trust, the snapshot of its last close, and the record that a replay must reach
 while it runs     it keeps that record (``applying/record.py``), and compares outcomes and digests (``status/``)
@@ -28,12 +30,12 @@ from trio_raft._server.trust.replay_record import ReplayRecord
 from trio_raft._types.entry import LogIndex
 
 OPENING_SECONDS = 5.0
-"""So long ``open_node`` waits for the check of a replay.  After that, a difference stops the running node."""
+"""So long ``open_node`` waits for the check of a replay.  After that, the check goes on in the running node."""
 
 
 @attrs.define
 class Guard:
-    """Of one server."""
+    """Holds the parts that guard one server's state, from its start to its close."""
 
     _server: Server
     _notes: Callable[[str], Notes]
@@ -46,7 +48,7 @@ class Guard:
     _snapshot: ClosingSnapshot | None
 
     def take_snapshot(self) -> ClosingSnapshot | None:
-        """That of the last close, if the machine starts from it.  Only once, so that its memory is freed."""
+        """The snapshot of the last close, if the machine starts from it.  Only once, so that its memory is freed."""
         snapshot = self._snapshot
         self._snapshot = None
         return snapshot

@@ -1,8 +1,9 @@
-"""Jobs: code of the program that runs only while this server leads.
+"""This module runs jobs: code of the program that may run only while this server leads.
 
 A job begins when this server can serve, and when every job of its earlier leaderships has ended.  ``Server.transition``
 cancels it in the step that ends the leadership.  So does a transfer, before another server is asked to take over
-(``transfer.py``).  If a job does not end then, and this server leads again, it lets another one lead (``leader.py``).
+(``raft/elections/transfer.py``).  If a job does not end then, and this server leads again, it lets another one lead
+(``watch_earlier_jobs``).
 
 Each job has an entry of its own in the log, which is empty.  The position of this entry is the job's token.  It is
 higher than that of each job that began before, on any server, because the log orders the entries.

@@ -1,4 +1,4 @@
-"""Addresses: bind that of this node, know those of the other members, and find out whether they can connect.
+"""This module binds the node's address, looks up those of the other members, and warns if they cannot connect.
 
 By default a node listens on its own address in ``members``, because the others dial it.  With a host name this can go
 wrong in three ways, and each has an event with advice:

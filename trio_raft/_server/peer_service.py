@@ -1,15 +1,15 @@
-"""Serving the connections that peers open to this server.
+"""This module accepts the connections that peers open to this server, and hands each to its service.
 
 Each connection has one purpose, and ``PeerService`` looks up the service for it in a table:
 
 * *replication*: see ``raft/replication/receiving.py``.
 * *control*: a heartbeat is answered immediately and may overtake a vote that waits for the disk.
 * *snapshot*: see ``raft/snapshots/receiving.py``.
-* *join*: see ``admission.py``.
-* *forward*: see ``leader_service.py``.
+* *join*: see ``raft/membership/admission.py``.
+* *forward*: see ``requests/leader_service.py``.
 * *status*: see ``status/reporting.py``.
-* *client*: see ``client_service.py``.  Clients are no members, and have a limit of their own.  For their
-  spare connections, see ``spares.py``.
+* *client*: see ``requests/client_service.py``.  Clients are no members, and have a limit of their own.  For their
+  spare connections, see ``requests/spares.py``.
 
 Until a connection has shown that it comes from a member, it is a stranger's: it takes little memory, ends soon, and has
 to go when many others come (``Strangers``).  Whatever opens the port and speaks another protocol, such as a health

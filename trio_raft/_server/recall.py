@@ -1,4 +1,4 @@
-"""A removed server is started again on its old data directory (M6).
+"""This module lets a removed server that starts on its old data directory find out if it was added again (M6).
 
 It listens for a moment before it ends with Removed.  An ``add_member`` that waits for it finds it then, and the leader
 connects to it as to any member.  Its log and its vote are intact, so it continues like a member that was down.

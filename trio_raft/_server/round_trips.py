@@ -1,4 +1,4 @@
-"""Measuring the round trip to a member after a slow dial (``pacing/slow_links.py``).
+"""This module measures the round trip to a member after a slow dial (``pacing/slow_links.py``).
 
 The usual connections cannot tell a slow network from a dead member, because they give up first.  So this task dials
 with more patience, and times the greeting.

@@ -1,4 +1,4 @@
-"""The tasks of one node: how they start, and in which order they end.
+"""This module starts the tasks of one node, and ends them in an order that lets the last write finish.
 
 ``Services.run`` is the parent of all tasks.  It holds two groups:
 
@@ -6,10 +6,10 @@
   members' host names, and the journal's watchdog and upkeep;
 * the *journal*, which ends last, so that a write in progress can still finish.
 
-Closing a leader first lets another server take over (``transfer.py``).  Then closing cancels the work, and waits for
-the journal and for worker threads, until ``close_timeout`` has passed since its beginning.  So after a normal close the
-data directory can be opened again at once.  If a disk hangs, the threads are abandoned.  The last thread to return
-releases the lock of the directory (S10).
+Closing a leader first lets another server take over (``raft/elections/transfer.py``).  Then closing cancels the work,
+and waits for the journal and for worker threads, until ``close_timeout`` has passed since its beginning.  So after a
+normal close the data directory can be opened again at once.  If a disk hangs, the threads are abandoned.  The last
+thread to return releases the lock of the directory (S10).
 
 House rule: the role loop runs one role at a time.  When the nursery of one role has ended, it starts the role that the
 state names.
@@ -57,14 +57,14 @@ CLEAN_UP_TIMEOUT = 0.5
 """Seconds for ``_clean_up`` after a forced end.  Normally this takes a small part of it."""
 
 KEEPING_SHARE = 0.9
-"""Of the time for closing.  The rest is for the last write to end, so that the directory is free afterwards."""
+"""The share of the closing time for keeping the state.  In the rest the last write ends and frees the directory."""
 
 _ROLES = {Role.FOLLOWER: follow, Role.CANDIDATE: campaign, Role.LEADER: lead}
 
 
 @attrs.define(eq=False, repr=False, slots=False)
 class Services:
-    """The tasks of one node."""
+    """Runs all tasks of one node, so that they end together when it closes or one of them fails."""
 
     _server: Server
     _stores: Stores

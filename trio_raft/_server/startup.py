@@ -1,4 +1,4 @@
-"""Startup: create the server from what ``stores`` has opened.  Then ``listening`` binds its address.
+"""This module recovers a ``Server`` from what ``stores`` has opened.  Then ``listening`` binds its address.
 
 All of this runs in the caller's task, before any task of the node starts.  So a node that cannot start raises one plain
 exception, not a group.

@@ -1,4 +1,4 @@
-"""``Node.statistics()``: the state of one server at one moment, as frozen objects."""
+"""This module copies the state of one server at one moment into frozen objects, for ``Node.statistics()``."""
 
 from collections.abc import Mapping
 

@@ -1,4 +1,4 @@
-"""The first step of a start: lock the data directory, and open its snapshots and its log.
+"""This module takes the first step of a start: it locks the data directory, and opens its snapshots and its log.
 
 House rule: the lock comes first.  Until then, a predecessor may still change all that is stored.
 """
@@ -31,7 +31,7 @@ make every start slower, and most of it may never be needed."""
 
 @attrs.frozen
 class Stores:
-    """The durable storage of one server."""
+    """Bundles the log store and the snapshot store of one server, which share a lock and are closed together."""
 
     log: LogStore[Any, Any, Any]
     snapshots: SnapshotStore
@@ -54,7 +54,7 @@ class Stores:
 
 @attrs.frozen
 class Opened:
-    """What the stores hold."""
+    """This is what the stores held when they were opened.  ``startup.py`` builds the server from it."""
 
     snapshots: SnapshotsFound
     log: Recovered

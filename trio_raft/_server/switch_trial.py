@@ -23,7 +23,11 @@ from trio_raft.abc import Committed
 
 
 class SwitchTrial:
-    """Begins at once, with an entry that has this data.  What is due expires there, and commands wait from then on."""
+    """Tries one switch on the leader, and holds commands back so that the state stays the one that was tried.
+
+    It begins when it is made, with an entry that has ``data``.  What is due expires there, and commands wait from then
+    on.
+    """
 
     def __init__(self, server: Server, leadership: Leadership, data: bytes) -> None:
         self._server = server
@@ -38,7 +42,7 @@ class SwitchTrial:
 
     @contextmanager
     def holding_commands(self) -> Iterator[None]:
-        """Until the end of the block."""
+        """Let commands go on at the end of the block."""
         try:
             yield
         finally:
@@ -66,7 +70,7 @@ class SwitchTrial:
         return self._server.state.log.last_index >= self._index
 
     def append(self, switch: bytes) -> None:
-        """Unless it is void.  No log time has passed, so nothing expires before it."""
+        """Append the switch.  The trial must not be void.  No log time has passed, so nothing expires before it."""
         leadership = self._leadership
         leadership.time = self._time
         leadership.time_read_at = -math.inf

@@ -33,7 +33,7 @@ from trio_raft._types.entry import LogIndex
 
 
 class VersionSwitch:
-    """Of one leadership."""
+    """Watches what the members announce during one leadership, and appends the switch once they all agree."""
 
     def __init__(self, server: Server, leadership: Leadership, nursery: trio.Nursery) -> None:
         self._server = server
@@ -43,10 +43,10 @@ class VersionSwitch:
         self._began = self._clock.now()
         self._agreed = FIRST_VERSION
         self._format = FIRST_FORMAT
-        """That of the switch."""
+        """The format of the switch."""
         self._agreed_since = -math.inf
         self._is_appended = False
-        """The switch to ``_agreed``."""
+        """Has this leader appended the switch to ``_agreed``?"""
         self._failed_at = LogIndex(0)
         """This leader's record of a failed trial, until the members have applied it."""
         self._recorded = FIRST_VERSION
