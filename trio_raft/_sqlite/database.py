@@ -1,4 +1,4 @@
-"""The open database of one ``ReplicatedSQLite``.  Its methods raise StorageError."""
+"""This module opens one member's database, and connects its writer, its readers, its migrations and its snapshots."""
 
 import logging
 import sqlite3
@@ -43,7 +43,7 @@ _NAMES = "select name from sqlite_master where name not glob 'sqlite_*'"
 
 
 class Definition(NamedTuple):
-    """What the program says about its database."""
+    """Holds what the program's class says about its database, which is all that is needed to open it."""
 
     name: str
     """Of its class."""
@@ -54,6 +54,11 @@ class Definition(NamedTuple):
 
 
 class Database:
+    """Is the open database of one ``ReplicatedSQLite``, and owns all its connections.
+
+    Its methods raise StorageError.
+    """
+
     def __init__(self, definition: Definition) -> None:
         """Raises ConfigurationError, IncompatibleVersion, and what ``connection_opened`` raises."""
         if sqlite3.sqlite_version_info < OLDEST_SQLITE:

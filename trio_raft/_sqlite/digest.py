@@ -1,4 +1,6 @@
-"""The hash of a pinned database: the names in its schema, and its rows.  The files of equal members differ.
+"""This module hashes a pinned database, so that members can compare their states.
+
+The files of equal members differ, so the hash covers the names in the schema and the rows, not the bytes of the file.
 
 House rule: members compare this hash, so any change to it needs a new ``DatabaseDigest.rules``.
 """
@@ -46,6 +48,8 @@ commands have shared a transaction."""
 
 
 class DatabaseDigest(StateOnDisk):
+    """Hashes one pinned state in steps, between which the node can pause, and then releases the pin."""
+
     rules = 3
 
     def __init__(self, pin: Pin) -> None:

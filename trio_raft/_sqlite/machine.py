@@ -1,4 +1,7 @@
-"""``ReplicatedSQLite``: the class.  It imports ``sqlite3`` at its first use, because Python may be built without it."""
+"""This module defines ``ReplicatedSQLite``, the class from which a program derives its database.
+
+The class imports ``sqlite3`` only at its first use, because Python may be built without it.
+"""
 
 import inspect
 import os

@@ -1,6 +1,7 @@
-"""``next_expiry`` and ``status_figures``: the hooks that use the connection of the commands outside an entry.
+"""This module keeps the *probes*, ``next_expiry`` and ``status_figures``, from making members differ.
 
-Each member calls them at other times, and a different number of times.
+These hooks use the connection of the commands outside an entry.  Each member calls them at other times, and a different
+number of times.
 
     their SQL                                 in ``next_expiry``    in ``status_figures``
     a write                                   is undone             is refused

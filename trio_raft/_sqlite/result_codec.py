@@ -1,4 +1,4 @@
-"""The results of a database's methods, which may also have SQLite's own values (``_values/sql_shapes.py``).
+"""This module encodes a database's results, which may also have SQLite's own values (``_values/sql_shapes.py``).
 
 House rule: a result that release 0.6.0 can encode has the bytes that it has there.
 """
@@ -22,7 +22,7 @@ _BEYOND_MSGPACK = (LONG_INTEGER, ODD_TEXT)
 
 
 class DatabaseResultCodec(ResultCodec):
-    """Of one method.  Raises TypeError for a type that cannot be encoded."""
+    """Encodes and decodes the results of one method.  Raises TypeError for a type that cannot be encoded."""
 
     def __init__(self, kind: Any, subject: str) -> None:
         super().__init__(kind, subject, SqlShapes)

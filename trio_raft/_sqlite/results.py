@@ -1,4 +1,6 @@
-"""A result must fit its annotation.  A command is checked inside its savepoint, so a misfit rolls it back.
+"""This module checks that a method's result fits its annotation, on a node and in a unit test alike.
+
+A command is checked inside its savepoint, so a misfit rolls it back.
 
 An instance that no node has checks the outermost call, and returns what the caller of a node would get.  A method that
 another method or a hook calls is an ordinary call there, as it is on a node.

@@ -1,11 +1,13 @@
-"""A snapshot is one line of JSON, with ``NAME``, the format and the migrations that have run; then a copy of the file.
+"""This module turns a database into the bytes of a snapshot, and restores it from them.
 
+A snapshot is one line of JSON, with ``NAME``, the format and the migrations that have run; then a copy of the file.
 The line is ``[[NAME, format], scripts]``.  A restore replaces the row of ``_trio_raft``, except for ``time``.  Neither
 a snapshot nor a restored file has ``outcomes``.
 
 Both directions go through a temporary file beside the database.  So they take little memory, and queries go on.  The
 database itself must not be read as a plain file: closing that would release SQLite's locks.  The copy is SQLite's
-backup, or a compacted one if there are many free pages (``compaction.py``).  It shrinks as it is read (``room.py``).
+backup, or a compacted one if there are many free pages (``file/compaction.py``).  It shrinks as it is read
+(``file/room.py``).
 
 House rule: a damaged database gives no snapshot.  It would replace the log, and reach other members.
 """
@@ -47,6 +49,8 @@ _PURPOSES = ("snapshot", COMPACTED, "restore")
 
 
 class Contents(NamedTuple):
+    """Holds the parts of a snapshot: what its first line says, and the bytes of the file, which are not read yet."""
+
     format: int
     migrations: list[str]
     file: Iterable[bytes]

@@ -1,4 +1,4 @@
-"""The switch of a database to a later version, the leader's trial of it, and the check of its scripts at a start.
+"""This module switches a database to a later version, tries that on the leader, and checks new scripts at a start.
 
 A switch is one transaction.  It passes through each version: first that version's migration, then ``switch_version``.
 So each of them finds the tables and the rows that it was written for.
@@ -38,12 +38,15 @@ Hook = Callable[[int, Committed[None]], object]
 
 
 class HookViolatesKey(Exception):
-    """``switch_version`` has left a row that violates a foreign key.  The old way is no remedy for that."""
+    """Says that ``switch_version`` has left a row that violates a foreign key.  The old way is no remedy for that."""
 
 
 @attrs.frozen
 class Switch:
-    """Its methods raise MigrationFailed, HookViolatesKey, StorageError, and what the hook raises."""
+    """Runs the migrations that are due and ``switch_version`` in one transaction, for good or as a trial.
+
+    Its methods raise MigrationFailed, HookViolatesKey, StorageError, and what the hook raises.
+    """
 
     writer: Writer
     scripts: Sequence[str]

@@ -1,4 +1,6 @@
-"""The transactions of one database.  A batch of entries shares one, and each method has a savepoint in it.
+"""This module runs the transactions of one database, so that each entry takes effect whole or not at all.
+
+A commit costs more than a command.  So a batch of entries shares one transaction, with a savepoint per method:
 
     a method                                      then
     returns                                       its savepoint is released
@@ -6,9 +8,11 @@
     raises                                        its savepoint is rolled back
     has made SQLite roll back the transaction     the commands before it run again, and are committed
     lacks a file descriptor                       the commands before it run again; then it does (``patiently``)
-    is told "full" (``full_disks.py``)            the commands before it run again; then it does, in memory
-    is told "malformed"                           the same, after computed indexes are rebuilt (``outdated_indexes.py``)
+    is told "full"                                the commands before it run again; then it does, in memory
+    is told "malformed"                           the same, after computed indexes are rebuilt
     meets a fault of this host                    the transaction is rolled back, and StorageError stops the node
+
+``connections/full_disks.py`` and ``file/outdated_indexes.py`` say why "full" and "malformed" get a second run.
 
 House rule: the index is stored, and undone, together with the changes of its entry (S8).  So no commit needs a sync:
 what a power failure undoes is applied again from the log.  Once a transaction is lost, a node's writer stores no more.
@@ -55,11 +59,14 @@ T = TypeVar("T")
 
 
 class _SeemsFull(StorageError):
-    """SQLite says so, but the disks have room.  The method had no effect, and all earlier ones are committed."""
+    """Says that SQLite reports a full disk although the disks have room.
+
+    The method had no effect, and all earlier ones are committed.
+    """
 
 
 class _SeemsDamaged(StorageError):
-    """SQLite says so, but an index may only be outdated.  Otherwise like ``_SeemsFull``."""
+    """Says that SQLite reports damage, but an index may only be outdated.  Otherwise it is like ``_SeemsFull``."""
 
 
 class _Undo(Exception):
@@ -74,7 +81,10 @@ _OBSTACLES = (NoTemporaryFile, _SeemsFull, _SeemsDamaged)
 
 
 class Writer:
-    """One thread at a time uses it.  Its methods raise StorageError."""
+    """Runs methods in savepoints and commits them, and repeats the commands of a transaction that was lost.
+
+    One thread at a time uses it.  Its methods raise StorageError.
+    """
 
     def __init__(self, db: WriteConnection, label: Label) -> None:
         self.db = db

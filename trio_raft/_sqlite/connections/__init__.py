@@ -1,1 +1,22 @@
-"""``callbacks``, ``changes``, ``connection``, ``descriptors``, ``full_disks``, ``functions``, ``own_tables``, ``pragmas``, ``refused_sql``, ``schema``, ``script_text``, ``scripts``, ``steps``, ``temporary_directory``, ``unwritable``, ``write_connection``"""
+"""This package provides what a method gets as ``self.db``, and keeps its SQL the same on all members.
+
+* ``connection.py``: tells a caller's mistake from a fault of this host.
+* ``write_connection.py``: keeps a command's SQL deterministic.
+* ``refused_sql.py``: the statements that are refused.
+* ``pragmas.py``: what to do instead of a refused pragma.
+* ``functions.py``: the clock and the random numbers of SQL.
+* ``steps.py``: ends endless SQL.
+* ``callbacks.py``: wraps the program's functions and aggregates.
+* ``changes.py``: the checksum of what a command writes.
+* ``own_tables.py``: what a file says about itself, and whether a node may use it.
+* ``schema.py``: the tables that need care.
+* ``scripts.py``: splits SQL into statements, and quotes names.
+* ``script_text.py``: the line ends and byte order marks of a script.
+
+When the host lacks something:
+
+* ``full_disks.py``: whether "full" is a fault of the disk.
+* ``descriptors.py``: waits when SQLite cannot open a temporary file.
+* ``temporary_directory.py``: gives SQLite a place for such files.
+* ``unwritable.py``: names a path that SQLite cannot write.
+"""

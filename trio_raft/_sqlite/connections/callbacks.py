@@ -1,4 +1,4 @@
-"""The program's functions and aggregates, wrapped so that their connection sees what they raise.
+"""This module wraps the program's functions and aggregates, so that their connection sees what they raise.
 
 Python tells SQLite only that a callback has failed, and SQLite ignores even that in a window function's ``finalize``.
 """
@@ -26,6 +26,8 @@ def reporting_aggregate(aggregate_class: Callable[[], object], report: Report) -
     look_up = reporting(getattr, report)
 
     class Aggregate:
+        """Stands in for the program's aggregate, and reports what its constructor and its methods raise."""
+
         def __init__(self) -> None:
             self._instance = create()
 

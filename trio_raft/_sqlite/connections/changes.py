@@ -1,4 +1,6 @@
-"""The checksum of what a command has written.  It is taken outside SQLite, so it cannot change what the SQL does.
+"""This module computes the checksum of what a command has written, so that members notice when they differ.
+
+The checksum is taken outside SQLite, so it cannot change what the SQL does.
 
 It is a sum over the command's writing statements: the hashes of their texts and their parameters, and the number of
 changed rows.  So it ignores the order of statements, of the rows of an ``executemany``, and of one statement's

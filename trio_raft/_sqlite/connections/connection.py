@@ -1,4 +1,7 @@
-"""``self.db``: a ``sqlite3`` connection that sees every error before the method does.
+"""This module defines ``self.db``: a ``sqlite3`` connection that sees every error before the method does.
+
+A mistake in SQL is the same on every member, but a fault of this host is not.  If a method could catch such a fault and
+go on, this member alone would commit other rows.
 
     a statement fails because of     the method gets                and if it catches that
     its SQL or its data              SQLite's error                 it goes on
@@ -106,7 +109,7 @@ class _Abandoned(BaseException):
 
 
 class Connection(sqlite3.Connection):
-    """Its subclasses say what is refused."""
+    """Runs the SQL of methods, and tells their mistakes from faults of this host.  Subclasses say what is refused."""
 
     no_transactions = NO_TRANSACTIONS
 

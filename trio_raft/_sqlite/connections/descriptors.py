@@ -1,4 +1,4 @@
-"""SQLite without free file descriptors.
+"""This module lets a method wait while SQLite has no free file descriptor, so that the node need not stop.
 
 SQLite opens temporary files in the middle of a statement, for a savepoint or a sort that has outgrown its memory.  If
 that fails, the writer undoes the method, and it runs again.  For the node that is only a slow call.
@@ -24,7 +24,7 @@ PAUSE_SECONDS = 0.25
 
 
 class NoTemporaryFile(StorageError):
-    """A method has failed for lack of descriptors.  It had no effect, and all earlier ones are committed."""
+    """Says that a method has failed for lack of descriptors.  It had no effect, and all earlier ones are committed."""
 
 
 def lacks_descriptors(error: sqlite3.Error, path: Path) -> bool:

@@ -1,4 +1,4 @@
-"""Whether a disk is the reason for "database or disk is full".
+"""This module helps to tell whether a disk is really the reason for "database or disk is full".
 
 SQLite also says that when a table has no rowid left, at ``max_page_count``, and at limits of full-text search.  Free
 space does not rule the disk out, because the failed statement has deleted its temporary files.  So the method runs
@@ -35,7 +35,7 @@ def has_room(database: Path) -> bool:
 
 
 class Settings(NamedTuple):
-    """The values of these pragmas."""
+    """Holds the values of the two pragmas that ``keep_in_memory`` changes, so that they can be put back."""
 
     temp_store: int
     cache_spill: int

@@ -1,4 +1,4 @@
-"""The clock and the random numbers of SQL.
+"""This module replaces the clock and the random numbers of SQL, so that they are the same on all members.
 
 SQLite asks the operating system for both, and Python cannot change that.  But a connection may replace the functions.
 Then statements, triggers, views and the defaults of columns all call the replacements.
@@ -91,7 +91,9 @@ def _word(value: object) -> str:
 
 
 class Draws:
-    """The random numbers of one entry.  Stored data relies on them, so they must never change.
+    """Derives the random numbers of one entry, alike on all members.
+
+    Stored data relies on them, so they must never change.
 
     Each is the SHAKE-256 of ``PURPOSE INDEX TIME COUNT``, with the time as ``float.hex()``, and the count from 1.
     """

@@ -1,4 +1,4 @@
-"""What a database says about itself, and whether a node may use it.
+"""This module defines our two tables, which record a file's state and owner, and checks whether a node may use it.
 
 ``_trio_raft`` has one row, which differs between members.  ``_trio_raft_migrations`` is replicated like any table.  For
 each migration that has run, it has the number, the script, and whether foreign keys are on after it.
@@ -54,7 +54,7 @@ _FIND_COLUMN = "select 1 from pragma_table_info('_trio_raft') where name = ?"
 
 
 class Label(NamedTuple):
-    """The row of ``_trio_raft``."""
+    """Holds the row of ``_trio_raft``, which says whose file this is, and which entry it has reached."""
 
     format: int
     applied: int

@@ -1,4 +1,4 @@
-"""What to do instead of a refused pragma.
+"""This module words the advice for a refused pragma, so that the error says what to do instead.
 
 House rule: a test follows each piece of advice.  A pragma that is not known here gets none but to leave it out.
 """

@@ -1,4 +1,4 @@
-"""What the SQL of a method may not do, because members would differ or a transaction would break.
+"""This module decides which SQL a method may not run, because members would differ or a transaction would break.
 
 SQLite asks while it prepares a statement, also about the statements of triggers, views and its own modules.  Each
 function here takes that question, and returns the reason for a refusal, or an empty text.
@@ -87,7 +87,7 @@ def refusal_in_command(action: int, first: str, second: str, *, has_second_forma
 
 
 def refusal_in_probe(action: int, first: str, second: str) -> str:
-    """Beyond ``refusal_in_command``.  See ``probes.py``."""
+    """Beyond ``refusal_in_command``.  See ``_sqlite/probes.py``."""
     if action == sqlite3.SQLITE_FUNCTION and second in ("changes", "last_insert_rowid"):
         return f"outside a command, {second}() differs between members. Read it from a table"
     if action == sqlite3.SQLITE_FUNCTION:

@@ -1,4 +1,4 @@
-"""What the connection of the commands must know about the tables."""
+"""This module reads the schema, and finds the tables on which a command's SQL needs further checks."""
 
 import re
 from collections.abc import Collection, Mapping
@@ -40,7 +40,7 @@ _ROWS = """
 
 
 class SchemaRow(NamedTuple):
-    """A row of ``sqlite_master``."""
+    """Describes one table, index, view or trigger, from its row in ``sqlite_master``."""
 
     kind: str
     name: str
@@ -99,7 +99,10 @@ def stored_order(db: Connection, table: SchemaRow) -> str:
 
 
 class Schema:
-    """Names are in lower case.  It may take a table for more delicate than it is; that is the same on every member."""
+    """Sums up what the connection of the commands must know about the tables to check a statement.
+
+    Names are in lower case.  It may take a table for more delicate than it is; that is the same on every member.
+    """
 
     def __init__(self, rows: Collection[SchemaRow], db: Connection) -> None:
         tables = [each for each in rows if each.is_stored_table]

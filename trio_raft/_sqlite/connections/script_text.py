@@ -1,4 +1,4 @@
-"""The text of a script, whichever editor or checkout it comes from.  This module needs no ``sqlite3``.
+"""This module makes a script's text the same, whichever editor or checkout it comes from.  It needs no ``sqlite3``.
 
 A line end inside quotes is data.  A checkout converts it with all others, but a dump has it as its row had it.  So it
 is converted only if the whole script has that kind of line end, also outside quotes.
@@ -18,7 +18,7 @@ _LINE_END = re.compile(r"\r\n?")
 
 
 class FileScript(str):
-    """The text of a file."""
+    """Is a script that remembers the name of its file, so that errors can name it."""
 
     __slots__ = ("file",)
     file: str

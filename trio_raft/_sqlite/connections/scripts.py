@@ -1,4 +1,4 @@
-"""The text of SQL: its statements, its comments and its names."""
+"""This module works on the text of SQL: it splits scripts into statements, removes comments, and quotes names."""
 
 import re
 import sqlite3

@@ -1,4 +1,4 @@
-"""Ends endless SQL: counts the steps of a method, against its budget or for the program's progress handler.
+"""This module ends endless SQL: it counts a method's steps, against its budget or for the program's progress handler.
 
 SQLite calls a progress handler whenever the steps of one statement reach a multiple of the period.  A statement in
 Python's cache keeps its count, so the moment depends on what the member has run since its start.  Therefore the period
@@ -29,7 +29,7 @@ _LONGEST_PERIOD = 1_000_000
 
 
 class Steps:
-    """Of one connection."""
+    """Counts the steps of the method that runs on one connection, and says when SQLite must interrupt it."""
 
     def __init__(self, db: sqlite3.Connection, on_progress: Callable[[], bool], budget: int | None) -> None:
         """``on_progress`` is for SQLite, and asks ``must_interrupt``."""

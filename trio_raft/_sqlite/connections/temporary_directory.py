@@ -1,6 +1,7 @@
-"""SQLite needs a directory for the files of savepoints, sorts and new indexes.  A container may have none.
+"""This module makes sure that SQLite has a directory for its temporary files, because a container may have none.
 
-So if SQLite cannot write such a file, we point it beside a database.  It has one such setting for the whole process.
+Savepoints, sorts and new indexes need such files.  If SQLite cannot write one, we point it beside a database.  It has
+one such setting for the whole process.
 
 House rule: a directory that works stays in use, whoever has chosen it.
 """

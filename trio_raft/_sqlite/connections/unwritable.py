@@ -1,4 +1,4 @@
-"""SQLite says neither which path it cannot write, nor why.  This module finds that out, for the error's text."""
+"""This module finds the path that SQLite cannot write, and the reason, because SQLite's error names neither."""
 
 import errno
 import os

@@ -1,4 +1,4 @@
-"""The connection of the commands.  Whatever their SQL does on it is the same on every member.
+"""This module defines the connection of the commands.  Whatever their SQL does on it is the same on every member.
 
 Beside the refusals in ``refused_sql.py``, it prevents these:
 
@@ -57,7 +57,7 @@ _PROBE_MARK = "/* trio_raft probe */ "
 
 
 class WriteConnection(Connection):
-    """See the top of this module."""
+    """Runs the SQL of commands, migrations and hooks, and refuses or fails whatever would make members differ."""
 
     def __init__(self, path: Path, address: str, budget: int | None) -> None:
         super().__init__(path, address, budget)
@@ -154,7 +154,10 @@ class WriteConnection(Connection):
             raise self.failure_for(error) from error
 
     def probe(self, call: Callable[[], T], time: float | None) -> T:
-        """Call a hook that only reads (``probes.py``).  ``time``: what ``'now'`` means; None for the state's time."""
+        """Call a hook that only reads (``_sqlite/probes.py``).
+
+        ``time``: what ``'now'`` means; None for the state's time.
+        """
         self.begin_entry(self.time, functions.Draws(0, 0.0, "probe"))
         self._is_in_probe = True
         self._probe_time = time

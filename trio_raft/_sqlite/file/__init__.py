@@ -1,1 +1,12 @@
-"""``backfill``, ``compaction``, ``erasing``, ``integrity``, ``old_triggers``, ``outdated_indexes``, ``owned_file``, ``room``, ``runtimes``"""
+"""This package looks after a member's file, so that a node trusts it only if it is whole, and spares its disk.
+
+* ``owned_file.py``: the file's lock, its checkpoints, and the proof that it is whole.
+* ``backfill.py``: compares its pages with those of the write-ahead log.
+* ``integrity.py``: tells damage from SQLite's other complaints.
+* ``outdated_indexes.py``: rebuilds indexes when "malformed" is no fault of the disk.
+* ``compaction.py``: makes a copy without free pages.
+* ``room.py``: keeps a snapshot from filling the disk.
+* ``erasing.py``: erases deleted rows only while the disk has room for that.
+* ``runtimes.py``: notices an upgrade of SQLite or Python.
+* ``old_triggers.py``: notices entries that release 0.7.0 has applied.
+"""

@@ -1,4 +1,4 @@
-"""Does the main file have the pages that checkpoints have copied into it?
+"""This module checks that the main file has the pages that checkpoints have copied into it from the WAL.
 
 SQLite no longer reads those from the WAL.  A checkpoint that a reader keeps partial never copies the page with our
 index, because each commit changes it.  So a copy of the main file from before differs only in other pages.
@@ -22,7 +22,7 @@ _FRAME_HEADER_BYTES = 24
 
 
 class _Copy(NamedTuple):
-    """Of one page."""
+    """Says where one copied page is in the main file and in the WAL, so that the two can be compared."""
 
     size: int
     main_offset: int

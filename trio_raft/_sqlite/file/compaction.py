@@ -1,4 +1,6 @@
-"""A copy of a database without its free pages.  SQL finds the same in it, so members with either file stay equal.
+"""This module copies a database without its free pages, so that a snapshot or a file takes less room.
+
+SQL must find the same in the copy, so that members with either file stay equal:
 
 SQLite                                                          so
 ``vacuum`` renumbers the rows of a table without an index       we use ``vacuum into``, which does not

@@ -1,5 +1,6 @@
-"""Some builds of SQLite, such as Debian's, erase each page that they free, so that deleted rows cannot be read.
+"""This module stops the erasing of deleted rows while the disk has no room for it.
 
+Some builds of SQLite, such as Debian's, erase each page that they free, so that deleted rows cannot be read.
 Those pages go through the write-ahead log, so a delete needs as much free disk as its rows take.  On a nearly full
 disk, it would stop all members.  So a node does not erase while its disk lacks room.  SQL finds the same either way.
 

@@ -1,4 +1,6 @@
-"""Whether a disk has damaged a database.  SQLite's checks also complain about much that SQL has caused:
+"""This module decides whether a disk has damaged a database.
+
+SQLite's checks alone cannot tell, because they also complain about much that SQL has caused:
 
     SQLite reports                                       although
     a NULL in a table without rowid                      there is none; version 3.40 looks at the wrong column
@@ -31,7 +33,7 @@ _HAS_OWN_COLLATION = (
 
 
 class DamagedDatabase(OSError):
-    """It has not passed a check."""
+    """Says that a database has not passed its check, and so must give no snapshot."""
 
 
 def shows_damaged_file(error: Exception) -> bool:

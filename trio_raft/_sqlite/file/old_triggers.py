@@ -1,7 +1,7 @@
-"""Release 0.7.0 had triggers on the program's tables, which could change the order of a statement's rows.
+"""This module finds the entries that release 0.7.0 has applied, because they may compute other rows today.
 
-So its entries may compute other rows today.  The node takes a snapshot at its first start, and warns if it must apply
-them again before that is done.
+That release had triggers on the program's tables, which could change the order of a statement's rows.  The node takes a
+snapshot at its first start, and warns if it must apply those entries again before that is done.
 """
 
 import logging

@@ -1,4 +1,6 @@
-"""The indexes that a new release of the program or of SQLite may outdate.  SQLite then reports a damaged file.
+"""This module finds and rebuilds the indexes that a new release of the program or of SQLite may outdate.
+
+An index on a function or a collation that has changed no longer fits its table.  SQLite then reports a damaged file.
 
 House rule: no other index is rebuilt.  If a plain one differs from its table, the table may be what is damaged.
 """

@@ -1,4 +1,4 @@
-"""The file of a node's database: only that node uses it, and it must prove that it is whole (S8).
+"""This module keeps other nodes out of a node's database file, and proves at each start that the file is whole (S8).
 
 A database is its main file together with the write-ahead log (WAL).  A checkpoint copies pages from the WAL into the
 main file.  While one is unfinished, the main file is a mix of several states, and SQLite cannot tell.  Neither can it
@@ -43,7 +43,10 @@ _FRAME_BYTES = PAGE_BYTES + 24
 
 
 class Stage(NamedTuple):
-    """Of a database.  Both numbers only grow.  A ``vacuum`` moves the pages and keeps the index, but not the second."""
+    """Says how far a database has come, so that the main file can be compared with the noted states.
+
+    Both numbers only grow.  A ``vacuum`` moves the pages and keeps the index, so only ``schema_version`` shows it.
+    """
 
     applied: int
     schema_version: int
@@ -53,7 +56,10 @@ _NO_FILE_FITS = Stage(2**63 - 1, 0)
 
 
 class OwnedFile:
-    """The thread of the commands uses it.  Its methods raise OSError, sqlite3.Error and StorageError."""
+    """Locks a node's database, runs its checkpoints, and notices when somebody replaces the file.
+
+    The thread of the commands uses it.  Its methods raise OSError, sqlite3.Error and StorageError.
+    """
 
     def __init__(self, db: Connection, notes: Notes) -> None:
         """Raises DirectoryInUse if another node has the file."""

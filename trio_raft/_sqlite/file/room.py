@@ -1,6 +1,7 @@
-"""A snapshot shares its disk with the commands, and a command that finds it full stops the node.
+"""This module keeps a snapshot from filling the disk, because a command that finds the disk full stops the node.
 
-So a snapshot takes room for one copy of the rows, and gives way when the disk gets full all the same.
+A snapshot shares its disk with the commands.  So it takes room for one copy of the rows, and gives way when the disk
+gets full all the same.
 """
 
 import errno

@@ -1,7 +1,8 @@
-"""Which versions of SQLite and Python have applied which entries.  Others may compute other rows from them.
+"""This module records which versions of SQLite and Python have applied which entries.
 
-So after a change of either, the node takes a snapshot.  Until that covers the earlier entries, it does not build its
-database again from the log.  The data directory keeps the versions in its notes, because the database may be lost.
+Other versions may compute other rows from the same entries.  So after a change of either, the node takes a snapshot.
+Until that covers the earlier entries, it does not build its database again from the log.  The data directory keeps the
+versions in its notes, because the database may be lost.
 
 House rule: the note comes before the first entry that the new versions apply.
 """
@@ -22,7 +23,7 @@ MOST_PERIODS = 16
 
 
 class Period(NamedTuple):
-    """It lasts until the next one begins."""
+    """Names the versions that have applied a run of entries.  It lasts until the next period begins."""
 
     after: int
     """The last entry before it."""

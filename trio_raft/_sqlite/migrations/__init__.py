@@ -1,1 +1,11 @@
-"""``guards``, ``migration_files``, ``migrations``, ``repeated_writes``, ``script_statements``, ``temporary_tables``"""
+"""This package reads and runs a class's migrations, the scripts that change the schema on all members at one entry.
+
+``_sqlite/switching.py`` puts them into the transaction of a switch.
+
+* ``migrations.py``: runs the new ones, and refuses edited ones.
+* ``migration_files.py``: reads a folder of them.
+* ``script_statements.py``: decides which statements of a script run.
+* ``temporary_tables.py``: drops those of a script when it ends.
+* ``guards.py``: finds a command that needs a later migration.
+* ``repeated_writes.py``: warns of a ``switch_version`` without guards.
+"""

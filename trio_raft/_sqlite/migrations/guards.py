@@ -1,4 +1,7 @@
-"""Finds the missing guard: a command has failed at a statement that SQLite can prepare only after a later migration.
+"""This module finds a missing guard: a command has failed at a statement that needs a later migration.
+
+A guard is a test of ``self.entry.version``, with which a command keeps its old behaviour for older entries.  Without
+one, the command runs a statement that SQLite cannot prepare on the old tables.
 
 An earlier class may have accepted the same entry, on another member or before a restart.  So that failure is no
 rejection, unless the member knows that the earlier class would have failed too (``EarlierClasses``).
@@ -34,6 +37,8 @@ _CHANGES_SCHEMA = re.compile(r"\s*(create|alter|drop)\b", re.IGNORECASE)
 
 
 class MissingGuard(NamedTuple):
+    """Describes a command's failure that a later migration would prevent, and words the guard to add."""
+
     problem: str
     version: int
     """The first in which the command would not have it."""
@@ -46,7 +51,9 @@ class MissingGuard(NamedTuple):
 
 
 class EarlierClasses:
-    """What a member knows of the classes that it has run: which commands they had, and which statements failed.
+    """Tells whether a class that this member ran earlier may have accepted a command.
+
+    For that, it remembers which commands those classes had, and which statements failed.
 
     Its methods block, and never raise.  If the notes do not tell, an earlier class may have accepted a command.
     """

@@ -1,4 +1,4 @@
-"""Reads a folder of migrations, with the names that goose, dbmate, golang-migrate, sqlx and Flyway give them.
+"""This module reads a folder of migrations, named as goose, dbmate, golang-migrate, sqlx or Flyway name them.
 
 Prisma and Diesel write a subfolder for each migration.  A folder has either such subfolders or files.
 
@@ -30,6 +30,8 @@ _OTHER_MIGRATIONS = (".go", ".py", ".java", ".sql.txt")
 
 
 class _File(NamedTuple):
+    """Holds the name of one migration's file, and the number by which it is sorted."""
+
     number: tuple[int, ...]
     """Flyway's may have several parts."""
     name: str

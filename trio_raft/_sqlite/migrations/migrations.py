@@ -1,7 +1,8 @@
-"""The migrations of a class.  A class with ``n`` of them has the version ``n + 1``, so a switch runs the new ones.
+"""This module runs the migrations that a database lacks, records them, and refuses a class that has edited one.
 
-They run without foreign keys, as SQLite's manual advises: otherwise rebuilding a table would delete the rows that refer
-to it.  The keys are checked at the end.
+A class with ``n`` migrations has the version ``n + 1``, so a switch runs the new ones.  They run without foreign keys,
+as SQLite's manual advises: otherwise rebuilding a table would delete the rows that refer to it.  The keys are checked
+at the end.
 
 House rule: whether foreign keys are enforced is replicated state.  Only a migration changes it.
 """
@@ -30,7 +31,7 @@ _QUOTED_TABLE_EXISTS = re.compile(r"""table ['"].*_[a-z]+['"] already exists""")
 
 
 class MigrationFailed(Exception):
-    """The text names the migration, and if it can, the file and the line."""
+    """Says that a migration has failed.  The text names it, and if it can, the file and the line."""
 
 
 def scripts_in(db: Connection) -> list[str]:

@@ -20,7 +20,7 @@ Callers = tuple[str, ...]
 
 
 class RepeatedWrites:
-    """Of one switch."""
+    """Compares the writes that ``switch_version`` makes for the versions of one switch, and words the warning."""
 
     def __init__(self, db: WriteConnection) -> None:
         self._db = db

@@ -1,4 +1,4 @@
-"""Which statements of a migration run.  Tools and dumps write more than the change itself:
+"""This module decides which statements of a migration run, because tools and dumps write more than the change itself:
 
     a script has                                      and that
     a down section                                    is left out
@@ -43,12 +43,16 @@ _LONGEST_SPECIAL = 1000
 
 
 class Statement(NamedTuple):
+    """Holds one statement of a script with its line, so that an error can point to it."""
+
     sql: str
     line: int
     """Of its first word."""
 
 
 class Reading(NamedTuple):
+    """Holds the result of reading a script: the statements to run, and the text to record."""
+
     text: str
     """What the database records."""
     statements: list[Statement]
@@ -56,7 +60,7 @@ class Reading(NamedTuple):
 
 
 class Unreadable(Exception):
-    """The text has none of the script's data."""
+    """Says why a script cannot be run, and at which line.  The text has none of the script's data."""
 
     def __init__(self, problem: str, line: int) -> None:
         super().__init__(problem)
@@ -97,6 +101,8 @@ def has_down_statements(script: str) -> bool:
 
 
 class _Section(NamedTuple):
+    """Holds the part of a script between two marker comments, such as ``-- +goose Up`` and ``-- +goose Down``."""
+
     marker: str
     """The one before it, in lower case."""
     text: str

@@ -1,4 +1,4 @@
-"""A migration's temporary tables, views, triggers and indexes end with its script.
+"""This module drops a migration's temporary tables, views, triggers and indexes when its script ends.
 
 Otherwise they would hide the database's own tables, but only on the members that have not restarted since.
 """

@@ -1,4 +1,4 @@
-"""The command of ``trio-raft sql --write``, which every database has beside those of its class.
+"""This module defines the command of ``trio-raft sql --write``, which every database has beside those of its class.
 
 Its parameter is a list of texts, and its result a text of JSON.  Only the second format has it.
 

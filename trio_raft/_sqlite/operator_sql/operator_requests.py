@@ -1,4 +1,4 @@
-"""What a member does for ``trio-raft sql``.
+"""This module answers the requests of ``trio-raft sql`` on a member:
 
     a read       runs like a query, beside the commands
     a dry run    runs on this member's connection of the commands, between two batches, and is rolled back
@@ -36,7 +36,7 @@ from trio_raft.abc import Committed
 
 
 class SqlFailed(RaftError):
-    """The operator's SQL has failed, and has changed nothing."""
+    """Tells the operator that the SQL has failed, and has changed nothing."""
 
 
 _NO_ROOM = "the disk has no room for this write. Nothing was changed. Change fewer rows at a time, also to delete them"
@@ -44,7 +44,7 @@ _NO_ROOM = "the disk has no room for this write. Nothing was changed. Change few
 
 @attrs.frozen
 class OperatorRequests:
-    """Of one member."""
+    """Answers an operator's request on one member, and tries each write there before it is proposed."""
 
     _server: Server
     _writer: Callable[[], Writer]

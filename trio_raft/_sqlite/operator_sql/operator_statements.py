@@ -1,4 +1,4 @@
-"""Runs the statements of ``trio-raft sql`` on one connection, and gives their answer as JSON.
+"""This module runs the statements of ``trio-raft sql`` on one connection, and gives their answer as JSON.
 
     {"results": [{"columns": [name], "rows": [[value]]}], "changed_rows": 1, "other_changed_rows": 0, "index": 7}
 
@@ -49,7 +49,10 @@ _NO_SCHEMA_CHANGES = (
 
 
 class Statements:
-    """One script.  ``read`` and ``write`` raise what the connection raises."""
+    """Runs one script of the operator, and remembers which statement runs, so that an error can name its line.
+
+    ``read`` and ``write`` raise what the connection raises.
+    """
 
     def __init__(self, statements: Sequence[str]) -> None:
         self._statements = statements
@@ -124,7 +127,7 @@ def _with_budget(steps: Steps) -> Iterator[None]:
 
 
 class _Answer:
-    """Its text so far.  Its methods raise sqlite3.DataError if that gets too long."""
+    """Builds the JSON of an answer row by row.  Its methods raise sqlite3.DataError if that gets too long."""
 
     def __init__(self, most_bytes: int) -> None:
         self._most_bytes = most_bytes
@@ -180,7 +183,7 @@ _encode = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class _InvalidText(bytes):
-    """SQLite takes it for text, but it is not UTF-8."""
+    """Marks a value that SQLite takes for text although it is not UTF-8, so that the answer tells it from a blob."""
 
 
 def _text_of(data: bytes) -> str | _InvalidText:

@@ -1,1 +1,11 @@
-"""``caller_reads``, ``client_queries``, ``kept_pin``, ``loop_reads``, ``quick``, ``readers``, ``reads``, ``running_reads``"""
+"""This package runs a database's reads on read-only connections, so that they go on beside the commands.
+
+* ``readers.py``: the connections, and the *pin* that holds one at a committed state.
+* ``reads.py``: runs a read in a thread, or on the event loop.
+* ``client_queries.py``: queues and answers the queries of a client.
+* ``running_reads.py``: names the reads that keep all others waiting.
+* ``loop_reads.py``: bounds the time that quick queries take from the event loop.
+* ``quick.py``: their connection, which bounds each one.
+* ``caller_reads.py``: reads that a plain thread of the program makes itself.
+* ``kept_pin.py``: the pin that such reads share.
+"""

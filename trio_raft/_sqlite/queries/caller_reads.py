@@ -1,7 +1,7 @@
-"""Reads of a database in the caller's plain thread (``_server/requests/in_caller.py``).
+"""This module runs a read of a database in its caller's plain thread (``_server/requests/in_caller.py``).
 
-They need no lock of the node: a connection shows only committed states, and the state only moves forward.  So a state
-that is pinned after the checks is at least as current as they have found it.
+Such reads need no lock of the node: a connection shows only committed states, and the state only moves forward.  So a
+state that is pinned after the checks is at least as current as they have found it.
 
 The thread that has the turn reads through ``kept_pin.py``.  Any other takes a connection as a worker does.
 
@@ -36,6 +36,8 @@ TURN_SECONDS = 0.01
 
 
 class DatabaseCallerReads(CallerReads):
+    """Lets the program's plain threads read the database themselves, which saves the trip through the event loop."""
+
     def __init__(
         self, server: Server, pulse: Pulse, readers: Readers, view: Callable[[Pin], object], running: RunningReads
     ) -> None:

@@ -1,4 +1,4 @@
-"""Answering the queries of a client from a database, where one may take long (``reads.py``).
+"""This module answers a client's queries from a database, side by side, because one may take long (``reads.py``).
 
     a query is   shown by          until
     new          ``_new``          it has its read index: *queued*
@@ -33,7 +33,7 @@ from trio_raft._types.messages import WAITS, ClientAsks, Reply
 
 
 class DatabaseQueries(Queries):
-    """The queries of one client.  Its tasks run in the connection's nursery."""
+    """Queues the queries of one client, and runs a few at a time.  Its tasks run in the connection's nursery."""
 
     def __init__(
         self,

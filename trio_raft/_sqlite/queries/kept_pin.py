@@ -1,4 +1,4 @@
-"""The connection on which plain threads read in turn (``caller_reads.py``).  Reads in quick succession share a pin.
+"""This module lets reads of plain threads (``caller_reads.py``) share a pin when they come in quick succession.
 
 Pinning costs half as much as the rest of a point read.  But a pin keeps the write-ahead log from shrinking, so:
 
@@ -28,7 +28,7 @@ LOOK_SECONDS = 0.05
 
 
 class KeptPin:
-    """Of one server."""
+    """Holds the connection on which plain threads read in turn, and keeps its pin from one read to the next."""
 
     def __init__(self, server: Server, pulse: Pulse, readers: Readers, view: Callable[[Pin], object]) -> None:
         """``readers`` are for this alone.  ``view`` makes the read-only machine."""

@@ -1,4 +1,4 @@
-"""Runs the queries that are declared quick on the event loop, and keeps them from holding it.
+"""This module runs the queries that are declared quick on the event loop, and keeps them from holding it.
 
 ``quick.py`` bounds one query by SQLite's steps.  Many together, and the work that steps do not count, are bounded here:
 
@@ -39,6 +39,8 @@ _LEAST_SECONDS = 0.00002
 
 @attrs.define(eq=False)
 class QuickMethod:
+    """Remembers until when a quick query's method must run in threads, and whether the node has warned of it."""
+
     title: str
     rests_until: float = -math.inf
     """On the stopwatch."""
@@ -46,7 +48,7 @@ class QuickMethod:
 
 
 class LoopReads:
-    """Of one server."""
+    """Runs one server's quick queries on the event loop, and leaves them to threads when they take too long."""
 
     def __init__(
         self, server: Server, declaration: Declaration, readers: QuickReaders, view: Callable[[Pin], object]

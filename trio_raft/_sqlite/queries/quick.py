@@ -1,4 +1,6 @@
-"""The connection on which the event loop runs quick queries (``loop_reads.py``).  It does nothing that may take long.
+"""This module defines the connection of quick queries, which run on the event loop (``loop_reads.py``).
+
+The loop must not stall, so the connection does nothing that may take long:
 
     if a query                                     it ends with ``NeedsThread``, and
     takes more than ``QUICK_STEPS``                that is the method's fault
@@ -36,7 +38,7 @@ _TOO_LONG = f"has a value of more than {QUICK_BYTES >> 10} KiB"
 
 
 class NeedsThread(BaseException):
-    """The query must be repeated in a thread.  This passes the method's own handlers."""
+    """Ends a quick query that must be repeated in a thread.  It passes the method's own handlers."""
 
     def __init__(self, excess: str = "") -> None:
         self.excess = excess
@@ -44,7 +46,7 @@ class NeedsThread(BaseException):
 
 
 class _QuickSteps(Steps):
-    """The budget holds for each query, and also beside the program's progress handler."""
+    """Holds each query to ``QUICK_STEPS``, also beside the program's progress handler."""
 
     def _choose_period(self) -> int:
         return min(super()._choose_period() or _PERIOD, _PERIOD)
@@ -60,6 +62,8 @@ class _QuickSteps(Steps):
 
 
 class QuickConnection(ReadConnection):
+    """Runs a query's SQL on the event loop, and raises NeedsThread instead of waiting or working long."""
+
     def __init__(self, path: Path, address: str) -> None:
         super().__init__(path, address)
         self.steps = _QuickSteps(self, self._on_progress, None)
@@ -93,7 +97,10 @@ class QuickConnection(ReadConnection):
 
 
 class QuickReaders(Readers):
-    """Has one connection at most.  A ``Pin`` of these raises NeedsThread where another would have to wait."""
+    """Holds the event loop's one connection, which a thread opens, because opening blocks.
+
+    A ``Pin`` of these raises NeedsThread where another would have to wait.
+    """
 
     def __init__(self, connect: Callable[[], ReadConnection], file: OwnedFile, least_index: Callable[[], int]) -> None:
         super().__init__(_needs_thread, lambda: file.is_untouched() or _needs_thread(), least_index)

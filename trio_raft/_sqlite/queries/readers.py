@@ -1,4 +1,4 @@
-"""Read-only connections.  In WAL mode, each sees one committed state while the commands go on.
+"""This module provides read-only connections.  In WAL mode, each sees one committed state while the commands go on.
 
 A ``Pin`` holds that state by a statement that it leaves unfinished.  That also makes an interrupt reliable: SQLite
 forgets one only when the connection has no running statement.
@@ -27,6 +27,8 @@ _PIN = "select count(*), (select applied from _trio_raft) from _trio_raft_migrat
 
 
 class ReadConnection(Connection):
+    """Is the ``self.db`` of a query.  It refuses writes, and any statement after the query has ended."""
+
     no_transactions = NO_TRANSACTIONS_IN_QUERIES
 
     def begin_statement(self, sql: str) -> str:
@@ -44,7 +46,10 @@ class ReadConnection(Connection):
 
 
 class Readers:
-    """Any thread may use it.  The node's workers bound the number of connections."""
+    """Keeps a pool of read-only connections, so that a query need not open its own.
+
+    Any thread may use it.  The node's workers bound the number of connections.
+    """
 
     def __init__(
         self,
@@ -117,7 +122,10 @@ class Readers:
 
 
 class Pin:
-    """The last committed state, until it is released.  Meanwhile, the write-ahead log grows."""
+    """Holds a connection at the last committed state, so that all its statements see the same rows.
+
+    Until the pin is released, the write-ahead log grows.
+    """
 
     _cursor: sqlite3.Cursor | None = None
 
@@ -183,14 +191,17 @@ class Pin:
 
 
 class LastingPin(Pin):
-    """Is also released when it becomes garbage.  Not for each query, because Python drops a Ctrl-C in ``__del__``."""
+    """Is a pin that is also released when it becomes garbage, for a snapshot or a digest that nobody finishes.
+
+    Queries do not use it, because Python drops a Ctrl-C in ``__del__``.
+    """
 
     def __del__(self) -> None:
         self.release()
 
 
 class QueryRun:
-    """One read of the database, beside the commands."""
+    """Runs one read of the database beside the commands, and lets another thread interrupt it."""
 
     def __init__(self, readers: Readers, time: float, view: Callable[[Pin], object]) -> None:
         """``view`` makes the read-only machine."""

@@ -1,4 +1,4 @@
-"""Reads of a database.  They run beside the commands: in threads, or if declared quick on the event loop.
+"""This module runs a database's reads beside the commands: in threads, or if declared quick on the event loop.
 
 A query may raise ``NotYet`` for a state that a command has changed since.  Its notification then found no waiter.  So
 if commands were applied meanwhile, the query runs once more, and this time a waiter listens for its topics (Q6).
@@ -34,7 +34,7 @@ NOT_FORMED = "The cluster has not formed yet: its first migration needs a leader
 
 
 class DatabaseReads:
-    """Of one server."""
+    """Chooses where each read of one server runs, repeats it when it must, and ends it when the node closes."""
 
     def __init__(self, server: Server, begin: Callable[[float], QueryRun], on_loop: LoopReads) -> None:
         """``begin`` makes a read at this log time."""

@@ -1,4 +1,4 @@
-"""The reads of a database that have a place (``_runtime/query_places.py``), so that the status can name slow ones.
+"""This module tracks the reads that have a place (``_runtime/query_places.py``), so that the status can name slow ones.
 
 A read counts until its function returns, also if its caller has given up.  Only reads that are each slow make a
 problem, so a member that is busy with many short ones has none.
@@ -27,7 +27,7 @@ _REMEDY = (
 
 
 class RunningReads:
-    """Of one server.  Any thread may use it."""
+    """Records the running reads of one server, and reports when slow ones hold every place.  Any thread may use it."""
 
     def __init__(self, server: Server) -> None:
         self._member = server.node_id

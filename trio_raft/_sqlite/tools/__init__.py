@@ -1,1 +1,7 @@
-"""``exporting``, ``importing``, ``offline``, ``vacuuming``"""
+"""This package does the work of the commands for database files that no node has open.
+
+* ``offline.py``: what they share: locking, opening and compacting a file.
+* ``importing.py``: makes the state of a snapshot from an SQLite file.
+* ``exporting.py``: makes a plain SQLite file from the state of a snapshot.
+* ``vacuuming.py``: shrinks the file of a stopped member.
+"""

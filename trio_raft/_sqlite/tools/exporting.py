@@ -1,4 +1,4 @@
-"""Makes a plain SQLite file from the state of a snapshot."""
+"""This module makes a plain SQLite file, without our tables, from the state of a snapshot."""
 
 from collections.abc import Iterable
 from pathlib import Path

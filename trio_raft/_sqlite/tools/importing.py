@@ -1,8 +1,9 @@
-"""Makes the state of a snapshot from an SQLite file: that of another program, or of a member without its directory.
+"""This module makes the state of a snapshot from an SQLite file, so that a new cluster can start with its data.
 
-The file is copied as bytes, with its write-ahead log or its journal, and the copy is checked.  A member's file keeps
-our tables, which say what has run.  Any other gets them from a *model*: an empty database in memory, in which the class
-has run the migrations that the file is said to have.
+The file is that of another program, or of a member without its directory.  It is copied as bytes, with its write-ahead
+log or its journal, and the copy is checked.  A member's file keeps our tables, which say what has run.  Any other gets
+them from a *model*: an empty database in memory, in which the class has run the migrations that the file is said to
+have.
 
 House rule: SQLite never opens the source.  Even a read-only connection may leave a ``-shm`` beside it.
 """
@@ -45,7 +46,7 @@ _STOP_IT = "Stop it, because the cluster would lack its later writes. For a tria
 
 @attrs.frozen(kw_only=True)
 class Origin:
-    """The member that has written a file."""
+    """Names the member that has written an imported file, and the last entry in it."""
 
     cluster_id: str
     node_id: str
@@ -54,7 +55,7 @@ class Origin:
 
 
 class Prepared(NamedTuple):
-    """A database that is fit for a new cluster."""
+    """Holds an imported database that has been checked, and is fit for a new cluster."""
 
     migrations: int
     """How many it has."""
@@ -63,12 +64,16 @@ class Prepared(NamedTuple):
 
 
 class _OwnTable(NamedTuple):
+    """Holds one of our tables as the model has it, to be copied into another program's file."""
+
     name: str
     sql: str
     rows: list[Any]
 
 
 class _Model(NamedTuple):
+    """Holds what the migrations make of an empty database: our tables for a file, and the parts it must have."""
+
     tables: list[_OwnTable]
     scripts: list[str]
     parts: list[str]

@@ -1,4 +1,4 @@
-"""What the commands for files without a node share: ``importing.py``, ``exporting.py`` and ``vacuuming.py``."""
+"""This module locks, opens and compacts files that no node has open, for the other modules of this folder."""
 
 import sqlite3
 from collections.abc import Callable, Iterator

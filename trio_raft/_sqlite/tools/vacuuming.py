@@ -1,4 +1,4 @@
-"""Gives the free pages of a stopped member's file back to the file system.
+"""This module gives the free pages of a stopped member's file back to the file system.
 
 A compacted copy replaces the pages in one transaction.  The index stays, so the next start accepts the file.
 """
@@ -22,7 +22,7 @@ _PAGES_IN_STEP = 1024
 
 
 class Sizes(NamedTuple):
-    """Bytes of the file."""
+    """Holds the size of the file in bytes, before and after a vacuum."""
 
     before: int
     after: int
@@ -43,7 +43,7 @@ def vacuum(path: Path, kind: type[ReplicatedSQLite], progress: ReportProgress) -
 
 
 def _require_closed(path: Path) -> None:
-    """SQLite would copy a write-ahead log into the file, and only the node may do that (``owned_file.py``)."""
+    """SQLite would copy a write-ahead log into the file, and only the node may do that (``file/owned_file.py``)."""
     with offline.locked(path, "Stop its member first"):
         wal = Path(f"{path.resolve()}-wal")
         if wal.exists() and wal.stat().st_size:
