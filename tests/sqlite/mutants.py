@@ -11,7 +11,7 @@ import trio
 
 from trio_raft import _node
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.applying.apply import Applier
+from trio_raft._server.applying.session_commands import SessionCommands
 from trio_raft._server.machine.tenancy import Tenancy
 from trio_raft._server.machine.tenant import Tenant
 from trio_raft._server.services import Services
@@ -42,8 +42,8 @@ def store_nothing(_):
     """a commit lacks the outcomes that the notes lack"""
 
 
-@replaces("running-outcome-not-committed", "S8", Applier, "_before_commit")
-def carry_earlier_ones(_applier, notes, _index, _result, room):
+@replaces("running-outcome-not-committed", "S8", SessionCommands, "_before_commit")
+def carry_earlier_ones(_commands, notes, _index, _result, room):
     """a commit in mid-batch lacks the outcome of its own command"""
     return notes.before_commit(room)
 

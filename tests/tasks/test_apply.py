@@ -34,7 +34,8 @@ from trio_raft._errors import (
     StorageError,
 )
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.applying.apply import TURN_SECONDS, Applier
+from trio_raft._server.applying.apply import Applier
+from trio_raft._server.applying.on_loop import TURN_SECONDS
 from trio_raft._server.machine.host import host_of
 from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import Limits
@@ -89,7 +90,7 @@ class Setup:
         self.server = server
         self.machine = machine or Recording()
         self.applier = Applier(server, host_of(self.machine), CommandCodec[bytes](bytes))
-        self.applier._stopwatch = lambda: self.machine.now
+        self.applier._on_loop._stopwatch = lambda: self.machine.now
 
     async def applied(self, index: int) -> None:
         await until(lambda: self.server.state.last_applied >= index)
@@ -256,7 +257,7 @@ async def test_run_refuses_a_gap(autojump_clock: MockClock) -> None:
     server = await make_server()
     applier = Setup(server).applier
     with pytest.raises(RaftInternalError, match="entry 2 of term 1 would be applied after entry 0;"):
-        applier._apply_batch([command(2, 1).record], Term(1))
+        applier._on_loop.apply_batch([command(2, 1).record], Term(1))
 
 
 @pytest.mark.parametrize("place", [0, 1, 2])
@@ -268,7 +269,7 @@ async def test_run_refuses_entries_that_differ_from_the_log(bad: Entry, place: i
     records = [command(index, 1).record for index in (1, 2, 3)]
     records[place] = bad.record
     with pytest.raises(RaftInternalError, match=f"would be applied after entry {place};"):
-        setup.applier._apply_batch(records, Term(1))
+        setup.applier._on_loop.apply_batch(records, Term(1))
     assert setup.machine.applied == []
 
 

@@ -196,7 +196,7 @@ def test_ctrl_c_in_an_apply() -> None:
         log = server.state.log
         records = log.records(log.first_index, log.last_index, max_bytes=1000)
         assert records
-        applier._apply_batch(records, Term(1))
+        applier._on_loop.apply_batch(records, Term(1))
         assert (machine.applied, server.state.last_applied) == (3, 3)
         steps.append("step done")
         await settle()

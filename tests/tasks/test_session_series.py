@@ -14,7 +14,9 @@ from trio_raft._calls import session_table as module
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.session_table import encode_lifetime, encode_sessions
 from trio_raft._calls.tickets import Ticket
-from trio_raft._server.applying.apply import TURN_SECONDS, Applier
+from trio_raft._server.applying.apply import Applier
+from trio_raft._server.applying.history import MachineHistory
+from trio_raft._server.applying.on_loop import TURN_SECONDS
 from trio_raft._server.machine.host import host_of
 from trio_raft._types.entry import EntryKind, LogIndex, Term, in_session, log_time, make_entry
 
@@ -70,16 +72,17 @@ async def effects_of(records: list[bytes]) -> tuple[list[object], int]:
     tickets = [Ticket[Any](LogIndex(index), Term(1)) for index in range(1, len(records) + 1)]
     server.require_leadership().tickets.update({ticket.index: ticket for ticket in tickets})
     machine, sessions, series = Varied(), server.sessions, 0
-    applier = Applier(server, host_of(machine), CommandCodec[bytes](bytes))
-    applier._stopwatch = lambda: machine.now
+    history = MachineHistory()
+    applier = Applier(server, host_of(machine), CommandCodec[bytes](bytes), history=history)
+    applier._on_loop._stopwatch = lambda: machine.now
     tables: list[object] = []
     while batch := records[server.state.last_applied : server.state.last_applied + 12]:
         series += sessions.series_in(batch) is not None
-        applier._apply_batch(batch, Term(1))
+        applier._on_loop.apply_batch(batch, Term(1))
         # A copy, because looking at the outcomes changes how they are stored.
         captured = copy.deepcopy(sessions).capture()
         tables.append((b"".join(encode_sessions(captured)), sessions._outcomes, sessions._outcome_bytes))
-    return [*tables, *machine.applied, *map(repr, tickets), applier._history.not_applied], series
+    return [*tables, *machine.applied, *map(repr, tickets), history.not_applied], series
 
 
 @pytest.mark.parametrize("most_bytes", [module.MOST_OUTCOME_BYTES, 1000])

@@ -257,7 +257,7 @@ def no_no_op(original: Any, self: Server, leadership: Leadership, kind: EntryKin
     "add",
     also_caught_by={
         node_fails_with(
-            "RaftInternalError in Applier._apply_batch"
+            "RaftInternalError in LoopApplier.apply_batch"
         ): "the applier refuses a proposal of an earlier term",
     },
 )

@@ -3,8 +3,8 @@
 from typing import Any
 
 from trio_raft._calls.session_table import Sessions
-from trio_raft._server.applying.apply import Applier
 from trio_raft._server.applying.log_time import LogClock
+from trio_raft._server.applying.machine_time import MachineTime
 from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.configuration import Configuration
@@ -24,8 +24,8 @@ def capture_nothing(_: Sessions) -> list[Any]:
     return []
 
 
-@wraps("sessions-expire-by-own-clock", "C2", Applier, "_advance_log_time")
-def expire_by_own_clock(original: Any, self: Applier[Any, Any], index: int, term: int, time: LogTime) -> None:
+@wraps("sessions-expire-by-own-clock", "C2", MachineTime, "_advance_log_time")
+def expire_by_own_clock(original: Any, self: MachineTime, index: int, term: int, time: LogTime) -> None:
     """each server looks at its own clock to see whether a session has expired"""
     original(self, index, term, time)
     server = self._server

@@ -10,7 +10,7 @@ from trio_raft._rules import install_snapshot
 from trio_raft._rules.install_snapshot import Installed
 from trio_raft._rules.log import Log
 from trio_raft._rules.state import RaftState
-from trio_raft._server.applying.apply import Applier
+from trio_raft._server.applying.restoring import Restorer
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.raft.core.snapshot_state import ServerSnapshots
 from trio_raft._server.raft.snapshots import taking
@@ -231,8 +231,8 @@ def restore_in_memory_only(original: Any, self: ServerSnapshots, snapshot: Store
         journal.save_snapshot = queue
 
 
-@replaces("restore-skipped", "N3", Applier, "_restore")
-async def skip_the_restore(self: Applier[Any, Any]) -> None:
+@replaces("restore-skipped", "N3", Restorer, "restore")
+async def skip_the_restore(self: Restorer) -> None:
     """after an install the state machine keeps its old state"""
     server: Any = self._server
     server.note_restored(server.snapshots.newest.position.index)

@@ -1,0 +1,127 @@
+"""Every batch of entries begins and ends here, whether it runs on the event loop or in the machine's thread.
+
+The end of a batch advances ``last_applied``, after which reads and snapshots may see the new state.  A replay is the
+exception.  At an entry where it must be checked (``replay.py``), the batch ends, but ``last_applied`` stays behind
+until the check has passed.  So nobody sees a state that differs from the one before the start (V2).
+"""
+
+from typing import cast
+
+from trio_raft._errors import RaftInternalError, ReplayDiffers
+from trio_raft._server.applying.commands import Commands
+from trio_raft._server.applying.expiry import Expiry
+from trio_raft._server.applying.replay import ReplayCheck
+from trio_raft._server.applying.switches import Switches
+from trio_raft._server.machine.copying import machines_turn
+from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.trust.member_trust import Refusal
+from trio_raft._types.entry import LogIndex, LogPosition, Term, index_and_term
+from trio_raft._types.lineage import Lineage
+
+
+class Batches:
+    """Prepares each batch, and tells the server how far it came.  Runs on the event loop."""
+
+    def __init__(
+        self,
+        server: Server,
+        host: MachineHost,
+        commands: Commands,
+        switches: Switches,
+        expiry: Expiry | None,
+        replay: ReplayCheck | None,
+    ) -> None:
+        self._server = server
+        self._host = host
+        self._commands = commands
+        self._switches = switches
+        self._expiry = expiry
+        self._replay = replay
+        self._stopwatch = server.environment.clock.stopwatch
+        self._began = 0.0
+        self.check_at = LogIndex(0) if replay is None else replay.next_check
+        """A batch ends at this entry, and ``last_applied`` reaches it only after the replay's check.  Or 0."""
+        self.is_check_due = False
+        """Has the machine reached ``check_at``?"""
+        self.checked_through = LogIndex(0) if replay is None else replay.last
+        """The last entry of the replay that is checked."""
+
+    def begin(self, records: list[bytes], term: Term) -> None:
+        """These records are applied next.  Raises RaftInternalError unless they follow ``last_applied``."""
+        self.learn_seed()
+        state = self._server.state
+        self._began = self._stopwatch()
+        _check_positions(records, state.last_applied, term)
+        if self._server.rejected.has(state.last_applied + 1, term) != self._commands.is_rejecting:
+            self._commands.choose_way(is_rejecting=not self._commands.is_rejecting)
+        if self._replay is not None:
+            self._server.outcomes.begin_batch(state.last_applied + len(records))
+        if self._expiry is not None:
+            self._expiry.before_batch = LogPosition(state.last_applied, state.log.term_at(state.last_applied))
+
+    def end(self, applied: list[bytes]) -> None:
+        """These records were applied.  They may be fewer than the batch had."""
+        server = self._server
+        seconds = self._stopwatch() - self._began
+        server.counts.apply.observe(seconds)
+        if server.digests.captured:
+            server.digests.lot.unpark_all()
+        size = sum(map(len, applied))
+        server.snapshots.note_applied(len(applied), size, seconds)
+        if server.leadership is not None:
+            server.leadership.pace.note_passed(size)
+        index = LogIndex(server.state.last_applied + len(applied))
+        if 0 < self.check_at == index:
+            self.is_check_due = True
+        else:
+            self._note_applied(index)
+
+    def _note_applied(self, index: LogIndex) -> None:
+        self._server.note_applied(index)
+        if self._commands.is_rejecting and self._server.snapshots.are_automatic:
+            self._server.snapshots.want(index)
+        if self._switches.is_just_applied:
+            self._switches.follow_up()
+
+    def learn_seed(self) -> None:
+        """The seed comes from the first configuration.  That is settled once a server has entries or a snapshot."""
+        if not self._host.seed:
+            self._host.set_seed(Lineage.of(self._server.standing.bootstrap.incarnations).family)
+
+    # ------------------------------------------------------------------------------------ the check of a replay
+
+    async def check_replay(self) -> None:
+        """Run the check that is due, and then advance ``last_applied``.  Raises ReplayDiffers."""
+        async with machines_turn(self._server):
+            replay = cast("ReplayCheck", self._replay)
+            index = self.check_at
+            await replay.check(index)
+            self.check_at = replay.next_check
+            self.is_check_due = False
+            self._note_applied(index)
+
+    def refuse_replay(self, error: ReplayDiffers, *, can_resume: bool) -> None:
+        """A member of a cluster goes on with Raft, but no longer trusts its state (``trust/refusal.py``)."""
+        reached = self.check_at if self.is_check_due else LogIndex(0)
+        self._server.trust.refuse(Refusal(error.finding, LogIndex(error.index), can_resume, reached))
+
+    def restart_replay(self, index: LogIndex) -> bool:
+        """The replay goes on after a snapshot of this entry.  False if this machine's replay is not checked."""
+        if self._replay is None:
+            return False
+        self._server.outcomes.begin_after(index)
+        self._replay.note_restored(index)
+        self.check_at = self._replay.next_check
+        self.is_check_due = False
+        return True
+
+
+def _check_positions(records: list[bytes], applied: LogIndex, term: Term) -> None:
+    """Raise unless the records are the entries after ``applied``, without gaps, all of this term (C1, X4)."""
+    for due, (index, found_term) in enumerate(map(index_and_term, records), applied + 1):
+        if index != due or found_term != term:
+            raise RaftInternalError(
+                f"entry {index} of term {found_term} would be applied after entry {due - 1}; "
+                f"entry {due} of term {term} must follow"
+            )

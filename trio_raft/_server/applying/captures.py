@@ -1,0 +1,65 @@
+"""At a *mark* in the log, each member captures its state here, so that all hash the state of the same entry.
+
+``trust/digests.py`` says what becomes of the digests.  A mark that is no longer fresh is passed over, because nobody
+waits for its digest any more.  So a replay and a member that catches up do not copy the state again and again.
+
+A small state is captured at once.  A large one is copied in steps, between which the event loop runs.  Then the batch
+ends at the mark, and nothing is applied until the copy is whole.
+"""
+
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.machine.copying import Capture, machines_turn
+from trio_raft._server.machine.hashing import begin_capture
+from trio_raft._server.raft.core.server import Server
+from trio_raft._server.trust.digests import FRESH_SECONDS, MARK
+from trio_raft._types.entry import LogIndex, LogTime, no_op_data_in, seconds_of
+
+
+class Captures:
+    """Begins the capture at a mark, and holds it until the apply task has finished it."""
+
+    def __init__(self, server: Server, *, has_digest: bool, after: int) -> None:
+        """Marks up to the entry ``after`` are passed over: the machine has stored them, or its replay is unchecked."""
+        self._server = server
+        self._has_digest = has_digest
+        self._after = after
+        self._time_in_thread = 0.0
+        self.unfinished: Capture[object] | None = None
+        """A capture that needs further steps.  The batch ends at its mark, and the task finishes it."""
+
+    def note_time(self) -> None:
+        """A batch goes to the machine's thread, which cannot read Trio's clock.  Keep the present log time for it."""
+        self._time_in_thread = sum(self._server.log_clock.last_known())
+
+    def begin_at_mark(self, index: LogIndex, record: bytes, time: LogTime) -> None:
+        """Capture the state if this entry is a fresh mark.  Runs where the machine is called."""
+        if self._has_digest and no_op_data_in(record) == MARK and index > self._after:
+            now = self._time_in_thread if self._server.machine_thread else sum(self._server.log_clock.last_known())
+            if not now and index > self._server.start_index:
+                now = seconds_of(self._server.log_clock.newest)  # The entry has overtaken the first heartbeat.
+            if now and now - seconds_of(time) < FRESH_SECONDS:
+                capture = begin_capture(self._server)
+                capture.step()
+                if capture.is_done:
+                    self._keep(index, capture)
+                else:
+                    self.unfinished = capture
+                    self._server.digests.copying_at = index
+
+    async def finish(self, capture: Capture[object]) -> None:
+        """Take the remaining steps of the ``unfinished`` capture."""
+        digests = self._server.digests
+        async with machines_turn(self._server):
+            await capture.finish()
+        displaced = list(digests.captured)
+        self._keep(digests.copying_at, capture)
+        self.unfinished = None
+        digests.copying_at = LogIndex(0)
+        digests.lot.unpark_all()
+        if displaced:  # To drop a large copy would stall the event loop.
+            await self._server.environment.run_blocking(Worker.RESTORE, displaced.clear)
+
+    def _keep(self, index: LogIndex, capture: Capture[object]) -> None:
+        digests = self._server.digests
+        digests.capture_seconds = capture.seconds
+        digests.captured.append((index, capture.result))

@@ -1,0 +1,81 @@
+"""A command reaches the machine's ``apply`` through the chain of functions that this module puts together.
+
+    the link                                         is there
+    skip what the machine has stored already (S8)    if it has its own storage
+    write a note before each command                 if the operator traces commands (``machine/watchdog.py``)
+    take a checksum of the outcome                   if the machine guards its state (``trust/outcomes.py``)
+    expire what the command has made due             if the machine has ``expire`` (``expiry.py``)
+
+The chain is chosen ahead, so a command pays for no link that its machine does not need.  An entry that the operator has
+rejected is a batch of its own, with a chain that ends before the machine.  So no entry is looked up among the marks.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.outcome_codec import OutcomeCodec
+from trio_raft._server.applying.machine_notes import MachineNotes
+from trio_raft._server.applying.machine_time import MachineTime
+from trio_raft._server.applying.replay import ReplayCheck
+from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.machine.rejected_entries import refuse
+from trio_raft._server.machine.watchdog import Watchdog
+from trio_raft._server.raft.core.server import Server
+from trio_raft.abc import Committed
+
+
+class Commands:
+    """Holds the two functions, ``decode`` and ``apply``, that the commands of the present batch pass through."""
+
+    def __init__(
+        self,
+        server: Server,
+        host: MachineHost,
+        codec: CommandCodec[Any],
+        outcomes: OutcomeCodec[Any],
+        time: MachineTime,
+        notes: MachineNotes | None,
+        replay: ReplayCheck | None,
+        watchdog: Watchdog | None,
+    ) -> None:
+        self._server = server
+        self._host = host
+        self._codec = codec
+        self._outcomes = outcomes
+        self._time = time
+        self._watchdog = watchdog
+        self._has_storage = notes is not None
+        self._is_guarded = replay is not None
+        self._stored_through = time.stored_through
+        self.choose_way(is_rejecting=False)
+
+    def choose_way(self, *, is_rejecting: bool) -> None:
+        """Put the chain together for the next batches."""
+        self.is_rejecting = is_rejecting
+        self.decode: Callable[[bytes], Any] | None = (
+            None if is_rejecting or self._codec.is_identity else self._codec.decode_entry
+        )
+        """None if the bytes of the entry are passed as they are."""
+        self._apply_new = self._way_to_apply()
+        if self._watchdog is not None:
+            self._apply_new = self._watchdog.traced(self._apply_new)
+        self.apply: Callable[[Committed[Any]], Any] = (
+            self._apply_unless_stored if self._has_storage else self._apply_new
+        )
+
+    def _way_to_apply(self) -> Callable[[Committed[Any]], Any]:
+        apply: Callable[[Committed[Any]], Any] = self._host.machine.apply
+        expiry = self._time.expiry
+        if self.is_rejecting:
+            apply = refuse
+        elif expiry is not None:
+            apply = expiry.apply_and_watch if self._has_storage else expiry.apply
+        if not self._is_guarded:
+            return apply
+        return self._server.outcomes.watching(apply, self._outcomes.encode, notes_changes=self._host.notes_changes)
+
+    def _apply_unless_stored(self, entry: Committed[Any]) -> Any:
+        if entry.index <= self._stored_through:
+            return self._time.finish_stored(entry.index, entry.term)
+        return self._apply_new(entry)

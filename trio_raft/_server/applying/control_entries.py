@@ -1,0 +1,55 @@
+"""An entry without a command is applied here: a no-op, a configuration, a mark, or a switch of the version.
+
+Raft has acted on a configuration since it was appended, so little is left to do.  But a switch migrates the state
+(``switches.py``), and a mark asks for a copy of it (``captures.py``).  Both must happen at their place in the log.
+"""
+
+from trio_raft._calls.versions import format_in, switch_in
+from trio_raft._server.applying.captures import Captures
+from trio_raft._server.applying.machine_notes import MachineNotes
+from trio_raft._server.applying.machine_time import MachineTime
+from trio_raft._server.applying.switches import Switches
+from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.raft.core.server import Server
+from trio_raft._types.entry import LogIndex, LogPosition, LogTime, Term
+from trio_raft.abc import Committed
+
+
+class ControlEntries:
+    """Gives each entry without a command to the part that it concerns.  Runs where the machine is called."""
+
+    def __init__(
+        self,
+        server: Server,
+        host: MachineHost,
+        time: MachineTime,
+        switches: Switches,
+        captures: Captures,
+        notes: MachineNotes | None,
+    ) -> None:
+        self._server = server
+        self._host = host
+        self._time = time
+        self._switches = switches
+        self._captures = captures
+        self._notes = notes
+
+    def apply(self, index: LogIndex, term: Term, record: bytes, time: LogTime) -> bool:
+        """False if the entry is a switch of the version, which the task must prepare first."""
+        version = switch_in(record)
+        if version:
+            if self._notes is not None and format_in(record) > self._server.versions.format:
+                self._notes.end_batch()  # The commit of the earlier format carries no outcomes.
+            self._switches.take_format(format_in(record), index, term, self._time.seconds)
+        if version <= self._switches.version:
+            self._host.check_record(record)
+            self._captures.begin_at_mark(index, record, time)
+            return True
+        if not self._switches.apply(Committed(index, term, None, self._time.seconds, version, self._host.seed)):
+            return False
+        expiry = self._time.expiry
+        if expiry is not None and index > self._time.stored_through:
+            expiry.note_restored(LogPosition(index, term))
+            expiry.after_command(index, term, self._time.seconds)
+        self._time.finish_stored(index, term)
+        return True

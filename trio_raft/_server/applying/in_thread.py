@@ -1,0 +1,174 @@
+"""A slow machine (``StateMachine.runs_in_thread``) gets its batches here, in its own thread, so that Raft goes on.
+
+A batch has two halves.  The thread calls the machine, and collects the outcomes.  Then the event loop gives them to the
+callers.  Only then does it look for their tickets, because the leadership may have changed meanwhile.
+
+``on_loop.py`` has the same loop for a quick machine, and both must give an entry the same effect.
+"""
+
+from typing import Any
+
+import trio
+
+from trio_raft._errors import CannotApply, ReplayDiffers
+from trio_raft._runtime.topics import applying
+from trio_raft._server.applying.batches import Batches
+from trio_raft._server.applying.captures import Captures
+from trio_raft._server.applying.commands import Commands
+from trio_raft._server.applying.control_entries import ControlEntries
+from trio_raft._server.applying.machine_notes import MachineNotes
+from trio_raft._server.applying.machine_time import MachineTime
+from trio_raft._server.applying.rest import Rest
+from trio_raft._server.applying.results import Results, is_failure, wrong_ticket
+from trio_raft._server.applying.session_commands import SessionCommands
+from trio_raft._server.applying.switches import Switches
+from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.machine.machine_thread import THREAD_SECONDS, MachineThread
+from trio_raft._server.raft.core.server import Server
+from trio_raft._types.entry import LogIndex, Term, commands_in, has_command, is_in_session, times_in
+from trio_raft.abc import Committed
+
+_Outcome = tuple[Any, Exception | None]
+"""What the machine returned for a command, or raised."""
+
+
+class ThreadApplier:
+    """Applies batches in the machine's thread, and knows how far that has come if the task is cancelled."""
+
+    def __init__(
+        self,
+        server: Server,
+        host: MachineHost,
+        batches: Batches,
+        time: MachineTime,
+        commands: Commands,
+        in_sessions: SessionCommands[Any],
+        control: ControlEntries,
+        results: Results,
+        switches: Switches,
+        captures: Captures,
+        rest: Rest,
+        notes: MachineNotes | None,
+    ) -> None:
+        self._server = server
+        self._host = host
+        self._batches = batches
+        self._time = time
+        self._commands = commands
+        self._in_sessions = in_sessions
+        self._control = control
+        self._results = results
+        self._switches = switches
+        self._captures = captures
+        self._rest = rest
+        self._notes = notes
+        self._stopwatch = server.environment.clock.stopwatch
+        self.reached: LogIndex | None = LogIndex(0)
+        """The last entry of the last batch in the machine's thread.  None during a batch, and after a failure."""
+
+    def note_restored(self, index: LogIndex) -> None:
+        """The machine has the whole state of this entry, whatever became of the last batch."""
+        self.reached = index
+
+    async def apply_batch(self, thread: MachineThread, records: list[bytes], term: Term) -> None:
+        """Apply the entries after ``last_applied``.  All of them are of this term.  May end early (THREAD_SECONDS)."""
+        applied = self._server.state.last_applied
+        self._batches.begin(records, term)
+        async with thread.turn:
+            self._captures.note_time()
+            outcomes = await thread.run("apply", self._call_in_batch, records, applied, term)
+            self._settle_batch(records, outcomes, applied, term)
+        if self._host.gather_seconds and self._is_only_a_copy():
+            self._rest.to_gather(self._host.gather_seconds)
+
+    def _is_only_a_copy(self) -> bool:
+        """Does this server keep up with its leader, and has it forwarded no call whose caller would wait for it?"""
+        server = self._server
+        return server.leadership is None and not server.links.open and not server.waiters and not server.is_behind
+
+    # ------------------------------------------------------------------------------------ in the thread
+
+    def _call_in_batch(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
+        """The machine's batch ends after the outcomes are noted.  So no crash comes between a commit and its note."""
+        self.reached = None
+        with self._host.batch():
+            outcomes = self._call_machine(records, applied, term)
+            reached = LogIndex(applied + len(outcomes))
+            has_failed = bool(outcomes) and is_failure(outcomes[-1][1])
+            if outcomes and not has_failed and reached > self._time.stored_through:
+                self._host.reach(reached)  # Or a start would restore a snapshot that ends here.
+        self.reached = None if has_failed else reached
+        return outcomes
+
+    def _call_machine(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
+        """Apply the records after ``applied`` to the machine and the sessions.  Ends early at an error, and in time.
+
+        Runs in a thread, so it touches nothing else of the server.
+        """
+        applying.set(self._server.waiters.notify)
+        outcomes: list[_Outcome] = []
+        began = self._stopwatch()
+        sessions = self._server.sessions
+        machine_time = self._time
+        decode = self._commands.decode
+        apply = self._commands.apply
+        if self._notes is not None:
+            self._notes.begin_batch(applied, LogIndex(applied + len(records)))
+        parts = zip(records, commands_in(records), times_in(records), strict=True)
+        for index, (record, data, time) in enumerate(parts, start=applied + 1):
+            result: Any = None
+            problem: Exception | None = None
+            try:
+                if time > sessions.time and not machine_time.reach(LogIndex(index), term, record, time):
+                    break
+                if data is not None:
+                    command: Any = data if decode is None else decode(data)
+                    entry = Committed(
+                        LogIndex(index), term, command, machine_time.seconds, self._switches.version, self._host.seed
+                    )
+                    result = apply(entry)
+                elif is_in_session(record):
+                    result = self._in_sessions.apply(LogIndex(index), term, record, wanted=True)
+                elif not self._control.apply(LogIndex(index), term, record, time):
+                    break
+            except Exception as error:
+                problem = error
+            except BaseException as error:
+                if has_command(record):
+                    self._server.rejected.report_exit(error, index, term)
+                raise
+            outcomes.append((result, problem))
+            if is_failure(problem) or self._captures.unfinished or self._stopwatch() - began > THREAD_SECONDS:
+                break
+        if self._notes is not None:
+            self._notes.end_batch()
+        machine_time.note_next_expiry()
+        return outcomes
+
+    # ------------------------------------------------------------------------------------ back on the event loop
+
+    @trio.lowlevel.enable_ki_protection
+    def _settle_batch(self, records: list[bytes], outcomes: list[_Outcome], applied: LogIndex, term: Term) -> None:
+        """Tell the callers what the thread has found, and note how far it came."""
+        server = self._server
+        leadership = server.leadership
+        settle = self._results.settle
+        if outcomes and not server.is_alone:
+            self._stop_before_last(outcomes, applied, term)
+        for index, (record, outcome) in enumerate(zip(records, outcomes, strict=False), start=applied + 1):
+            ticket = leadership.tickets.get(LogIndex(index)) if leadership is not None else None
+            if ticket is not None and ticket.term != term:
+                raise wrong_ticket(ticket, term)
+            settle(ticket, LogIndex(index), term, record, *outcome)
+        self._batches.end(records[: len(outcomes)])
+
+    def _stop_before_last(self, outcomes: list[_Outcome], applied: LogIndex, term: Term) -> None:
+        """A database rolls back a command that it must not apply.  A member of a cluster then goes on without it."""
+        server = self._server
+        _, problem = outcomes[-1]
+        if isinstance(problem, CannotApply):
+            del outcomes[-1]
+            server.trust.halt(problem, server.rejected.command_for(applied + len(outcomes) + 1, term))
+        elif isinstance(problem, ReplayDiffers) and self._host.notes_changes:
+            del outcomes[-1]
+            self._batches.refuse_replay(problem, can_resume=True)

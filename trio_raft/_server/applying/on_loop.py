@@ -1,0 +1,145 @@
+"""Most machines are quick, so their batches are applied here: on the event loop, in one synchronous step.
+
+No other task runs meanwhile.  So the leadership cannot change, and each caller gets its result right after its command.
+But no heartbeat is sent either.  So a batch is bounded in time too, and a single call that blocks the event loop for
+long is reported as an event (K1).
+
+House rule: every entry passes through ``apply_batch``, where a further call would slow them all.  So it is one long
+function.  ``in_thread.py`` has the same loop for a slow machine, and both must give an entry the same effect.
+"""
+
+from collections.abc import Sequence
+from typing import Any, cast
+
+import trio
+
+from trio_raft._server.applying.batches import Batches
+from trio_raft._server.applying.captures import Captures
+from trio_raft._server.applying.commands import Commands
+from trio_raft._server.applying.control_entries import ControlEntries
+from trio_raft._server.applying.machine_notes import MachineNotes
+from trio_raft._server.applying.machine_time import MachineTime
+from trio_raft._server.applying.rest import Rest
+from trio_raft._server.applying.results import Results, wrong_ticket
+from trio_raft._server.applying.session_commands import SessionCommands
+from trio_raft._server.applying.switches import Switches
+from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.raft.core.server import Server
+from trio_raft._types.entry import LogIndex, Term, commands_in, is_in_session, times_in
+from trio_raft.abc import Committed
+
+TURN_SECONDS = 0.005
+"""A batch ends early when it has taken this long."""
+
+
+class LoopApplier:
+    """Applies batches on the event loop, which saves the switch to a thread and back."""
+
+    def __init__(
+        self,
+        server: Server,
+        host: MachineHost,
+        batches: Batches,
+        time: MachineTime,
+        commands: Commands,
+        in_sessions: SessionCommands[Any],
+        control: ControlEntries,
+        results: Results,
+        switches: Switches,
+        captures: Captures,
+        rest: Rest,
+        notes: MachineNotes | None,
+    ) -> None:
+        self._server = server
+        self._host = host
+        self._batches = batches
+        self._time = time
+        self._commands = commands
+        self._in_sessions = in_sessions
+        self._control = control
+        self._results = results
+        self._switches = switches
+        self._captures = captures
+        self._rest = rest
+        self._notes = notes
+        self._stopwatch = server.environment.clock.stopwatch
+
+    @trio.lowlevel.enable_ki_protection
+    def apply_batch(self, records: list[bytes], term: Term) -> None:  # noqa: C901  # A call costs each entry.
+        """Apply the entries after ``last_applied``.  All of them are of this term.  May end early (TURN_SECONDS)."""
+        server = self._server
+        stopwatch = self._stopwatch
+        settle = self._results.settle
+        tickets = server.leadership.tickets if server.leadership is not None else None
+        links = server.links.open
+        server.stalls.begin()
+        began = before = stopwatch()
+        # One comparison per entry: below this, neither bound is reached.
+        shortest = min(server.config.timeouts.loop_blocked_threshold, TURN_SECONDS)
+        index = applied_before = server.state.last_applied
+        self._batches.begin(records, term)
+        if self._notes is not None:
+            self._notes.begin_batch(index, LogIndex(index + len(records)))
+        indexes = cast("Sequence[LogIndex]", range(index + 1, index + 1 + len(records)))
+        sessions = server.sessions
+        machine_time = self._time
+        decode = self._commands.decode
+        version = self._switches.version
+        series = sessions.series_in(records) if self._notes is None else None
+        apply = self._commands.apply if series is None else self._in_sessions.collecting(series.outcomes)
+        commands: Sequence[Any] = commands_in(records) if series is None else series.commands
+        for index, record, data, time in zip(indexes, records, commands, times_in(records), strict=True):
+            # Entries of an earlier version have no time.
+            if time > sessions.time and not machine_time.reach(index, term, record, time):
+                index = LogIndex(index - 1)  # noqa: PLW2901
+                break
+            if data is not None or is_in_session(record):
+                ticket = tickets.get(index) if tickets else None
+                if ticket is not None and ticket.term != term:
+                    raise wrong_ticket(ticket, term)
+                try:
+                    result: Any = (
+                        self._in_sessions.apply(index, term, record, wanted=ticket is not None or bool(links))
+                        if data is None
+                        else apply(
+                            Committed(
+                                index,
+                                term,
+                                data if decode is None else decode(data),
+                                machine_time.seconds,
+                                version,
+                                self._host.seed,
+                            )
+                        )
+                    )
+                except Exception as error:
+                    settle(ticket, index, term, record, None, error)
+                except BaseException as error:
+                    server.rejected.report_exit(error, index, term)
+                    raise
+                else:
+                    if ticket is not None or links:
+                        settle(ticket, index, term, record, result, None)
+            elif self._control.apply(index, term, record, time):
+                if self._captures.unfinished is not None:
+                    break
+                version = self._switches.version
+            else:
+                index = LogIndex(index - 1)  # noqa: PLW2901
+                break
+            now = stopwatch()
+            if now - began > shortest and self._is_slow(index, now - before, since_began=now - began):
+                break
+            before = now
+        if series is not None:
+            sessions.keep_series(series)
+        if self._notes is not None:
+            self._notes.end_batch()
+        self._batches.end(records[: index - applied_before])
+
+    def _is_slow(self, index: LogIndex, seconds: float, *, since_began: float) -> bool:
+        """Report the entry if it took too long.  True if the batch must end."""
+        if seconds > self._server.config.timeouts.loop_blocked_threshold:
+            self._server.note_blocked(f"apply of entry {index}", seconds)
+            self._rest.after_blocking(seconds)
+        return since_began > TURN_SECONDS

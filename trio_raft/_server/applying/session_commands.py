@@ -1,0 +1,144 @@
+"""A command of a session is applied only once, however often the log has it (C1).
+
+A client that gets no answer sends its command again, and both copies may be committed.  So the outcome of the first is
+kept in the table of sessions (``_calls/session_table.py``), and a later copy gets that outcome without a call of the
+machine.  The table is replicated state: every member keeps the outcome, whether or not a caller waits there.
+
+A machine with its own storage does not get its stored entries again after a start.  Their outcomes come from
+``machine_notes.py``, so each new one goes there too (S8).
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from trio_raft._calls.outcome_codec import OutcomeCodec, is_result
+from trio_raft._errors import Rejected, SessionExpired
+from trio_raft._server.applying.commands import Commands
+from trio_raft._server.applying.history import MachineHistory
+from trio_raft._server.applying.machine_notes import MachineNotes
+from trio_raft._server.applying.machine_time import MachineTime
+from trio_raft._server.applying.results import ErrorOutcome
+from trio_raft._server.applying.switches import Switches
+from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.raft.core.server import Server
+from trio_raft._types.entry import LogIndex, LogPosition, Term, session_command_in
+from trio_raft.abc import Committed
+
+ResultT = TypeVar("ResultT")
+
+
+class SessionCommands(Generic[ResultT]):
+    """Stands between the entries of sessions and the machine, to keep copies away.  Runs where that is called."""
+
+    def __init__(
+        self,
+        server: Server,
+        host: MachineHost,
+        commands: Commands,
+        outcomes: OutcomeCodec[ResultT],
+        time: MachineTime,
+        switches: Switches,
+        history: MachineHistory,
+        notes: MachineNotes | None,
+    ) -> None:
+        self._server = server
+        self._host = host
+        self._commands = commands
+        self._outcomes = outcomes
+        self._time = time
+        self._switches = switches
+        self._history = history
+        self._notes = notes
+        self._running: tuple[int, tuple[int, int, int]] = 0, (0, 0, 0)
+        """The index and the key of the last command in a session, while its outcome is not carried yet."""
+        if notes is not None:
+            host.carry_outcomes(partial(self._before_commit, notes))
+
+    def apply(self, index: LogIndex, term: Term, record: bytes, *, wanted: bool) -> ResultT | None:
+        """Apply a command of a session, unless that was done before (C1).  Return the first result if it is wanted.
+
+        Raises ErrorOutcome for an outcome that is an error, and what the machine raises.
+        """
+        sessions = self._server.sessions
+        command_id, data = session_command_in(record)
+        if not command_id[2]:
+            sessions.open_or_close(LogPosition(index, term), command_id, data)
+            self._history.has_sessions = True
+            return None
+        try:
+            outcome = sessions.outcome(command_id, data)
+        except SessionExpired as error:
+            self._history.note_not_applied(index)
+            raise ErrorOutcome(error) from None
+        if outcome is not None:
+            self._history.note_not_applied(index)
+        elif self._notes is not None and index <= self._time.stored_through:
+            sessions.keep(command_id, data, self._notes.outcome(command_id))
+            self._time.finish_stored(index, term)
+            return None
+        else:
+            commands = self._commands
+            value: Any = data if commands.decode is None else commands.decode(data)
+            result = None
+            of_none = self._outcomes.of_none
+            self._running = index, command_id[:3]
+            try:
+                result = commands.apply(
+                    Committed(index, term, value, self._time.seconds, self._switches.version, self._host.seed)
+                )
+            except Rejected as error:
+                outcome = self._outcomes.encode_rejection(error)
+            else:
+                outcome = of_none if of_none and result is None else self._outcomes.encode(result)
+            sessions.keep(command_id, data, outcome)
+            if self._notes is not None:
+                self._note_outcome(self._notes, command_id, outcome)
+            if outcome is of_none or is_result(outcome):
+                return result
+        return self._result_of(outcome) if wanted else None
+
+    def collecting(self, outcomes: list[bytes]) -> Callable[[Committed[Any]], ResultT]:
+        """A quicker ``apply`` for a *series*: a batch of new commands of one session (``Sessions.series_in``).
+
+        The function appends each outcome to the list, and the table takes them all at once.
+        """
+        apply = self._commands.apply
+        codec = self._outcomes
+        of_none = self._outcomes.of_none
+
+        def apply_one(entry: Committed[Any]) -> Any:
+            try:
+                result = apply(entry)
+            except Rejected as error:
+                outcomes.append(codec.encode_rejection(error))
+            else:
+                # At once, because the next command may change the result.
+                outcome = of_none if of_none and result is None else codec.encode(result)
+                outcomes.append(outcome)
+                if outcome is of_none or is_result(outcome):
+                    return result
+            return self._result_of(outcomes[-1])
+
+        return apply_one
+
+    def _result_of(self, outcome: bytes) -> ResultT:
+        """Raises ErrorOutcome for an outcome that is an error."""
+        try:
+            return self._outcomes.decode(outcome)
+        except Exception as error:
+            raise ErrorOutcome(error) from None
+
+    def _note_outcome(self, notes: MachineNotes, command_id: tuple[int, int, int, int], outcome: bytes) -> None:
+        self._running = 0, (0, 0, 0)
+        if self._host.carries_outcomes():
+            notes.carry_outcome(command_id[:3], outcome)
+        else:
+            notes.note_outcome(command_id, outcome)
+
+    def _before_commit(self, notes: MachineNotes, index: int, result: Any, room: int) -> bytes:
+        """A command may be committed before ``apply`` returns: for a deferred foreign key, or with an expiry."""
+        running, key = self._running
+        if 0 < running == index:
+            notes.carry_outcome(key, self._outcomes.encode(result))
+        return notes.before_commit(room)
