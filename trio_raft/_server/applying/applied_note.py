@@ -1,6 +1,7 @@
-"""The note of the last applied entry.  ``trio-raft reject`` reads it, and refuses the entries up to that one.
+"""A note on the disk says which entry was applied last, so that an operator cannot reject one that has had its effect.
 
-It is appended without a sync.  So it survives a kill, but perhaps no power failure.
+``trio-raft reject`` reads the note, and refuses the entries up to that one.  The note is appended without a sync.
+So it survives a kill, but perhaps no power failure.
 
 House rule: it never goes back, although a start applies the log again.  A write that fails is left out.
 """
@@ -14,24 +15,24 @@ from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex, Term
 
 PAUSE_SECONDS = 0.1
-"""Between two writes."""
+"""The task pauses so long between two writes."""
 
 CLOSING_SECONDS = 0.25
 """So long the end of a node waits for the last write."""
 
 MOST_APPENDED = 10_000
-"""Then the file begins anew."""
+"""After so many notes, the file begins anew."""
 
 
 class AppliedNote:
-    """Of one server."""
+    """This task keeps the note up to date, beside the apply task, so that no command waits for the write."""
 
     def __init__(self, server: Server, notes: Notes) -> None:
         self._server = server
         self._notes = notes
         self._noted = LogIndex(0)
         self._newest: tuple[LogIndex, Term] | None = None
-        """Also of earlier starts.  Only the thread uses it, like the next."""
+        """The newest note, also of earlier starts.  Only the thread uses this field and the next."""
         self._room = 0
         """Notes that may be appended.  None at the start and after a failure, because the last one may be torn."""
 

@@ -21,7 +21,7 @@ from trio_raft._types.lineage import Lineage
 
 
 class Batches:
-    """Prepares each batch, and tells the server how far it came.  Runs on the event loop."""
+    """This class prepares each batch, and tells the server how far it came.  It runs on the event loop."""
 
     def __init__(
         self,

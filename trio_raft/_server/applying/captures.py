@@ -16,7 +16,7 @@ from trio_raft._types.entry import LogIndex, LogTime, no_op_data_in, seconds_of
 
 
 class Captures:
-    """Begins the capture at a mark, and holds it until the apply task has finished it."""
+    """This class begins the capture at a mark, and holds it until the apply task has finished it."""
 
     def __init__(self, server: Server, *, has_digest: bool, after: int) -> None:
         """Marks up to the entry ``after`` are passed over: the machine has stored them, or its replay is unchecked."""

@@ -1,4 +1,4 @@
-"""The committed commands of a server, one after the other, for programs that follow them (``Node.changes``).
+"""A program can follow the committed commands, one after the other.  This module reads them for ``Node.changes``.
 
 A reader has no queue.  It reads the log at its own pace, so a slow reader needs no more memory than a fast one.  If the
 log is shortened before a reader has read it, the reader gets an error.
@@ -36,7 +36,7 @@ ChangeT = TypeVar("ChangeT")
 
 
 class ChangeFeed(Generic[ChangeT]):
-    """An iterator over changes.  Made by ``Node.changes``.  One task may use it at a time."""
+    """``Node.changes`` returns this iterator, which yields changes in log order.  One task may use it at a time."""
 
     def __init__(
         self,
@@ -204,7 +204,7 @@ class ChangeFeed(Generic[ChangeT]):
 
 
 class Changes(ChangeFeed[Committed[CommandT]]):
-    """An iterator over committed commands.  Made by ``Node.changes``.  One task may use it at a time."""
+    """``Node.changes`` returns this iterator over committed commands.  One task may use it at a time."""
 
 
 def _command_in(record: bytes) -> bytes | None:

@@ -26,7 +26,7 @@ from trio_raft.abc import Committed
 
 
 class Commands:
-    """Holds the two functions, ``decode`` and ``apply``, that the commands of the present batch pass through."""
+    """This class holds the two functions, ``decode`` and ``apply``, that the present batch's commands pass through."""
 
     def __init__(
         self,

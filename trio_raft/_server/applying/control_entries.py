@@ -16,7 +16,10 @@ from trio_raft.abc import Committed
 
 
 class ControlEntries:
-    """Gives each entry without a command to the part that it concerns.  Runs where the machine is called."""
+    """This class gives an entry without a command to the part that it concerns.
+
+    It runs where the machine is called.
+    """
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""When ``StateMachine.expire`` is called, and with which arguments (C2).
+"""This module decides when ``StateMachine.expire`` is called, and with which arguments, alike on all members (C2).
 
-It runs before the command of an entry whose time has reached ``next_expiry``, and after a command that has set an
-expiry in the past.  An exception that the host survives changes nothing about that: what is still due afterwards is
+``expire`` runs before the command of an entry whose time has reached ``next_expiry``, and after a command that has set
+an expiry in the past.  An exception that the host survives changes nothing about that: what is still due afterwards is
 tried again at the next such place.
 
 House rule: ``expire`` gets only an index that is safe to store.  A machine that stored the index of a command or a
@@ -22,7 +22,10 @@ from trio_raft.abc import Committed
 
 
 class Expiry:
-    """Calls the ``expire`` of one machine.  Its methods raise StateMachineError and StorageError."""
+    """This class calls the machine's ``expire`` when that is due.
+
+    Its methods raise StateMachineError and StorageError.
+    """
 
     def __init__(self, host: MachineHost, history: MachineHistory, notes: MachineNotes | None, outbox: Outbox) -> None:
         self._outbox = outbox

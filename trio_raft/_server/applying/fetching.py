@@ -11,7 +11,7 @@ READ_AHEAD_BATCHES = 4
 
 
 class Fetcher:
-    """Finds the records after ``last_applied``, and decides where their batch ends."""
+    """The fetcher finds the records after ``last_applied``, and decides where their batch ends."""
 
     def __init__(self, server: Server) -> None:
         self._server = server

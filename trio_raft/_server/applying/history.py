@@ -1,7 +1,7 @@
-"""What ``Node.changes`` needs and the log does not say: which commands were not applied, and where ``expire`` ran.
+"""The history keeps what ``Node.changes`` needs and the log does not say.
 
-A server learns both by applying entries.  It saves them before each snapshot, because a restart does not apply the
-entries that the snapshot covers.
+That is which commands were not applied, and where ``expire`` ran.  A server learns both by applying entries.  It saves
+them before each snapshot, because a restart does not apply the entries that the snapshot covers.
 
 House rule: the history knows where it is incomplete.  A machine's thread adds to it while readers look, so it raises
 that bound before it forgets, and a reader checks the bound after it has looked.
@@ -24,7 +24,7 @@ MOST_EXPIRIES = 10_000
 
 @attrs.frozen
 class Expired:
-    """A call of ``StateMachine.expire``, with its arguments.  ``Node.changes(expiries=True)`` yields it."""
+    """``Node.changes(expiries=True)`` yields this for a call of ``StateMachine.expire``, with its arguments."""
 
     index: LogIndex
     """The expiry came after the commands up to this index, and before all later ones."""
@@ -41,7 +41,7 @@ ExpiryArguments = tuple[LogIndex, Term, float]
 
 
 class MachineHistory:
-    """The recent history of one server's state machine."""
+    """The apply task notes skipped commands and expiries here, and readers of changes look them up.  It is bounded."""
 
     def __init__(self, notes: Notes | None = None, *, has_expiry: bool = False) -> None:
         self._notes = notes

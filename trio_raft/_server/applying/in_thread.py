@@ -33,7 +33,7 @@ _Outcome = tuple[Any, Exception | None]
 
 
 class ThreadApplier:
-    """Applies batches in the machine's thread, and knows how far that has come if the task is cancelled."""
+    """This class applies batches in the machine's thread, and knows how far that has come if the task is cancelled."""
 
     def __init__(
         self,

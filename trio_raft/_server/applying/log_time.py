@@ -1,4 +1,4 @@
-"""Log time: the time that the leader writes into every entry (C2, ``docs/leases.md``).
+"""The leader writes *log time* into every entry, so that all members agree on what expires (C2, ``docs/leases.md``).
 
 A lease is safe if log time never runs much faster than real time.  A timestamp is useful if log time is close to the
 date.  So log time is a clock that is disciplined, as by NTP: monotonic *timers* drive it, and the *dates* of the voters
@@ -32,7 +32,10 @@ AGREEMENT = 0.25
 
 
 class LogClock:
-    """The log time and the dates of the members, as this server knows them.  Timer values are ``now_for_leases``."""
+    """Every member keeps this clock running, so that it can stamp entries as soon as it leads.
+
+    It holds the log time and the members' dates, as this server knows them.  Timer values are ``now_for_leases``.
+    """
 
     def __init__(self, own_id: ServerId, clock: Clock, features: MemberFeatures, *, trusted_for: float) -> None:
         """``trusted_for``: seconds for which the timer is believed without new dates."""
@@ -56,7 +59,7 @@ class LogClock:
         self._undecided_since = math.inf
         """Since when ``read`` waits for a date that decides between others."""
         self.next_expiry: Callable[[], float] = lambda: math.inf
-        """The log time, in seconds, at which the next session or lease expires.  The apply task sets this."""
+        """The log time, in seconds, at which the next session or lease expires.  ``MachineTime`` sets this."""
 
     def note_date(self, member: ServerId, seconds: float, *, asked_at: float) -> None:
         """The clock of this member showed so many seconds since 1970 when it replied; 0 if it did not say."""

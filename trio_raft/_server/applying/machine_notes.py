@@ -1,4 +1,4 @@
-"""What a restart must know about a machine with its own storage, beyond its ``applied_index`` (S8).
+"""These notes tell a restart what the ``applied_index`` of a machine with its own storage does not (S8).
 
 **Outcomes.**  A restart rebuilds the table of sessions from the log, but does not call the machine for entries that it
 has stored.  So each outcome is noted right after ``apply``, and is durable before a caller gets it.
@@ -36,7 +36,7 @@ _OUTCOME, _EXPIRY, _RANGE = range(3)
 
 
 class MachineNotes:
-    """The notes about one machine.  Methods that write raise StorageError."""
+    """This class writes the notes, and reads them back at the start.  Methods that write raise StorageError."""
 
     def __init__(self, notes: Notes, server: Server, history: MachineHistory) -> None:
         self._notes = notes

@@ -21,7 +21,7 @@ from trio_raft._types.entry import LogIndex, LogPosition, LogTime, Term, seconds
 
 
 class MachineTime:
-    """Keeps the time that commands see, and runs the expiries that it makes due.  Runs where the machine is called."""
+    """This class keeps the time that commands see, and expires what is due.  It runs where the machine is called."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The newest published messages, which one server keeps in memory for all subscribers together.
+"""A server keeps the newest published messages in memory, in one buffer for all its subscribers.
 
 A subscriber has only a cursor (``_calls/published.py``), so a slow one costs nothing.  When the buffer is full, the
 oldest messages go.  Each topic remembers the last one that it has lost, so a busy topic causes no gap in a quiet one.
@@ -45,13 +45,15 @@ _position = attrgetter("position")
 
 @attrs.define(eq=False)
 class _Topic:
+    """Each topic lists its own messages, so that a read need not search those of the others."""
+
     lost: Position
     """A cursor before this has a gap."""
     kept: deque[Published] = attrs.field(factory=deque[Published])
 
 
 class MessageBuffer:
-    """Takes each applied batch's messages from the outbox, and wakes the subscribers that wait for them."""
+    """The buffer takes each applied batch's messages from the outbox, and wakes the subscribers that wait for them."""
 
     def __init__(self, server: "Server") -> None:
         self._server = server
@@ -61,7 +63,7 @@ class MessageBuffer:
         self._topics: dict[str, _Topic] = {}
         self._most_topics = SPARE_TOPICS
         self._lost = end_of(0)
-        """Of each topic that is not in ``_topics``."""
+        """The ``lost`` of each topic that is not in ``_topics``."""
         self._state_at_start = 0
         """The entry whose state the machine had when this buffer began."""
         self._unknown_until: Position = (0, 0, 0)

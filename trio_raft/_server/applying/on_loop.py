@@ -33,7 +33,7 @@ TURN_SECONDS = 0.005
 
 
 class LoopApplier:
-    """Applies batches on the event loop, which saves the switch to a thread and back."""
+    """This class applies batches on the event loop, which saves the switch to a thread and back."""
 
     def __init__(
         self,

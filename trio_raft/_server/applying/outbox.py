@@ -1,4 +1,4 @@
-"""What the running batch of entries has published.  No subscriber sees it before the batch is applied.
+"""The outbox holds what the running batch has published, so that no subscriber sees it before the batch is applied.
 
 An entry has up to three *steps*: an expiry before it, its command or its switch, and an expiry that this has made due.
 Messages are kept by step, because a step that fails takes its own back, and a database may run a step again.
@@ -20,7 +20,7 @@ from trio_raft.abc import Committed
 EXPIRY_BEFORE, COMMAND, EXPIRY_AFTER = range(3)
 
 MOST_MESSAGES = 1 << 20
-"""Of one step.  With more, all subscribers have a gap."""
+"""One step may publish so many.  With more, all subscribers have a gap."""
 
 ALL_TOPICS = ""
 """Stands in a gap that concerns every subscriber."""
@@ -35,7 +35,7 @@ def end_of(index: int, step: int = EXPIRY_AFTER) -> Position:
 
 
 class LastExpiry(NamedTuple):
-    """The last expiry that has published.
+    """This describes the last expiry that has published.
 
     A database stores no index of its own for an expiry.  So a reader learns only from this if its state includes it.
     """
@@ -48,7 +48,7 @@ class LastExpiry(NamedTuple):
 
 
 class Outbox:
-    """Collects the messages of one server's machine, step by step."""
+    """The machine publishes into this, step by step, and ``MessageBuffer`` empties it after each batch."""
 
     def __init__(self, config: Config) -> None:
         self._node_id = config.node_id

@@ -1,4 +1,4 @@
-"""The record of what a machine has done, in the notes.  A replay must reach the same (V2, ``replay.py``).
+"""A server records in its notes what its machine has done, so that a replay can be checked (V2, ``replay.py``).
 
     a note has                                             it is written
     the checksums of the changes of some entries           every second
@@ -24,14 +24,14 @@ from trio_raft._types.entry import LogIndex, LogPosition
 RECORD_SECONDS = 1.0
 
 DIGEST_SHARE = 0.005
-"""Of the CPU time.  The digests at marks count too, so in a cluster those take over as the state grows."""
+"""Digests take this share of the CPU time.  Those at marks count too, and take over as a cluster's state grows."""
 
 SPARE_BYTES = 256 << 10
 """The notes are compacted when they have doubled, and grown by this much more."""
 
 
 class Recorder:
-    """Keeps the record of one server.  A write that fails is left out, so the next replay is checked less."""
+    """These tasks keep the record up to date.  A write that fails is left out, so the next replay is checked less."""
 
     def __init__(self, server: Server, notes: Notes, earlier: ReplayRecord, *, has_digests: bool) -> None:
         """``earlier``: what is still valid of the notes."""

@@ -1,4 +1,6 @@
-"""The check of a replay: after a start, the machine must do again what it had recorded (V2, ``record.py``).
+"""After a start, the machine must do again what it had recorded, and this module checks that (V2, ``record.py``).
+
+A start applies the log again.  If a deploy has changed what old commands do, that would silently give another state.
 
     up to the recorded digest      a change that differs is only remembered, and the digest decides
     after it                       a change that differs refuses the replay at its last entry
@@ -24,7 +26,7 @@ from trio_raft._values.digest_parts import Parts, changed_attributes, retyped_at
 
 
 class ReplayCheck:
-    """Of one start."""
+    """This class compares the replay after one start with the record, and says in words where they differ."""
 
     def __init__(self, server: Server, record: ReplayRecord, *, begins_after: LogIndex, is_stored: bool) -> None:
         """``begins_after``: the entry of the snapshot, or of the machine's own storage, if that ``is_stored``."""

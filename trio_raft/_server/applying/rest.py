@@ -4,7 +4,7 @@ from trio_raft._server.raft.core.server import Server
 
 
 class Rest:
-    """Holds the pause that a batch has asked for.  A batch cannot wait itself, because it is synchronous."""
+    """This class holds the pause that a batch has asked for.  A batch cannot wait itself, because it is synchronous."""
 
     def __init__(self, server: Server) -> None:
         self._server = server

@@ -22,7 +22,7 @@ from trio_raft.events import StateRestored
 
 
 class Restorer:
-    """Restores a snapshot for the apply task, and moves the other parts of that task to the snapshot's entry."""
+    """The restorer loads a snapshot for the apply task, and moves that task's other parts to the snapshot's entry."""
 
     def __init__(
         self,

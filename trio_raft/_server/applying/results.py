@@ -28,7 +28,7 @@ class ErrorOutcome(Exception):
 
 
 class Results:
-    """Tells callers what became of their commands, and raises what ends the node.  Runs on the event loop."""
+    """This class tells callers what became of their commands, and raises what ends the node.  It runs on the loop."""
 
     def __init__(
         self, server: Server, host: MachineHost, notes: MachineNotes | None, replay: ReplayCheck | None

@@ -29,7 +29,7 @@ ResultT = TypeVar("ResultT")
 
 
 class SessionCommands(Generic[ResultT]):
-    """Stands between the entries of sessions and the machine, to keep copies away.  Runs where that is called."""
+    """This class keeps the copies of a command from the machine.  It runs where the machine is called."""
 
     def __init__(
         self,

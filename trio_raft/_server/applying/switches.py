@@ -1,4 +1,6 @@
-"""Carrying out the switches of the version, for the apply task (C7, ``_calls/versions.py``).
+"""A *switch* is an entry at which every member migrates its state to a new version (C7, ``_calls/versions.py``).
+
+It must be noted on the disk first, and a batch cannot wait for that.  So the apply task carries it out in three stages:
 
     a switch is     shown by              then
     ahead           ``ahead``             the batch has ended before it, and the task calls ``prepare``
@@ -27,7 +29,10 @@ FOUNDING_ENTRIES = 2
 
 
 class Switches:
-    """Of one machine.  It has stored the entries up to ``stored_through`` itself, and so their migrations."""
+    """This class knows the version in force, and takes each switch through its stages.
+
+    The machine has stored the entries up to ``stored_through`` itself, and so their migrations.
+    """
 
     def __init__(self, server: Server, host: MachineHost, notes: Notes | None, stored_through: LogIndex) -> None:
         self._server = server
