@@ -1,15 +1,23 @@
-"""Replicated methods: a ``StateMachine`` whose commands, queries and snapshots come from its class statement.
+"""Turns a class with decorated methods into a ``StateMachine``, so that a program writes no codec and no snapshot.
+
+From the class statement to a call:
 
 * ``machine.py``: ``Replicated``, which applies a call by calling its method.
-* ``host.py``: what a node does for such a class, such as the checks at its start.
 * ``methods.py``: the decorators ``command`` and ``query``.
 * ``class_body.py``: finds the methods and the state in a class statement, and refuses mistakes.
 * ``declaration.py``: their types and codecs.
+* ``host.py``: what a node does for such a class, such as the checks at its start.
+
+While a method or a hook runs:
+
 * ``failures.py``: which exceptions of a method are rejections.
-* ``hook_failures.py``: the exceptions of its hooks that a node has survived.
+* ``hook_failures.py``: the exceptions of hooks that a node has survived.
 * ``failed_switch.py``: what a member remembers of a switch whose trial has failed.
 * ``publishing.py``: what becomes of a published message, on a node and in a unit test.
 * ``query_guard.py``: notices a query that changes the state.
+
+Stored data, and changes of the class:
+
 * ``snapshots.py``: the attributes, their defaults, and their values as bytes (``_state/``).
 * ``first_format.py`` and ``sharing.py``: the snapshots of release 0.6.0.
 * ``defaults.py``: the defaults of the fields and parameters in a type.

@@ -25,9 +25,9 @@ FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
 
 
 class LaterMethod:
-    """A method of ``Replicated`` whose name programs may have used before.  Theirs wins.
+    """Wraps a method that ``Replicated`` gained later, so that a program's own member of that name still wins.
 
-    It may be in a mixin that comes after ``Replicated``, or come from the class's ``__getattr__``.
+    That member may be in a mixin that comes after ``Replicated``, or come from the class's ``__getattr__``.
     """
 
     def __init__(self, function: Callable[..., Any]) -> None:
@@ -60,6 +60,8 @@ def later_method(function: FunctionT) -> FunctionT:
 
 @attrs.frozen
 class ClassBody:
+    """Holds the methods and the attributes that ``read_class`` has found in a class and its bases."""
+
     methods: dict[str, list[tuple[type, Method]]]
     """By name: the definition in force, and then those that it overrides; each with its class."""
     attributes: dict[str, type]

@@ -1,4 +1,7 @@
-"""The types that a replicated class declares, and their codecs.  Made at the first use of the class."""
+"""Turns the annotations of a replicated class into codecs for its calls, its results and its state.
+
+This happens at the first use of the class, because an annotation may name a class that is defined after it.
+"""
 
 import types
 from collections.abc import Iterator
@@ -26,6 +29,8 @@ _INTEGERS = range(-(1 << 63), 1 << 64)
 
 @attrs.frozen(eq=False)
 class TypedMethod:
+    """Joins a command or a query with the types of its parameters and the codec of its result."""
+
     method: Method
     signature: Signature
     results: ResultCodec
@@ -47,7 +52,10 @@ class TypedMethod:
 
 
 class Declaration:
-    """Raises TypeError for an annotation that cannot be encoded, or a default that does not fit it."""
+    """Holds the resolved types and the codecs of one replicated class, which all its instances share.
+
+    Raises TypeError for an annotation that cannot be encoded, or a default that does not fit it.
+    """
 
     def __init__(self, cls: type, body: ClassBody, result_codec: type[ResultCodec]) -> None:
         self.name = cls.__name__

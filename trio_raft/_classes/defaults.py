@@ -1,4 +1,8 @@
-"""The fields of records and the parameters of methods that a type has, with their defaults."""
+"""Lists the fields of the records and the parameters of the methods in a type, with their defaults.
+
+Stored data may lack a field or a parameter, and then means its default.  So ``evolution.py`` and ``first_format.py``
+need to know them.
+"""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -17,7 +21,7 @@ from trio_raft._values.state_leaves import long_integer_in
 
 @attrs.frozen
 class Group:
-    """The fields of one record, or the parameters of one method."""
+    """Holds the fields of one record, or the parameters of one method, with their shapes and defaults."""
 
     name: str
     parts: Mapping[str, Shape]
@@ -37,7 +41,7 @@ def unpacked(data: bytes) -> Any:
 
 
 class GroupedShapes(Shapes):
-    """Also lists the groups."""
+    """Makes the shapes of a type, and notes a ``Group`` for each record and method that it meets."""
 
     def __init__(self, kind: Any) -> None:
         self.groups: list[Group] = []

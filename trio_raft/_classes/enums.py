@@ -1,4 +1,7 @@
-"""Enums whose names and values have shifted.  A member is stored as its value, so its name must keep that value.
+"""Finds enums whose names and values have shifted since the class last opened its directory.
+
+A member is stored as its value, so its name must keep that value.  If a new member is put before others that ``auto()``
+counts, stored values would still decode, but as the wrong members.
 
 The outline has the stored types as terms (``_values/vocabulary.py``).  An enum continues the earlier one that stood in
 the same place of these types, whatever the names of their classes.  If there was none, it continues its namesake.
@@ -22,7 +25,7 @@ _Values = dict[str, str]
 
 
 class _Noted(NamedTuple):
-    """One enum in the outline."""
+    """Records the names and values of one enum in the outline (``evolution.py``)."""
 
     title: str
     members: _Values
@@ -31,7 +34,7 @@ class _Noted(NamedTuple):
 
 
 class StoredEnums:
-    """Those in the stored types of a class, beside those of the class before it."""
+    """Pairs the enums in a class's stored types with those of the class before it, to find what has shifted."""
 
     def __init__(self, kinds: Mapping[str, Any], earlier: bytes | None) -> None:
         """``kinds``: the stored types by name.  ``earlier``: what ``packed`` has returned."""

@@ -1,4 +1,4 @@
-"""What must stay in a class, because stored data relies on it without containing it.
+"""Refuses changes to what stored data relies on without containing it, because that data would change its meaning.
 
 * An attribute's default is the state before the first entry, from which a member may replay the log.
 * The default of a parameter or a field that was added later is what the older calls and records mean.
@@ -32,6 +32,8 @@ _DEFAULTS = "(defaults)"
 
 
 class _Outline(NamedTuple):
+    """Describes the class that last opened a directory, so that the next one can be compared with it."""
+
     types: bytes
     first_state: bytes
     """As a snapshot."""

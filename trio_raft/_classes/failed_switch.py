@@ -1,4 +1,4 @@
-"""What a member remembers of a switch whose trial has failed (``_server/switch_trial.py``).
+"""Lets a member remember a switch of version whose trial has failed (``_server/switch_trial.py``).
 
 No leader tries again while a member remembers, unless the operator asks.  Otherwise a leader with a corrected
 ``switch_version`` would switch while the others still have the faulty one.  A lone node tries at each start.
@@ -32,7 +32,10 @@ def record_of_failure(scripts: str, problem: str) -> bytes:
 
 
 class FailureMemory:
-    """Of one member, whose migrations have the hash ``scripts``.  Its methods block, and never raise."""
+    """Keeps a failed switch in one member's notes, if it concerns that member's migrations.
+
+    ``scripts`` is the hash of these migrations.  The methods block, and never raise.
+    """
 
     def __init__(self, notes: "Notes", scripts: str, *, outlasts_restart: bool) -> None:
         self._notes = notes

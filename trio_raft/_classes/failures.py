@@ -1,4 +1,4 @@
-"""What becomes of an exception that a replicated method raises.
+"""Decides whether an exception of a replicated method rejects the call or stops the node.
 
     the exception                        a command's caller gets        the node
     ``Rejected``                         it                             goes on
@@ -6,6 +6,9 @@
     any other                            ``MethodFailed``               goes on, and logs the place once
 
 Any other is taken to be the same on every replica.  A member that has it alone is found, and fenced (V3).
+
+A sick host, such as one without memory, fails a command that the other replicas apply.  If its node went on, it would
+serve a state that they do not share.
 """
 
 import errno

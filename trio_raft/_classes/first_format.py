@@ -1,4 +1,4 @@
-"""The snapshots of release 0.6.0, which stores a state by its annotations, like a command.
+"""Writes and reads the snapshots of release 0.6.0, which stores a state by its annotations, like a command.
 
 They are written only while a cluster may have a member of that release.  One is a series of msgpack values::
 
@@ -49,7 +49,10 @@ _UPGRADE = "Until all members run trio_raft 0.7, snapshots need that. Finish the
 
 
 class AttributeCodec:
-    """Raises TypeError for a type that cannot be saved."""
+    """Encodes and decodes the value of one attribute by its annotation.
+
+    Raises TypeError for a type that cannot be saved.
+    """
 
     def __init__(self, title: str, hint: Hint) -> None:
         self.title = title

@@ -1,4 +1,4 @@
-"""What a node knows about the exceptions of a class's ``next_expiry``, ``expire`` and ``switch_version`` (X4).
+"""Tracks the exceptions of a class's ``next_expiry``, ``expire`` and ``switch_version``, which a node survives (X4).
 
     an exception in       means                                        and is a problem until
     ``next_expiry``       that nothing is due                          it answers again
@@ -29,7 +29,10 @@ _SWITCH_REMEDY = "Finish the migration by a command, or in the switch_version of
 
 
 class HookFailures:
-    """Of one machine.  It changes where the machine is called, and any thread may read it."""
+    """Remembers which hooks of one machine have failed, to report them and to pace the retries of an expiry.
+
+    It changes where the machine is called, and any thread may read it.
+    """
 
     def __init__(self) -> None:
         self.of_next_expiry = ""

@@ -1,4 +1,4 @@
-"""``Replicated``: the state machine that applies a call by calling its method."""
+"""Defines ``Replicated``, the state machine that applies a call by calling its method."""
 
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
@@ -36,7 +36,7 @@ def _declaration_of(cls: Any) -> Declaration:
 
 
 class _Declared:
-    """An attribute of the class that needs its annotations."""
+    """Reads a class attribute from the ``Declaration``, so that annotations are resolved only at their first use."""
 
     def __init__(self, read: Callable[[Declaration], object]) -> None:
         self._read = read

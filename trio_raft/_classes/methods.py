@@ -1,4 +1,7 @@
-"""The decorators ``command`` and ``query``.  On the class, such a method makes a call; on an instance, it runs."""
+"""Defines the decorators ``command`` and ``query``, which let a method be called through a node or a client.
+
+On the class, such a method makes a call: ``Stock.take("tea", 2)`` only holds its arguments.  On an instance, it runs.
+"""
 
 import inspect
 from collections.abc import Callable
@@ -23,14 +26,18 @@ if TYPE_CHECKING:
     # What the classes of calls look like to a type checker.
 
     class CommandCall(Command[ResultT], Generic[P, ResultT]):
+        """Shows a type checker the parameters and the result of a command's call."""
+
         def __init__(self, *args: P.args, **kwargs: P.kwargs) -> None: ...
 
     class QueryCall(Query[ResultT], Generic[P, ResultT]):
+        """Shows a type checker the parameters and the result of a query's call."""
+
         def __init__(self, *args: P.args, **kwargs: P.kwargs) -> None: ...
 
 
 class HasMethods(MachineKind):
-    """What a decorated method asks of its instance."""
+    """Lets an instance wrap its decorated methods when a program calls them directly, as in a unit test."""
 
     __slots__ = ()
 
@@ -44,7 +51,10 @@ class HasMethods(MachineKind):
 
 
 class Method:
-    """A decorated method.  Raises TypeError for a function that cannot be one."""
+    """Holds a decorated function and the class of its calls, and runs the function for such a call.
+
+    Raises TypeError for a function that cannot be a command or a query.
+    """
 
     is_quick = False
     """May a node run it on its event loop?  That is each member's own affair, and no part of a version."""
@@ -123,6 +133,8 @@ class Method:
 
 
 class CommandMethod(Method, Generic[P, ResultT]):
+    """Stands for a ``@command`` in its class.  On a node's object, it lets only another command call it."""
+
     @overload
     def __get__(self, instance: None, owner: type | None = None) -> "type[CommandCall[P, ResultT]]": ...
     @overload
@@ -144,6 +156,8 @@ class CommandMethod(Method, Generic[P, ResultT]):
 
 
 class QueryMethod(Method, Generic[P, ResultT]):
+    """Stands for a ``@query`` in its class: it makes a call on the class, and runs on an instance."""
+
     def __init__(self, function: Any, *, is_quick: bool) -> None:
         super().__init__(function, Query)
         self.is_quick = is_quick
@@ -169,6 +183,8 @@ def command(method: Callable[Concatenate[Any, P], ResultT], /) -> CommandMethod[
 
 
 class QueryDecorator(Protocol):
+    """Shows a type checker what ``query(quick=...)`` returns."""
+
     def __call__(self, method: Callable[Concatenate[Any, P], ResultT], /) -> QueryMethod[P, ResultT]: ...
 
 

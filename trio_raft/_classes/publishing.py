@@ -1,4 +1,4 @@
-"""What ``Replicated.publish`` does with a message: on a node it goes to the outbox, and in a unit test to a list.
+"""Takes a message from ``Replicated.publish`` to the outbox on a node, and to a list in a unit test.
 
 House rule: on a node, a bad message never raises.  Members may differ in their limits and their ``message_type``, so an
 exception would make their states differ.

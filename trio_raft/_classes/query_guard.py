@@ -38,7 +38,7 @@ _SIZED = (dict, list, set, bytearray, deque, defaultdict, Counter, OrderedDict)
 
 
 class QueryGuard:
-    """Of one machine."""
+    """Watches the queries of one machine, and refuses each that has changed the state."""
 
     def __init__(self, owner: str, state: DeclaredState) -> None:
         self._owner = owner

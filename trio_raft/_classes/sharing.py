@@ -1,4 +1,4 @@
-"""Objects that the state holds in several places, such as a user in two dicts, in the first format of snapshots.
+"""Keeps an object with several places, such as a user in two dicts, one object in the first format of snapshots.
 
 A command that changes such an object changes it everywhere.  A restored replica must do the same, but the codec writes
 each place by itself.  So a snapshot also has *marks*, which give these places one label::

@@ -1,4 +1,4 @@
-"""The attributes of a replicated class: their defaults, and their values as bytes and back.
+"""Gives the attributes of a replicated class their defaults, and turns their values into snapshots and back.
 
 Snapshots are graphs (``_state/``).  While a cluster has a member of release 0.6.0, they have the first format.
 """
@@ -38,7 +38,7 @@ def to_the_end(steps: Generator[Any, None, T]) -> T:
 
 @attrs.define
 class Copy:
-    """Of all attributes at one moment."""
+    """Holds all attributes as they were at one moment, so that commands can go on while it is encoded or hashed."""
 
     pieces: Pieces
     attributes: dict[str, Any] | None = None
@@ -48,7 +48,10 @@ class Copy:
 
 
 class Attribute:
-    """One annotated attribute.  Raises TypeError for a type that cannot be saved."""
+    """Describes one annotated attribute: its type, its default, and its codec for the first format.
+
+    Raises TypeError for a type that cannot be saved.
+    """
 
     def __init__(self, title: str, hint: Hint) -> None:
         self.title = title
@@ -61,7 +64,10 @@ class Attribute:
 
 
 class DeclaredState:
-    """Of one class.  Raises TypeError for a default that does not fit its type, or cannot be saved."""
+    """Makes the defaults of one class's attributes, and writes and reads their snapshots in every format.
+
+    Raises TypeError for a default that does not fit its type, or cannot be saved.
+    """
 
     def __init__(self, owner: type, attributes: Mapping[str, Attribute], parameters: Iterable[Hint]) -> None:
         self.attributes = attributes
