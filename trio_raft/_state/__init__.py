@@ -1,8 +1,10 @@
-"""The state of a replicated class as a graph of objects, and as bytes.
+"""Saves, restores and hashes the state of a replicated class, as a graph of objects.
 
 Arguments come from outside, so ``_values/`` encodes them strictly by their annotations.  A state is what the program's
 own commands have built.  So this package stores each object by its own class, and once.  Annotations only say which
 classes exist, and what becomes of stored values when a type changes.
+
+What a state consists of:
 
 * ``graph.py``: the stored form, and how its bytes are read.
 * ``leaves.py``: values without parts, such as a ``Decimal``.
@@ -10,6 +12,9 @@ classes exist, and what becomes of stored values when a type changes.
 * ``declared.py``: the types that a class declares, and the classes that a snapshot may name.
 * ``modules.py``: the modules of a class, and those that they import.
 * ``constants.py``: the program's constants, which come back as themselves.
+
+Saving it:
+
 * ``writing.py``: from objects to frames, in short steps, while commands wait.
 * ``numbering.py``: gives each object its number.
 * ``pieces.py``: from frames to bytes, while commands go on.
@@ -18,13 +23,18 @@ classes exist, and what becomes of stored values when a type changes.
 * ``approximations.py``: notices about values that do not come back exactly.
 * ``zones.py``: time zones of other libraries.
 * ``rebuilding.py``: attributes that cannot be saved, and that a constructor makes.
+
+Restoring it:
+
 * ``fitting.py``: converts a graph that was written with other types.
 * ``set_order.py``: sorts a set that becomes a sequence.
 * ``building.py``: from a graph to objects.
 * ``computing.py``: new fields that a constructor computes.
 * ``sealing.py``: builds tuples, frozen sets and keys that lie on cycles.
 * ``hash_costs.py``: refuses keys whose hashes would never end.
-* ``shallow.py``: a quick copy of a small state, to notice a change and undo it.
+
+Comparing it:
+
 * ``hashing.py``: the digest of a graph.
 * ``topology.py``: which parts count for it, and which objects lead to a cycle.
 * ``fingerprints.py``: the bytes that stand for a leaf or a key in it.
@@ -32,6 +42,7 @@ classes exist, and what becomes of stored values when a type changes.
 * ``factories.py``: which entries of a ``defaultdict`` are blank, as if a query had only read their keys.
 * ``blanks.py``: hides those from the digest.
 * ``type_sorts.py``: the changes of a declared type across which digests are not compared.
+* ``shallow.py``: a quick copy of a small state, to notice a change and undo it.
 
 House rule: no function recurses along the data, and a loop over many objects of one class runs in C if it can.
 """

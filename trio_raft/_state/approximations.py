@@ -1,4 +1,4 @@
-"""Values that a snapshot holds, but that come back as something slightly different.  The node says so, and goes on.
+"""Reports values that a snapshot holds, but that come back as something slightly different.
 
 House rule: a notice stops nothing, because the program may never meet the difference.
 """
@@ -12,7 +12,7 @@ from trio_raft._state.declared import Declared
 
 
 class Loss(NamedTuple):
-    """What a restore does to one kind of value."""
+    """Says what a restore does to one kind of value, and how the program can avoid that."""
 
     text: str
     remedy: str
@@ -33,7 +33,7 @@ MUTABLE_GLOBAL = Loss(
 
 
 class Approximations:
-    """Those in the state of one replica."""
+    """Lists the losses that a restore would cause in one replica's state, and logs each kind once."""
 
     def __init__(self) -> None:
         self.current: list[Loss] = []

@@ -22,7 +22,7 @@ _FACTORY = "default_factory"
 
 
 class Blanks:
-    """Of one graph."""
+    """Hides the blank entries of one graph from its digest, so that a query's read does not make members differ."""
 
     def __init__(self, view: View, heights: "array[int]", prints: Fingerprints) -> None:
         self._view = view

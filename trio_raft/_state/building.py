@@ -1,4 +1,4 @@
-"""From a graph to objects.  It calls no constructor, so a cycle is no obstacle:
+"""Builds the objects of a stored graph.  It makes them without their constructors, so a cycle is no obstacle:
 
 0. Build the stored constants by themselves, and take the program's own where they are equal (``constants.py``).
 1. Make all leaves, and all mutable objects, still empty.
@@ -105,6 +105,8 @@ def is_passed_over(block: Block, place: int, layout: Layout, declared: Declared)
 
 
 class _Builder:
+    """Makes the objects of one graph, block by block: first empty, and then with their parts."""
+
     def __init__(self, graph: Graph, declared: Declared) -> None:
         self._declared = declared
         self._graph = graph

@@ -1,4 +1,4 @@
-"""The attributes of many objects of one class, by name.
+"""Reads the attributes of many objects of one class at once, as a column for each name, so that a copy is quick.
 
 CPython makes the ``__dict__`` of an object when it is first asked for.  A million new ones take memory for good, and
 set off full garbage collections, which stall the event loop.  So ``without_dicts`` does not ask, where it can be sure.

@@ -1,4 +1,4 @@
-"""A record that older code stored lacks the new fields of its class.  Its constructor computes them, as in a replay.
+"""Runs a record's constructor to compute the fields that older code did not store, as a replay of the log would.
 
 House rule: a result counts only if the constructor has left its arguments as they were.  One that doubles a price has
 doubled the stored one before, and would compute from the wrong value.
@@ -17,7 +17,10 @@ _PRIVATE = "__pydantic_private__"
 
 
 class NotComputable(Exception):
-    """The arguments are the name of the field, and what the constructor does."""
+    """Says that a constructor cannot compute a new field from the stored ones.
+
+    The arguments are the name of the field, and what the constructor does.
+    """
 
 
 def new_fields(kind: Kind, layout: Layout) -> list[str]:

@@ -1,4 +1,4 @@
-"""The constants of a program, which come back from a snapshot as themselves, so that ``is`` still finds them.
+"""Brings the constants of a program back from a snapshot as themselves, so that ``is`` still finds them.
 
 A constant is a value that cannot change, in the namespace of a module or a class, or inside a value there.  A snapshot
 stores it by its value like any other, and marks it with its name.  A restore takes the constant of that name if it is
@@ -34,7 +34,10 @@ class _NoConstant(Exception):
 
 
 class Constants:
-    """Those that one class can reach.  Any thread may use it.  It keeps each, so its id stays its own."""
+    """Finds the constants that one class can reach, names them for a snapshot, and looks them up for a restore.
+
+    Any thread may use it.  It keeps each constant alive, so no other object gets its id.
+    """
 
     def __init__(
         self, namespaces: Callable[[], Iterable[Mapping[str, Any]]], layout_of: Callable[[type], Layout | None]
@@ -215,7 +218,7 @@ def stored_constants(graph: Graph) -> Graph:
 
 
 class _FixedMemo(dict[int, Any]):
-    """With this, ``deepcopy`` does not remember what it has copied."""
+    """Keeps ``deepcopy`` from remembering what it has copied, so that each place gets a copy of its own."""
 
     def __setitem__(self, key: int, value: Any) -> None:
         pass

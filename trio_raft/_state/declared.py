@@ -1,4 +1,4 @@
-"""The types that a class declares for its state, and the classes that a snapshot may name.
+"""Works out the types that a class declares for its state, and the classes that a snapshot may name.
 
 A snapshot names a class by its *label*: its name, without its module unless another class has that name.  It can name
 
@@ -68,11 +68,14 @@ _CONCRETE: dict[Any, Any] = {
 
 
 class Root:
-    """Object 0."""
+    """Holds the attributes of a state as object 0 of its graph, so that they are stored like a record's."""
 
 
 class Declared:
-    """Of one class.  Any thread may use it."""
+    """Knows the terms of one replicated class, and the label and layout of each class that its state may hold.
+
+    Any thread may use it.
+    """
 
     def __init__(
         self, owner: type, attributes: Mapping[str, Hint], defaults: Mapping[str, object], others: Iterable[Hint]

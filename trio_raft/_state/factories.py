@@ -1,4 +1,4 @@
-"""An entry of a ``defaultdict`` is *blank* if it equals what the factory makes.
+"""Tells whether an entry of a ``defaultdict`` is *blank*, which means that it equals what the factory makes.
 
 A query adds such an entry by reading a missing key, on one member alone.  So blank entries are no part of the state.
 
@@ -138,7 +138,7 @@ def _reached_by_function(function: Any) -> Iterable[Any] | None:
 
 
 class _Names(NamedTuple):
-    """Those that some code reads."""
+    """Lists the globals and attributes that some code reads, which show what a call of it can reach."""
 
     of_globals: set[str]
     of_attributes: set[str]

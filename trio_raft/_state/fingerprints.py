@@ -1,4 +1,6 @@
-"""Bytes that stand for a leaf or a key in a digest.  Equal values have the same, such as ``1`` and ``Decimal(1)``.
+"""Makes *fingerprints*: the bytes that stand for a leaf or a key in a digest.
+
+Equal values have the same, such as ``1`` and ``Decimal(1)``.
 
 House rule: no fingerprint begins with another, so they may be joined.
 """
@@ -33,7 +35,7 @@ def hash_of(data: bytes) -> int:
 
 
 class Fingerprints:
-    """Of the values in one graph."""
+    """Computes the fingerprints of the values in one graph, and keeps those of its objects for further uses."""
 
     def __init__(self, view: View) -> None:
         self._view = view

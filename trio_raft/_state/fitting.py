@@ -104,7 +104,7 @@ def _places_by_label(terms: list[Term]) -> dict[str, Places]:
 
 
 class _Place(NamedTuple):
-    """Where a value stands."""
+    """Says where a value stands: by its term in the old types and in the new ones, and by a name for errors."""
 
     old: int
     new: int
@@ -115,7 +115,7 @@ class _Place(NamedTuple):
 
 
 class _Node(NamedTuple):
-    """One object of the new graph.  Its parts are plain values and numbers."""
+    """Holds one object of the new graph until it joins a block.  Its parts are plain values and numbers."""
 
     number: int
     fields: list[Any]
@@ -123,6 +123,8 @@ class _Node(NamedTuple):
 
 
 class _Fitter:
+    """Walks a stored graph beside its old and new types, and makes a graph whose values fit the new ones."""
+
     def __init__(self, graph: Graph, old: list[Term], declared: Declared, *, converts: bool) -> None:
         self._graph = graph
         self._old = old

@@ -1,4 +1,4 @@
-"""The stored form of a state: numbered objects, in *blocks* of one class.
+"""Defines and reads the stored form of a state: numbered objects, in *blocks* of one class.
 
 Numbers, short texts, short bytes and None stand in place.  Every other value is an object, and its number stands for
 it.  Object 0 has the attributes.  The bytes are ``HEADER``, and then *frames*: msgpack values, each packed as bytes.
@@ -53,7 +53,7 @@ MOST_FIELDS = 10_000
 
 
 class Form(enum.IntEnum):
-    """What the objects of a class have beside their attributes."""
+    """Says what the objects of a class have beside their attributes."""
 
     RECORD = 0
     """Nothing."""
@@ -75,7 +75,7 @@ class Form(enum.IntEnum):
 
 
 class Kind(NamedTuple):
-    """What the objects of a block have in common."""
+    """Describes what the objects of a block have in common, so that a snapshot says it only once."""
 
     label: str
     """Of their class."""
@@ -91,13 +91,15 @@ class Kind(NamedTuple):
 
 
 class Number(int):
-    """That of an object, among plain values."""
+    """Refers to an object by its number.  Its class tells it from an integer that stands in place."""
 
     __slots__ = ()
 
 
 @attrs.define(eq=False)
 class Column:
+    """Holds one attribute, or the items, of a block's objects: plain values, and the numbers of other objects."""
+
     values: list[Any]
     mask: bytearray
     """Has a 1 for each value that is the number of an object.  Empty if there is none."""
@@ -132,7 +134,7 @@ class Column:
 
 @attrs.define(eq=False, slots=False)
 class Block:
-    """Objects of one kind.  Each has a *row*."""
+    """Holds objects of one kind in columns, so that loops over them run in C.  Each object has a *row*."""
 
     kind: Kind
     numbers: list[int]
@@ -157,7 +159,10 @@ class Block:
 
 @attrs.define(eq=False)
 class Graph:
-    """Its numbers count from 0 without a gap, and none of its columns has another."""
+    """Holds a whole state as blocks, which can be converted or hashed without building the state.
+
+    Its numbers count from 0 without a gap, and none of its columns has another.
+    """
 
     blocks: list[Block]
     count: int
@@ -210,7 +215,7 @@ def _packable(value: int | range) -> object:
 
 
 class Damaged(ValueError):
-    """The text has none of the program's data."""
+    """Says that a snapshot is malformed, whichever class reads it.  The text has none of the program's data."""
 
 
 Originals = Callable[[str, Any], Any]
@@ -236,6 +241,8 @@ def read_graph(pieces: Iterable[bytes], originals: Originals | None = None) -> G
 
 
 class _Reader:
+    """Puts a graph together from its frames, and checks each, because the bytes may be damaged."""
+
     def __init__(self, originals: Originals | None) -> None:
         self._originals = originals
         self._graph = Graph([], 0)

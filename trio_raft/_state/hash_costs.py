@@ -47,6 +47,8 @@ def _hashed_objects(block: Block, layout: Layout) -> list[Column]:
 
 
 class _Costs:
+    """Counts the objects that the hash of a key would visit, and how deep it would go, without hashing it."""
+
     def __init__(self, graph: Graph, nested: Mapping[Block, list[Column]], *, most_visits: int) -> None:
         self._graph = graph
         self._nested = nested

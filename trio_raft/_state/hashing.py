@@ -1,4 +1,4 @@
-"""The digest of a graph, as sums (``sums.py``).
+"""Computes the digest of a graph as sums (``sums.py``), so that members can compare their states.
 
 Each leaf adds a hash of itself and its *edge* (a name, a key or a position), times the *weight* of the object that
 holds it.  A weight is a sum over all paths to the object, and follows from those of its owners by one step each.  So an
@@ -83,7 +83,7 @@ def parts_of(pieces: Pieces, declared: Declared, rules: Rules) -> Generator[None
 
 
 class _Items(NamedTuple):
-    """Of several collections in one block."""
+    """Gathers items of several collections in one block, so that they are hashed together."""
 
     places: list[int]
     """In the block's content."""
@@ -94,7 +94,10 @@ class _Items(NamedTuple):
 
 
 class _Walk:
-    """Of one attribute.  First come the endless objects, breadth first; then the others, from the highest down."""
+    """Visits the objects of one attribute, each after the owners that make its weight, and adds them to its sums.
+
+    First come the endless objects, breadth first; then the others, from the highest down.
+    """
 
     def __init__(self, view: View, heights: "array[int]", prints: Fingerprints, sums: Sums) -> None:
         self._view = view

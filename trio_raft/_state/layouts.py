@@ -1,4 +1,7 @@
-"""Where the objects of one class keep their parts, and how to reach them.  Only a field's descriptor is called."""
+"""Finds where the objects of a class keep their parts, so that a snapshot can read and set them directly.
+
+Of the program's accessors, only a field's descriptor is called.
+"""
 
 import enum
 import types
@@ -25,7 +28,7 @@ RAW, _ABSENT = " (raw)", " (absent)"
 
 
 class Slot(NamedTuple):
-    """An attribute outside ``__dict__``.  ``get`` raises AttributeError if it has no value."""
+    """Reads and sets an attribute outside ``__dict__``.  ``get`` raises AttributeError if it has no value."""
 
     get: Callable[[Any], Any]
     put: Callable[[Any, Any], object] | None
@@ -33,7 +36,7 @@ class Slot(NamedTuple):
 
 
 class Content(NamedTuple):
-    """The methods of a built-in collection."""
+    """Reads and adds items by the methods of a built-in collection, so that no method of a subclass runs."""
 
     base: Any
     columns: tuple[Callable[[Any], Iterable[Any]], ...]
@@ -65,7 +68,7 @@ _KNOWN_STORAGE = {object, types.SimpleNamespace, str, bytes, int, float, *(each.
 
 @attrs.frozen(eq=False, slots=False)
 class Layout:
-    """Of one class."""
+    """Says how to take the objects of one class apart, and how to make them again."""
 
     cls: Any
     form: Form

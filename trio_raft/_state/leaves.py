@@ -1,4 +1,7 @@
-"""Values without parts.  Each is stored as one plain value: that of a command (``_values/plain.py``), if it fits."""
+"""Converts *leaves*, the values without parts, such as a ``Decimal``, to what a snapshot stores, and back.
+
+Each is stored as one plain value: that of a command (``_values/plain.py``), if it fits.
+"""
 
 import datetime
 import enum
@@ -29,6 +32,8 @@ _COMPLEX = struct.Struct("<dd")
 
 @attrs.frozen
 class Leaf:
+    """Converts the values of one class to plain values and back."""
+
     to_plain: Callable[[Any], Any]
     """Raises ValueError for a value that cannot be saved."""
     from_plain: Callable[[Any], Any]

@@ -1,6 +1,7 @@
-"""The modules of a replicated class, and those that they import at their top.  A snapshot may name what these hold.
+"""Finds the modules of a replicated class, and those that they import at their top.
 
-All of them are loaded wherever the class is, so each member finds the same, also after a restart.
+A snapshot may name what these hold.  All of them are loaded wherever the class is, so each member finds the same, also
+after a restart.
 
 House rule: nothing is imported.
 """

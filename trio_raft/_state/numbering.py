@@ -22,7 +22,10 @@ FREED_TOGETHER = 20_000
 
 
 class Numbering:
-    """Object 0 has no place, because nothing refers to it."""
+    """Numbers the objects of one copy, and queues each new one for the writer.
+
+    Object 0 has no place, because nothing refers to it.
+    """
 
     def __init__(self, root: object) -> None:
         self.count = 1

@@ -1,4 +1,7 @@
-"""Where a value lies that cannot be saved exactly.  The writer keeps no paths, so this walks the state again."""
+"""Finds the path to a value that cannot be saved exactly, so that an error or a notice can name its place.
+
+The writer keeps no paths, so this walks the state again.
+"""
 
 import reprlib
 from collections import defaultdict, deque
@@ -24,7 +27,7 @@ _ADVICE = (
 
 
 class Step(NamedTuple):
-    """From an object to one of its parts."""
+    """Leads from an object to one of its parts, and says how a path shows that."""
 
     layout: Layout
     name: str

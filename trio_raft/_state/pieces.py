@@ -15,9 +15,10 @@ Frame = list[Any]
 
 
 class Pieces:
-    """The bytes of a copy.  Each piece takes a few milliseconds to encode, and some are empty.
+    """Encodes the frames of a copy while they are read, and keeps the bytes.
 
-    They can be read repeatedly, by one thread at a time.
+    Each piece takes a few milliseconds to encode, and some are empty.  They can be read repeatedly, by one thread at a
+    time.
     """
 
     def __init__(self, frames: Iterator[list[Frame]], freeing: Iterator[None], *, is_large: bool) -> None:

@@ -32,13 +32,15 @@ Write = Callable[[dict[str, Any]], Generator[None, None, Pieces]]
 
 
 class Lost(NamedTuple):
+    """Names a value that a trial did not bring back, and the record that holds it."""
+
     record: object
     value: object
     """In one of its attributes."""
 
 
 class Rebuilding:
-    """Of one snapshot."""
+    """Decides which attributes one snapshot leaves out, and tests that constructors make them again."""
 
     def __init__(self, declared: Declared, label_of: Callable[[type], str | None]) -> None:
         self._declared = declared

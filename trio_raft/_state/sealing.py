@@ -1,4 +1,6 @@
-"""Tuples and frozen sets get their items when they are made.  So those must exist first, and have their hashes.
+"""Makes the tuples and frozen sets of a graph, and fills keyed collections, in an order in which their hashes work.
+
+Tuples and frozen sets get their items when they are made.  So those must exist first, and have their hashes.
 
 A hash may need any attribute, and so another tuple, or the items of another set.  A ``Later`` stands in for a
 collection that is not made yet.  If a hash touches it, it raises, and is made first.  So nothing has to know what a
@@ -13,7 +15,10 @@ from trio_raft._state.layouts import Layout
 
 
 class Needed(BaseException):
-    """No Exception, so that a ``__hash__`` does not catch it."""
+    """Interrupts a hash that has touched a ``Later`` whose object is not made yet.
+
+    It is no Exception, so that a ``__hash__`` does not catch it.
+    """
 
     def __init__(self, later: "Later") -> None:
         super().__init__()
@@ -21,7 +26,10 @@ class Needed(BaseException):
 
 
 class Later:
-    """Once its object is made, it passes all on to that.  Its own names must not hide those of the object."""
+    """Stands in for a collection that is not made yet, and afterwards forwards everything to it.
+
+    Its own names must not hide those of the object.
+    """
 
     __slots__ = ("raft_columns", "raft_empty", "raft_is_begun", "raft_layout", "raft_made")
 

@@ -1,4 +1,7 @@
-"""An order for the items of a stored set that becomes a sequence.  Each member has stored them in another."""
+"""Sorts the items of a stored set that becomes a sequence.
+
+Each member has stored them in another order, so their sequences would otherwise differ.
+"""
 
 from collections import deque
 from collections.abc import Callable

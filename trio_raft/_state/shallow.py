@@ -1,6 +1,7 @@
-"""A copy of a small state that shares its objects: for each mutable one, the parts that it had.
+"""Copies a small state without copying its objects, so that a query's change can be noticed and undone.
 
-That is several times as quick as bytes, and so are the comparison and the way back.
+For each mutable object, the copy has the parts that it had.  That is several times as quick as bytes, and so are the
+comparison and the way back.
 """
 
 from collections import defaultdict
@@ -21,6 +22,8 @@ OBJECT_STEPS = 4
 
 
 class _Object(NamedTuple):
+    """Records the parts that one object had when the copy was made."""
+
     attribute: str
     """The first that leads to it."""
     value: Any
@@ -30,7 +33,10 @@ class _Object(NamedTuple):
 
 
 class ShallowCopy:
-    """It stops after so many steps, and is then of no use."""
+    """Remembers the parts of each object in a state, to compare them later and to put them back.
+
+    It stops after ``most_steps`` steps, and is then of no use.
+    """
 
     def __init__(self, declared: Declared, state: Mapping[str, Any], *, most_steps: int) -> None:
         self.steps = 0

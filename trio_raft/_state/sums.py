@@ -1,6 +1,8 @@
-"""Which sums the digest of an attribute has, and the parts (``_values/digest_parts.py``) that they become.
+"""Keeps the sums in the digest of an attribute, and turns them into parts (``_values/digest_parts.py``).
 
 An attribute has a ``Sum``.  Each class in it has an ``Instances``, which has a ``Sum`` for each field, and so on.
+
+A single sum would not do: during a deploy, one member's class may have a field that another's lacks.
 """
 
 import enum
@@ -31,12 +33,12 @@ MOST_PATHS = 300
 
 
 class TooManyPaths(Exception):
-    pass
+    """Says that an attribute has over ``MOST_PATHS`` paths of classes, so it must be summed again without paths."""
 
 
 @attrs.define(eq=False)
 class Sum:
-    """Of all values of one attribute, or of one field at one path of classes."""
+    """Adds up the hashes of all values of one attribute, or of one field at one path of classes."""
 
     name: str
     owner: "Instances | None" = None
@@ -52,7 +54,7 @@ class Sum:
 
 @attrs.define(eq=False)
 class Instances:
-    """Of one record class or enum in one sum."""
+    """Gathers the instances of one record class or enum in one sum, and has a sum for each of their fields."""
 
     cls: Any
     path: "dict[str, Instances]"
@@ -68,7 +70,7 @@ class Instances:
 
 
 class Sums:
-    """Of one attribute."""
+    """Holds all sums of one attribute, and bounds their number by letting deep classes share theirs."""
 
     def __init__(self, attribute: str, *, is_default: bool, has_paths: bool) -> None:
         self.first = Sum(attribute, is_default=is_default)
@@ -112,7 +114,7 @@ _Total = tuple[bytes, int, bool]
 
 
 class Summary:
-    """Of all attributes."""
+    """Turns the sums of all attributes into the parts that members compare."""
 
     def __init__(self, declared: Declared, attributes: list[Sums]) -> None:
         self._rivals = declared.rivals

@@ -1,4 +1,4 @@
-"""A graph as its digest sees it: the parts that count, and how far they lead.
+"""Shows a graph as its digest sees it: which parts count, and how far they lead.
 
 What does not count for equality does not count here: a field with ``compare=False``, an attribute beside the fields of
 a record, a ``maxlen``, a factory.  Neither do the entries that ``blanks.py`` hides.
@@ -43,7 +43,7 @@ class Pace:
 
 
 class Sort(NamedTuple):
-    """What is known of one ``Kind``."""
+    """Says how the digest treats the objects of one ``Kind``."""
 
     layout: Layout
     is_record: bool
@@ -55,7 +55,7 @@ class Sort(NamedTuple):
 
 
 class Attribute(NamedTuple):
-    """Of several objects of one block."""
+    """Holds the values that several objects of one block have in one attribute."""
 
     name: str
     owners: Sequence[int]
@@ -66,7 +66,10 @@ class Attribute(NamedTuple):
 
 
 class View:
-    """Of a graph that has its index, and that this class has written."""
+    """Gives the digest only those attributes and items of a graph that count for equality.
+
+    The graph must have its index, and the declared class must have written it.
+    """
 
     def __init__(self, graph: Graph, declared: Declared) -> None:
         self.graph = graph

@@ -1,4 +1,4 @@
-"""What a digest must know of the declared types: the *sorts* of value that each place in an attribute may have.
+"""Tells a digest the *sorts* of value that each place in an attribute may have by its declared type.
 
 A deploy may turn a dict into a record, a sequence into a set, or a text into a ``Decimal`` (``fitting.py``).  The same
 data then has another hash.  So a digest states these sorts, and is compared only with digests that agree on them

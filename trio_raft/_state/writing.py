@@ -1,4 +1,4 @@
-"""From objects to frames (``pieces.py``), breadth first.  An object gets its number where it is first met.
+"""Copies a state into frames (``pieces.py``), breadth first.  An object gets its number where it is first met.
 
 Commands wait for the steps of ``write``.  So from its second step on, it puts off the leaves that cannot change or
 fail, such as decimals.  Those get their numbers and blocks while the pieces are read.
@@ -48,7 +48,7 @@ _COLLECTIONS = (list, tuple, set, frozenset, dict)
 
 
 class _Leaves(NamedTuple):
-    """Some of one class that have numbers, but no blocks yet."""
+    """Holds leaves of one class that were put off: they have numbers, but no blocks yet."""
 
     cls: type
     numbers: Sequence[int]
@@ -56,7 +56,7 @@ class _Leaves(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """What was written between two pauses.  It becomes one piece."""
+    """Holds what was written between two pauses.  It becomes one piece."""
 
     frames: list[Frame]
     columns: list[list[Any]]
@@ -65,6 +65,8 @@ class _Step(NamedTuple):
 
 
 class _Unsaveable(Exception):
+    """Ends a copy at a value that cannot be saved, so that ``write`` can look for its path."""
+
     def __init__(self, value: object, reason: str = "") -> None:
         self.value = value
         self.reason = reason
@@ -117,6 +119,8 @@ def _root_with(attributes: Mapping[str, object]) -> Root:
 
 
 class _Writer:
+    """Makes one attempt to copy a state into frames, in steps that keep the event loop responsive."""
+
     def __init__(self, declared: Declared, rebuilding: Rebuilding, root: Root, *, is_third_format: bool) -> None:
         self._declared = declared
         self._constants = declared.constants

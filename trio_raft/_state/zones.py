@@ -1,4 +1,4 @@
-"""Time zones of other libraries.  A snapshot cannot name their classes, so it keeps the closest standard zone."""
+"""Finds the closest standard zone for a time zone of another library, whose class a snapshot cannot name."""
 
 import datetime
 import zoneinfo
