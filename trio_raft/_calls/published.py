@@ -1,11 +1,11 @@
-"""Published messages as a node keeps them, and as they travel to a subscriber.
+"""Defines published messages as a node keeps them, and as they travel to a subscriber.
 
 Every member applies the same entries, so a message has the same *position* on all of them.  A state has a position too:
 it includes the effects of exactly the messages up to it.  So a subscriber needs no record on its member.  It holds a
 *cursor*, and asks any member for the messages after it.
 
-Reading order: this module; ``_classes/publishing.py``; ``outbox.py`` and ``message_buffer.py`` of the server;
-``subscription.py``.
+Reading order: this module; ``_classes/publishing.py``; ``_server/applying/outbox.py``;
+``_server/applying/message_buffer.py``; ``subscription.py``.
 """
 
 from collections.abc import Sequence
@@ -50,7 +50,7 @@ class Message:
 
 
 class Cursor(NamedTuple):
-    """Where a subscriber goes on."""
+    """Marks where a subscriber goes on, so that any member can serve it."""
 
     source: str
     """Names the cluster and the code.  Positions of another source mean nothing."""
@@ -59,7 +59,7 @@ class Cursor(NamedTuple):
 
 @attrs.define(eq=False)
 class Published:
-    """One encoded message.  Without data, it marks a gap."""
+    """Holds one encoded message with its position.  Without data, it marks a gap."""
 
     topic: str
     data: bytes
@@ -69,7 +69,7 @@ class Published:
 
 
 class MessageBatch(NamedTuple):
-    """The next messages of a subscriber."""
+    """Carries the next messages of a subscriber, and the cursor from which it goes on."""
 
     messages: Sequence[Published]
     cursor: Cursor | None

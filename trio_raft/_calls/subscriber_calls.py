@@ -1,4 +1,4 @@
-"""The two calls with which a client's subscriber gets its states and its messages from a member.
+"""Defines the two calls with which a client's subscriber gets its states and its messages from a member.
 
 Both are queries, so they have a query's limits, and are asked again after a failover.  A subscriber asks for its next
 messages only when it has read the last ones.  So nothing collects for a slow one, on either side.
@@ -15,7 +15,7 @@ from trio_raft._calls.published import Cursor
 
 @attrs.frozen
 class StateReply:
-    """To ``ClientAsks.STATE``, whose data is the encoded query."""
+    """Answers ``ClientAsks.STATE``, whose data is the encoded query, with a state and the cursor of that state."""
 
     cursor: Cursor
     answer: bytes
@@ -24,7 +24,7 @@ class StateReply:
 
 @attrs.frozen
 class MessagesRequest:
-    """Of ``ClientAsks.MESSAGES``.  It waits until there is a message or a gap."""
+    """Asks for the messages after a cursor (``ClientAsks.MESSAGES``).  It waits until there is a message or a gap."""
 
     topics: tuple[str, ...]
     after: Cursor
@@ -32,7 +32,7 @@ class MessagesRequest:
 
 @attrs.frozen
 class MessagesReply:
-    """A ``MessageBatch``, with the topic and the data of each message."""
+    """Carries a ``MessageBatch`` to a client, with the topic and the data of each message."""
 
     messages: list[tuple[str, bytes]]
     cursor: Cursor | None
@@ -40,7 +40,7 @@ class MessagesReply:
 
 @attrs.frozen
 class SubscriberCodecs:
-    """How a client and a member write these messages."""
+    """Holds the codecs with which a client and a member write these requests and replies."""
 
     states: CommandCodec[StateReply]
     requests: CommandCodec[MessagesRequest]

@@ -1,4 +1,4 @@
-"""The iterator that gives a subscriber a state, then the messages after it, and after a gap a state again.
+"""Defines the iterator that gives a subscriber a state, then the messages after it, and after a gap a state again.
 
 It has no task.  It asks its ``Source``, which is a node or a client, whenever the subscriber has read all that it had.
 
@@ -25,7 +25,10 @@ YIELD_SECONDS = 0.001
 
 
 class Source(Protocol):
-    """Where one subscriber's states and messages come from.  Cancelled: its calls have no effect."""
+    """Supplies one subscriber's states and messages, so that nodes and clients share one ``Subscription``.
+
+    Cancelled: its calls have no effect.
+    """
 
     run_blocking: RunBlocking
     stopwatch: Callable[[], float]

@@ -15,7 +15,7 @@ _NO_CURSOR = Cursor("", (0, 0, 0))
 
 
 class ClientSource:
-    """The ``Source`` of a subscription on a client."""
+    """Serves a client's subscription as its ``Source``, and reports a gap once it learns of a fenced member."""
 
     def __init__(
         self,
