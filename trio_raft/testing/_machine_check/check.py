@@ -157,6 +157,10 @@ def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_t
     names a write that a database's ``switch_version`` repeats for several versions.  A class gets one for each method
     that has changed the state and then raised anything but ``Rejected``, because that change stays.
 
+    In a report, ``tags{Tag(name='a')}`` is a member of a set or a compound key, and ``recent (order)`` is the order of
+    an ``OrderedDict``.  A large or cyclic object is described once, and elsewhere as ``the same as tree.root``.  A long
+    path loses its middle.
+
     Raises MachineCheckFailed, whose message names the first command with a wrong result or state, and the probable
     mistake; TypeError and ValueError if a command cannot be encoded, or if there is none; ValueError for a
     ``command_timeout`` that is not positive; ConfigurationError if the class cannot be used by a node.  This function
