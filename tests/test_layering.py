@@ -87,6 +87,8 @@ READ_ERROR_TEXTS = (
 
 ENGINE = ("_server/", "_node.py", "_client/", "_calls/")
 
+HOSTS = ("_classes/", "_sqlite/", "store/", "_guest.py")
+
 LONGEST_BODY = 70
 
 
@@ -177,6 +179,28 @@ def test_the_engine_tests_for_no_kind_of_machine():
         return full_name(node, file).endswith(".MachineKind")
 
     assert places(asks, inside=ENGINE, but=("_calls/machine_kinds.py",)) == []
+
+
+def test_no_host_assigns_a_field_of_the_server():
+    """The engine asks the host, or offers a method.  This also finds a part that was first given another name."""
+
+    def is_of_server(node, aliases=()):
+        while isinstance(node, ast.Attribute | ast.Subscript) and ast.unparse(node) not in aliases:
+            if getattr(node, "attr", "") in ("server", "_server"):
+                return True
+            node = node.value
+        return ast.unparse(node) in ("server", *aliases)
+
+    @functools.cache
+    def aliases_in(file):
+        assignments = [node for node in modules()[file][0] if isinstance(node, ast.Assign)]
+        return {ast.unparse(node.targets[0]) for node in assignments if is_of_server(node.value)}
+
+    def assigns(node, file):
+        is_set = isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load)
+        return is_set and is_of_server(node.value, aliases_in(file))
+
+    assert places(assigns, inside=HOSTS) == []
 
 
 def test_no_handler_swallows_cancelled():

@@ -1,4 +1,4 @@
-"""A guest: a state machine inside another one, with the types, hooks and checks that a node would give it.
+"""A guest is a state machine inside another one.  It gets the types, hooks and checks that a node would give it.
 
 Its commands and queries travel as a field of one of the outer machine's.  So they are encoded, bounded and announced to
 other members like any other.  Its results and answers travel as bytes, so the outer machine's keep their form.
@@ -29,8 +29,17 @@ from trio_raft._calls.versions import FIRST_VERSION, Code
 from trio_raft._client.client import Client, take_command, take_question
 from trio_raft._errors import ConfigurationError
 from trio_raft._log_text import with_log_text
+from trio_raft._server.machine.copier import Steps
 from trio_raft._server.machine.hooks import defines_expiry, hooks_of
-from trio_raft._server.machine.host import ExtraTask, MachineHost, Propose, Steps, check_state_version, host_of
+from trio_raft._server.machine.host import (
+    ExtraTask,
+    HostReport,
+    MachineHost,
+    Propose,
+    check_state_version,
+    host_of,
+    takes_snapshots,
+)
 from trio_raft._server.machine.lifetime import defines_check, defines_digest, migrate
 from trio_raft._types.entry import SLEW, seconds_of
 from trio_raft._values import classes
@@ -51,6 +60,7 @@ __all__ = [
     "GuestCalls",
     "GuestT",
     "HasGuest",
+    "HostReport",
     "MachineHost",
     "MachineKind",
     "Propose",
@@ -69,12 +79,18 @@ _NOTHING_ELSE = enum.Enum("nothing else", {})  # type: ignore[misc]  # Errors sh
 
 
 class HasGuest:
-    """The outer machine."""
+    """This base class marks a machine that runs a guest, so that its callers find the guest's types."""
 
     own: Any
     """The guest."""
+    _guest: "Guest"
     guest_outcomes: ClassVar[tuple[Any, Any]]
     """The types of the guest's results and answers."""
+
+
+def guest_host(outer: HasGuest) -> MachineHost:
+    """The host that has made all calls of this machine's guest."""
+    return outer._guest.host  # noqa: SLF001
 
 
 def declarations(guest: Machine, commands: Any, questions: Any, answers: Any) -> dict[str, Any]:
@@ -96,13 +112,15 @@ def _filled(outer: Any, inner: Any) -> Hint:
 
 
 class _Outcomes:
+    """These codecs turn the results and answers of a guest into bytes, and back."""
+
     def __init__(self, result: Any, answer: Any) -> None:
         self.results = OutcomeCodec[Any](result)
         self.answers = OutcomeCodec[Any](answer, subject="the answer")
 
 
 class Guest(_Outcomes):
-    """For the outer machine: how to call this machine.  Raises ConfigurationError for one that cannot be a guest."""
+    """This tells the outer machine how to call its guest.  Raises ConfigurationError if the machine cannot be one."""
 
     def __init__(self, machine: StateMachine[Any, Any]) -> None:
         command_type(machine)
@@ -119,7 +137,7 @@ class Guest(_Outcomes):
         self.digest_version = self.host.digest_version()
         self.catch_up = partial(migrate, self.host, FIRST_VERSION)
         """For a machine that has missed all switches."""
-        self.has_snapshots = self.host.takes_snapshots()
+        self.has_snapshots = takes_snapshots(self.host)
         self.has_digest = defines_digest(machine)
         self.has_check = defines_check(machine)
         self.has_node_closed = hooks_of(machine).node_closed
@@ -130,7 +148,7 @@ class Guest(_Outcomes):
 
 
 class GuestCalls(_Outcomes):
-    """For callers: takes arguments as they are now, in any thread, and reads outcomes."""
+    """This serves the callers of a guest: it takes arguments as they are now, in any thread, and reads outcomes."""
 
     def __init__(self, source: "Node[Any] | Client[Any]", outer: type[HasGuest]) -> None:
         super().__init__(*outer.guest_outcomes)

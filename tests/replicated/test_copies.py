@@ -10,7 +10,7 @@ import trio
 import trio_raft
 from tests.support.status import problem, until_status
 from trio_raft import command
-from trio_raft._classes.host import ClassHost
+from trio_raft._classes.copier import ClassCopier
 from trio_raft._cli.cluster.output import verification_lines
 from trio_raft._server.machine import hashing
 from trio_raft.store import StoreMachine, use_store
@@ -80,23 +80,23 @@ class SlowCopies:
 @pytest.fixture
 def slow(monkeypatch):
     copies = SlowCopies()
-    copy = ClassHost._copy
+    copy = ClassCopier.copy
 
-    def slowly(host):
-        count = host.machine.count
-        ends = trio.current_time() + copies.due.pop(id(host.machine), 0)
+    def slowly(copier):
+        count = copier._machine.count
+        ends = trio.current_time() + copies.due.pop(id(copier._machine), 0)
         copies.made += 1
         copies.running += 1
         try:
             while trio.current_time() < ends:
                 trio.lowlevel.current_clock().jump(STEP_SECONDS / copies.running)
                 yield
-                assert host.machine.count == count
+                assert copier._machine.count == count
         finally:
             copies.running -= 1
-        return (yield from copy(host))
+        return (yield from copy(copier))
 
-    monkeypatch.setattr(ClassHost, "_copy", slowly)
+    monkeypatch.setattr(ClassCopier, "copy", slowly)
     return copies
 
 

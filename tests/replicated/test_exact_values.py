@@ -208,12 +208,12 @@ def test_an_inexact_value_is_logged_once_without_data(value, notice, caplog):
     shelf.value = {"secret": value}
     host = host_of(shelf)
     for _ in range(2):
-        list(host.in_steps(shelf.snapshot))
+        list(host.copier.in_steps(shelf.snapshot))
     expected = [True] if notice else []
     assert expected == [each.startswith(f"Shelf.value[...] {notice}") for each in caplog.messages]
     shelf.value = None
-    list(host.in_steps(shelf.snapshot))
-    assert not host.inexact_values()
+    list(host.copier.in_steps(shelf.snapshot))
+    assert not host.copier.inexact_values()
 
 
 async def test_status_names_an_inexact_value_and_stays_healthy(raft_cluster):

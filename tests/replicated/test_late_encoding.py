@@ -106,7 +106,7 @@ def test_a_copy_that_nobody_reads_is_freed_in_steps():
     table = Table()
     table.rows[0] = ["a text"] * 400_000
     before = sys.getrefcount(table.rows[0][0])
-    steps = host_of(table).in_steps(lambda: None)
+    steps = host_of(table).copier.in_steps(lambda: None)
     held = [sys.getrefcount(table.rows[0][0]) - before for _ in steps]
     assert max(held) > 390_000
     assert max(earlier - later for earlier, later in zip(held, [*held[1:], 0], strict=True)) < 100_000
@@ -115,7 +115,7 @@ def test_a_copy_that_nobody_reads_is_freed_in_steps():
 def steps_of_a_check(value):
     table = Table()
     table.rows[0] = value
-    return len(list(host_of(table).in_steps(lambda: None)))
+    return len(list(host_of(table).copier.in_steps(lambda: None)))
 
 
 def test_a_small_but_deep_state_is_copied_without_a_pause():

@@ -10,8 +10,8 @@ import trio_raft
 from tests.support.ports import held_ports
 from tests.support.without_descriptors import no_descriptors
 from trio_raft._sqlite.connections import descriptors
-from trio_raft._sqlite.host import DatabaseHost
 from trio_raft._sqlite.queries import reads
+from trio_raft._sqlite.storage import DatabaseStorage
 
 ROWS = 100
 
@@ -116,7 +116,7 @@ async def test_close_ends_the_wait(tmp_path, caplog):
 
 async def test_query_waits_for_a_connection(tmp_path, monkeypatch):
     # To measure the database would leave an idle connection, which the query would take.
-    monkeypatch.setattr(DatabaseHost, "own_storage", lambda _: None)
+    monkeypatch.setattr(DatabaseStorage, "measure", lambda _: None)
     async with lone_node(tmp_path) as node, trio.open_nursery() as nursery:
         await node.propose(Counters.add([0]))
         with no_descriptors():

@@ -10,9 +10,9 @@ import trio_raft
 from tests.replicated.conftest import SMALL_LOG
 from tests.sqlite.machines import Sql
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._server.machine.host import SqlRequest
 from trio_raft._sqlite.operator_sql import operator_statements
 from trio_raft._sqlite.operator_sql.operator_command import WRITE
+from trio_raft._sqlite.operator_sql.operator_requests import SqlRequest
 from trio_raft._transport import handshake
 from trio_raft._types.messages import Feature
 from trio_raft.testing import ClusterSettings
@@ -37,7 +37,7 @@ class Closed(Shop):
 
 async def sql(node, mode, *statements):
     request = SqlRequest(mode, list(statements), list(range(1, len(statements) + 1)), 10)
-    return json.loads(await node._server.host.run_sql(node, request))
+    return json.loads(await node._server.host.answer_operator(node, request._asdict()))
 
 
 async def follower_of(cluster):

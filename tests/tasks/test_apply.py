@@ -36,7 +36,7 @@ from trio_raft._errors import (
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.applying.apply import Applier
 from trio_raft._server.applying.on_loop import TURN_SECONDS
-from trio_raft._server.machine.host import host_of
+from trio_raft._server.machine.host import host_of, takes_snapshots
 from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import Limits
 from trio_raft._types.entry import NO_TIME, Entry, LogIndex, Term, log_time, seconds_of
@@ -505,6 +505,6 @@ def test_defines_snapshots_both_or_neither() -> None:
         def snapshot(self) -> list[bytes]:
             return []
 
-    assert (host_of(Recording()).takes_snapshots(), host_of(Saving()).takes_snapshots()) == (False, True)
+    assert (takes_snapshots(host_of(Recording())), takes_snapshots(host_of(Saving()))) == (False, True)
     with pytest.raises(ConfigurationError, match="Half defines snapshot but not restore"):
-        host_of(Half()).takes_snapshots()
+        takes_snapshots(host_of(Half()))

@@ -131,7 +131,7 @@ class Versions:
         self._formats = {FIRST_FORMAT: LogIndex(0)}
         """For each, the index of the first entry or snapshot that has shown it since the start."""
         self.failed: FailedSwitch | None = None
-        """The machine's thread sets it."""
+        """The last failed trial of a switch that this member knows."""
         self.retry_at = LogIndex(0)
         """The operator has asked here for a new attempt, after all failures up to this index."""
         self.refused: tuple[LogIndex, str] | None = None
@@ -167,6 +167,10 @@ class Versions:
     def at(self, index: int) -> int:
         """The version in force after this entry."""
         return max((each.version for each in self.switches if each.index <= index), default=FIRST_VERSION)
+
+    def note_failure(self, failure: FailedSwitch | None) -> None:
+        """The host has learnt of a failed trial, or of none.  The machine's thread may call this."""
+        self.failed = failure
 
     def note(self, switches: Iterable[Switch]) -> None:
         """Those that are known already, or raise no version, are left out."""

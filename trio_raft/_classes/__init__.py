@@ -19,6 +19,7 @@ While a method or a hook runs:
 Stored data, and changes of the class:
 
 * ``snapshots.py``: the attributes, their defaults, and their values as bytes (``_state/``).
+* ``copier.py``: copies the state for a snapshot or a digest, in short steps.
 * ``first_format.py`` and ``sharing.py``: the snapshots of release 0.6.0.
 * ``defaults.py``: the defaults of the fields and parameters in a type.
 * ``evolution.py``: defaults that must stay, because stored data relies on them.

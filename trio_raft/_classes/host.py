@@ -1,4 +1,4 @@
-"""What a node does for a replicated class.  Above all, it refuses one that would break the stored data (C8).
+"""This module hosts a replicated class.  Above all, it refuses one that would break the stored data (C8).
 
 The node keeps an outline of the class in its notes.  If that has changed, it decodes its snapshot and its log once,
 before it serves.  So a method or an attribute may go as soon as no stored data has it, and not before.
@@ -6,7 +6,7 @@ before it serves.  So a method or an attribute may go as soon as no stored data 
 
 import math
 import zlib
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -15,6 +15,7 @@ import attrs
 
 from trio_raft._calls.versions import FIRST_VERSION, LATEST_FORMAT, THIRD_FORMAT, Code
 from trio_raft._classes import evolution, failed_switch
+from trio_raft._classes.copier import ClassCopier
 from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.hook_failures import HookFailures
@@ -24,8 +25,8 @@ from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._log_text import foreign_log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
-from trio_raft._server.machine.host import MachineHost, Steps, host_of
-from trio_raft._state.approximations import Approximations
+from trio_raft._server.machine.copier import Steps
+from trio_raft._server.machine.host import MachineHost, host_of
 from trio_raft._state.hashing import parts_of
 from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
 from trio_raft._types.messages import Problem, ServerId
@@ -44,11 +45,11 @@ T = TypeVar("T")
 
 
 class ClassHost(MachineHost):
-    """Of a ``Replicated``."""
+    """This host checks a ``Replicated`` at the start, survives exceptions of its hooks, and tries its switches."""
 
     has_formats = True
-    finds_unsaveable = True
-    snapshot_cost = 3  # The copy is encoded while it is written.
+    _has_state_in_attributes = True
+    """Otherwise a copy of the attributes says nothing about what a snapshot can hold."""
 
     def __init__(
         self,
@@ -65,8 +66,10 @@ class ClassHost(MachineHost):
         self._has_own_switch = has_own_switch
         self._hook_failures = HookFailures()
         self._failure_memory: failed_switch.FailureMemory | None = None
-        self._why_unsaveable = ""
-        self._approximations = Approximations()
+        self._copier = ClassCopier(
+            machine, declaration, has_own_digest=has_own_digest, finds_unsaveable=self._has_state_in_attributes
+        )
+        self.copier = self._copier
 
     def require_new(self) -> None:
         state = vars(self.machine)
@@ -78,7 +81,11 @@ class ClassHost(MachineHost):
                     f"a new instance, and change its state only by commands",
                 )
 
-    async def require_readable(self, stored: "StoredData") -> None:
+    async def prepare(self, stored: "StoredData") -> None:
+        await self._require_readable(stored)
+        await self._recall_failed_switch(stored)
+
+    async def _require_readable(self, stored: "StoredData") -> None:
         notes = stored.notes("class")
         earlier = await stored.run_blocking(Worker.JOURNAL, _read_outline, notes)
         outline = evolution.outline_of(self._declaration, earlier)
@@ -103,7 +110,7 @@ class ClassHost(MachineHost):
         self._declaration.state.read(pieces)
 
     @contextmanager
-    def during(self, entry: Committed[None]) -> Iterator[None]:
+    def _during(self, entry: Committed[None]) -> Iterator[None]:
         """The methods see the entry."""
         object.__setattr__(self.machine, "_raft_entry", entry)
         try:
@@ -136,58 +143,6 @@ class ClassHost(MachineHost):
         pieces = machine._raft_copy().pieces  # noqa: SLF001
         rules = Rules.THIRD if (machine._raft_format or LATEST_FORMAT) >= THIRD_FORMAT else Rules.SECOND  # noqa: SLF001
         return StateInParts(partial(parts_of, pieces, self._declaration.state.declared, rules), rules=rules)
-
-    def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
-        """The steps copy the state, and ``capture`` finds that copy."""
-        copy = yield from self._copy()
-        captured = self._with_copy(copy, capture)
-        if isinstance(copy, Copy) and not copy.is_taken:
-            yield from copy.pieces.freeing
-        return captured
-
-    def digest_in_steps(self, capture: Callable[[], T]) -> Steps[T]:
-        """The program's own ``state_digest`` is first tried without a copy.  It needs one only if it calls ours."""
-        if self.has_digest_of_all_versions:
-            return (yield from self.in_steps(capture))
-        no_copy = ValueError("the state is not copied yet")
-        captured = self._with_copy(no_copy, capture)
-        was_raised = no_copy.__traceback__ is not None
-        if not was_raised:
-            return captured
-        copy = yield from self._copy()
-        if isinstance(copy, Copy) and copy.pieces.is_large:
-            yield partial(self._build, copy)
-        return self._with_copy(copy, capture)
-
-    def _copy(self) -> Generator[None, None, Copy | Exception]:
-        copy: Copy | Exception
-        number = cast("Any", self.machine)._raft_format or LATEST_FORMAT  # noqa: SLF001
-        approximations = self._approximations if self.finds_unsaveable else None
-        steps = self._declaration.state.writing(vars(self.machine), number, approximations=approximations)
-        try:
-            copy = Copy((yield from steps))
-        except Exception as error:
-            copy = error
-        if self.finds_unsaveable:
-            self._why_unsaveable = foreign_log_text(copy) if isinstance(copy, Exception) else ""
-        return copy
-
-    def _build(self, copy: Copy) -> None:
-        with suppress(Exception):  # Then ``state_digest`` tries again, and raises it.
-            copy.attributes = self._declaration.state.read(copy.pieces)
-
-    def _with_copy(self, copy: Copy | Exception, capture: Callable[[], T]) -> T:
-        object.__setattr__(self.machine, "_raft_copied", copy)
-        try:
-            return capture()
-        finally:
-            object.__setattr__(self.machine, "_raft_copied", None)
-
-    def why_unsaveable(self) -> str:
-        return self._why_unsaveable
-
-    def inexact_values(self) -> Sequence[tuple[str, str]]:
-        return self._approximations.current
 
     def digest_version(self) -> int:
         """The digests of a class hold for all its versions."""
@@ -231,9 +186,10 @@ class ClassHost(MachineHost):
         return self._hook_failures.holds_up_expiry
 
     def last_hook_error(self) -> Exception | None:
+        """The last exception of a hook after which the node would go on."""
         return self._hook_failures.last_error
 
-    def hook_problems(self, member: ServerId) -> Iterable[Problem]:
+    def problems(self, member: ServerId) -> Iterable[Problem]:
         return self._hook_failures.problems(member)
 
     def switch_version(self, entry: Committed[None]) -> None:
@@ -260,7 +216,7 @@ class ClassHost(MachineHost):
         code = super().code()
         return attrs.evolve(code, scripts=1) if self._has_own_switch and code.announced > FIRST_VERSION else code
 
-    async def recall_failed_switch(self, stored: "StoredData") -> None:
+    async def _recall_failed_switch(self, stored: "StoredData") -> None:
         code = self.code()
         if code.scripts:
             notes = stored.notes(failed_switch.NOTES_NAME)
@@ -272,20 +228,20 @@ class ClassHost(MachineHost):
         self._server = server
         object.__setattr__(self.machine, "_raft_outbox", server.messages.outbox)
         if self._failure_memory is not None:
-            server.versions.failed = self._failure_memory.failure
+            server.versions.note_failure(self._failure_memory.failure)
 
     def check_record(self, record: bytes) -> None:
         data = no_op_data_in(record)
         if self._failure_memory is not None and data.startswith(failed_switch.RECORD):
             index, _ = index_and_term(record)
             self._failure_memory.note_record(LogIndex(index), data)
-            self._server.versions.failed = self._failure_memory.failure
+            self._server.versions.note_failure(self._failure_memory.failure)
 
     def try_switch(self, entry: Committed[None]) -> Steps[bytes]:
         """On a copy, off the event loop.  A state that cannot be copied passes."""
         if self._holds_more_than_state():
             return b""
-        copy = yield from self._copy()
+        copy = yield from self._copier.copy()
         errors: list[Exception] = []
         if isinstance(copy, Copy):
             yield partial(self._switch_copy, copy, entry, errors.append)
@@ -302,7 +258,7 @@ class ClassHost(MachineHost):
         return any(not name.startswith(("_raft_", "__")) for name in names - methods)
 
     def _switch_copy(self, copy: Copy, entry: Committed[None], report: Callable[[Exception], None]) -> None:
-        self._build(copy)
+        self._copier.build(copy)
         if copy.attributes is None:
             return
         token = applying.set(lambda _topic: None)

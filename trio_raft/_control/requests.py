@@ -13,7 +13,6 @@ import attrs
 from trio_raft._control.quorum import require_quorum
 from trio_raft._errors import RaftError, one_line
 from trio_raft._runtime.event_hub import LONGEST_LINE, EventReceiver
-from trio_raft._server.machine.host import SqlRequest
 from trio_raft._server.raft.membership.reconfiguration import Member
 from trio_raft._server.statistics import Statistics
 from trio_raft._types.clients import ClientList
@@ -25,7 +24,7 @@ Plain = dict[str, Any]
 Subscribe = Callable[[], AbstractContextManager[EventReceiver]]
 ListClients = Callable[[], Awaitable[ClientList]]
 Identify = Callable[[], Plain]
-RunSql = Callable[[SqlRequest], Awaitable[str]]
+RunSql = Callable[[Plain], Awaitable[str]]
 
 PART_CHARACTERS = 1 << 18
 """Of a long answer in one line, so that encoding it does not block the event loop."""
@@ -161,7 +160,7 @@ class Request:
 
     async def sql(self, **arguments: Any) -> Plain:
         try:
-            answer = await self._run_sql(SqlRequest(**arguments))
+            answer = await self._run_sql(arguments)
         except ValueError as error:
             raise Refused(str(error)) from None
         for start in range(0, len(answer), PART_CHARACTERS):

@@ -33,6 +33,10 @@ class Stalls:
         self.remedy = _FOR_ANYONE
         """For the last stall."""
 
+    def note_no_own_machine(self) -> None:
+        """The machine has no code of the program, so no stall is blamed on that."""
+        self.has_own_machine = False
+
     def begin(self) -> float:
         """A call begins.  Returns the time on the stopwatch."""
         now = self._clock.stopwatch()

@@ -98,7 +98,7 @@ class Guard:
         is_late = True
         try:
             # Only a capture in steps can be interrupted.
-            seconds = server.host.snapshot_cost * server.digests.capture_seconds
+            seconds = server.host.copier.snapshot_cost * server.digests.capture_seconds
             if server.environment.clock.now() + seconds < until:
                 await closing.take(index, self._history)
                 is_late = False

@@ -1,12 +1,18 @@
 """Notes: what a server has learnt by applying entries, and could not learn again from its log after a restart.
 
 The log store keeps them by name (``LogStore.write_notes``).  They are not replicated, and earlier releases ignore them.
-Each note is a msgpack value behind its size and checksum.  The first one names the format and the log.  Among them::
+Each note is a msgpack value behind its size and checksum.  The first one names the format and the log.  These exist::
 
     NAME.notes              has
     versions                the switches of the version (``_calls/versions.py``)
     applied                 appended pairs of the last applied index and term
     rejected                one note, with the index and term of each marked entry, and whether it has been reached
+    changes                 which commands were not applied, and where ``expire`` ran (``applying/history.py``)
+    machine                 outcomes and expiries of a machine with its own storage (``applying/machine_notes.py``)
+    features                which features the members have (``members/features.py``)
+    limits                  the limits of each member (``members/member_limits.py``)
+    vocabularies            which commands each member can decode (``members/member_vocabularies.py``)
+    quarantine              why this server serves nothing (``members/quarantine.py``)
     closing-1, closing-2    a header, and a snapshot's chunks (``snapshots/closing.py``)
     replay                  appended checksums of changes, and digests (``applying/record.py``)
     fence                   how far the member's state is trusted (``trust.py``)
@@ -16,7 +22,7 @@ Each note is a msgpack value behind its size and checksum.  The first one names 
                             finished (``_sqlite/file/owned_file.py``)
     failed-switch           the index, the hash of the migrations and the error of the last failed trial
     runtimes                which SQLite and Python have applied which entries (``_sqlite/file/runtimes.py``)
-    triggers                the last entry that release 0.7.0 has applied to a database (``_sqlite/file/old_triggers.py``)
+    triggers                the last entry that 0.7.0 has applied to a database (``_sqlite/file/old_triggers.py``)
     commands                each command's first version (``_sqlite/migrations/guards.py``)
     failures                the statements that have failed (``_sqlite/migrations/guards.py``)
 

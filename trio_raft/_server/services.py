@@ -266,8 +266,10 @@ class Services:
     async def _wait_for_workers(self, until: float = math.inf) -> None:
         """Their tasks were cancelled, but their threads may still run and hold the directory's lock."""
         usual = Worker.PREPARE, Worker.READ, Worker.SNAPSHOT, Worker.TRANSFER, Worker.MACHINE
+        storage = self._server.host.storage
+        further = () if storage is None else storage.workers
         with self._server.environment.clock.move_on_at(until):
-            for worker in (*usual, *self._server.host.workers):
+            for worker in (*usual, *further):
                 self.is_machine_busy = worker is Worker.MACHINE
                 await self._server.environment.run_blocking(worker, no_work)
                 self.is_machine_busy = False

@@ -23,7 +23,6 @@ from trio_raft._runtime.event_hub import EventHub
 from trio_raft._server.applying.history import MachineHistory
 from trio_raft._server.applying.machine_notes import MachineNotes
 from trio_raft._server.machine.command_check import CommandCheck
-from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import MachineInfo, ask_next_expiry
 from trio_raft._server.machine.stored_data import StoredData
 from trio_raft._server.members.quarantine import load_quarantine
@@ -81,7 +80,7 @@ async def recover(
     _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
     configurations = _configurations(stores, bootstrap, found.newest, recovered)
     _check_no_new_members(config, bootstrap, configurations[-1])
-    await _show_to_host(host, _stored_data(config, stores, opened, machine, environment, codec))
+    await host.prepare(_stored_data(config, stores, opened, machine, environment, codec))
     await run_blocking(Worker.SNAPSHOT, stores.snapshots.tidy)
     events = _new_event_hub(config, environment)
     _publish_findings(events, config, found, recovered, configurations[-1])
@@ -124,6 +123,8 @@ async def recover(
             supported=machine.snapshots,
             restores_only=host.restores_only and stores.keeps_snapshots,
             found_damage=bool(found.damaged),
+            keeps_way_back=host.storage is not None,
+            spaces_small_snapshots=host.storage is not None,
             journal=journal,
             events=events,
         ),
@@ -136,6 +137,7 @@ async def recover(
     server.versions = opened.versions
     server.rejected = opened.rejected
     host.attach(server)
+    server.waiters.keeps_every_topic = host.reads is not None
     await _resume(server, opened, codec, newest_time)
     environment.observe(server)
     return server
@@ -148,12 +150,6 @@ async def _resume(server: Server, opened: Opened, codec: CommandCodec[Any], newe
     _begin_restored_cluster(server, codec, newest_time)
     _recover_upgrade(server, opened.log, opened.snapshots.newest)
     await _recover_standing(server)
-
-
-async def _show_to_host(host: MachineHost, stored: StoredData) -> None:
-    """Raises ConfigurationError if the machine does not fit the data."""
-    await host.require_readable(stored)
-    await host.recall_failed_switch(stored)
 
 
 def _stored_data(
@@ -323,7 +319,7 @@ async def _check_own_storage(
     applied = machine.applied_index or LogIndex(0)
     last: int = recovered.last_index
     # A snapshot replaces an older state.  No other state ends at a placeholder, unless it has applied a lost entry.
-    may_be_lost = last >= PLACEHOLDERS and not machine.host.may_end_at_placeholder
+    may_be_lost = last >= PLACEHOLDERS and machine.host.storage is None  # Its claim has checked that.
     if may_be_lost and (snapshot.position.index if snapshot else 0) < applied <= last:
         plan = stores.log.plan_read(applied, applied, max_bytes=config.limits.max_batch_bytes)
         [entry] = await environment.run_blocking(Worker.READ, stores.log.execute_read, plan)

@@ -12,7 +12,7 @@ answer now.  A member of an earlier release announces the first version.
     knows of no committed entry                 holds commands back until all have answered, or for heartbeat_timeout
     has a later class that prefers its switch   does the same
     has a machine that needs the first switch   holds commands back until all have answered, however long that takes
-    has applied a switch                        appends the record that the machine's host may have of it
+    has applied a switch                        appends the record that the machine's storage may have of it
 
 So a new cluster applies its first command in the version of its code.
 
@@ -134,8 +134,8 @@ class VersionSwitch:
             return  # An earlier leader's record may still stop this server.  Two that differ would stop all.
         version = server.versions.at(server.state.last_applied)
         if version > self._recorded and self._may_append():
-            if record := server.host.record_of(version):
-                server.append_no_op(self._leadership, record)
+            if server.host.storage is not None:
+                server.append_no_op(self._leadership, server.host.storage.record_of(version))
             self._recorded = version
 
     def _may_append(self) -> bool:

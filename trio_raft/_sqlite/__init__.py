@@ -4,7 +4,7 @@ The log holds calls of methods, not pages or rows.  Each member runs each comman
 must do the same everywhere.
 
 * ``machine.py``: the class.  It can be imported in a Python without ``sqlite3``.
-* ``host.py``: what a node does for it.
+* ``host.py``: what a node does for it.  ``storage.py``: the transactions that it offers the engine.
 * ``database.py``: opens and closes one member's file.
 * ``writer.py``: runs commands as savepoints in a shared transaction.
 * ``results.py``: checks that a result fits its annotation.  ``result_codec.py`` encodes it.

@@ -29,7 +29,7 @@ from typing import Any, NoReturn, TypeVar, cast
 
 from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, ReplayDiffers, StorageError
-from trio_raft._server.machine.host import BeforeCommit
+from trio_raft._server.machine.storage import BeforeCommit
 from trio_raft._sqlite.connections import full_disks, unwritable
 from trio_raft._sqlite.connections.connection import code_of, extended_code_of, host_error, is_callers_mistake
 from trio_raft._sqlite.connections.descriptors import NoTemporaryFile, patiently

@@ -110,9 +110,7 @@ class Applier(Generic[CommandT, ResultT]):
         self._in_thread = ThreadApplier(
             server, host, batches, time, commands, in_sessions, control, results, switches, captures, rest, notes
         )
-        self._restorer = Restorer(
-            server, host, tenancy or Tenancy(), closing, switches, time, batches, self._in_thread, stored_through
-        )
+        self._restorer = Restorer(server, host, tenancy or Tenancy(), closing, switches, time, batches, stored_through)
         self._fetcher = Fetcher(server)
         self._batches = batches
         self._captures = captures
@@ -257,7 +255,7 @@ class Applier(Generic[CommandT, ResultT]):
         """After the task has ended: the entry whose state the machine has.  None unless that is whole and checked."""
         server = self._server
         applied = server.state.last_applied
-        reached = self._in_thread.reached
+        reached = applied if server.machine_thread is None else server.machine_thread.reached
         is_checked = applied >= server.start_index and not server.snapshots.restore_due
         if not is_checked or not server.trust.may.apply or self._failure is not None or reached is None:
             return None

@@ -73,7 +73,8 @@ class Commands:
             apply = expiry.apply_and_watch if self._has_storage else expiry.apply
         if not self._is_guarded:
             return apply
-        return self._server.outcomes.watching(apply, self._outcomes.encode, notes_changes=self._host.notes_changes)
+        notes_changes = self._host.storage is not None
+        return self._server.outcomes.watching(apply, self._outcomes.encode, notes_changes=notes_changes)
 
     def _apply_unless_stored(self, entry: Committed[Any]) -> Any:
         if entry.index <= self._stored_through:

@@ -16,7 +16,7 @@ from trio_raft._server.applying.history import ExpiryPlace, MachineHistory
 from trio_raft._server.applying.machine_notes import MachineNotes
 from trio_raft._server.applying.outbox import Outbox
 from trio_raft._server.machine.host import MachineHost
-from trio_raft._server.machine.lifetime import machine_failure
+from trio_raft._server.machine.lifetime import is_fault_of_storage, machine_failure
 from trio_raft._types.entry import LOG_START, LogIndex, LogPosition, Term, commands_in, is_in_session
 from trio_raft.abc import Committed
 
@@ -99,7 +99,7 @@ class Expiry:
             with self._outbox.expiring(index, is_after_command=is_after_command):
                 self._host.try_expire(time, covered.index, covered.term)
         except Exception as error:
-            if self._host.is_fault_of_storage(error):
+            if is_fault_of_storage(self._host, error):
                 raise
             raise _failure(index, term, error) from error
 

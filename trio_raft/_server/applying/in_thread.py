@@ -6,6 +6,7 @@ callers.  Only then does it look for their tickets, because the leadership may h
 ``on_loop.py`` has the same loop for a quick machine, and both must give an entry the same effect.
 """
 
+from contextlib import nullcontext
 from typing import Any
 
 import trio
@@ -52,6 +53,7 @@ class ThreadApplier:
     ) -> None:
         self._server = server
         self._host = host
+        self._storage = host.storage
         self._batches = batches
         self._time = time
         self._commands = commands
@@ -63,12 +65,6 @@ class ThreadApplier:
         self._rest = rest
         self._notes = notes
         self._stopwatch = server.environment.clock.stopwatch
-        self.reached: LogIndex | None = LogIndex(0)
-        """The last entry of the last batch in the machine's thread.  None during a batch, and after a failure."""
-
-    def note_restored(self, index: LogIndex) -> None:
-        """The machine has the whole state of this entry, whatever became of the last batch."""
-        self.reached = index
 
     async def apply_batch(self, thread: MachineThread, records: list[bytes], term: Term) -> None:
         """Apply the entries after ``last_applied``.  All of them are of this term.  May end early (THREAD_SECONDS)."""
@@ -76,10 +72,10 @@ class ThreadApplier:
         self._batches.begin(records, term)
         async with thread.turn:
             self._captures.note_time()
-            outcomes = await thread.run("apply", self._call_in_batch, records, applied, term)
+            outcomes = await thread.run("apply", self._call_in_batch, thread, records, applied, term)
             self._settle_batch(records, outcomes, applied, term)
-        if self._host.gather_seconds and self._is_only_a_copy():
-            self._rest.to_gather(self._host.gather_seconds)
+        if self._storage is not None and self._is_only_a_copy():
+            self._rest.to_gather(self._storage.gather_seconds)
 
     def _is_only_a_copy(self) -> bool:
         """Does this server keep up with its leader, and has it forwarded no call whose caller would wait for it?"""
@@ -88,16 +84,19 @@ class ThreadApplier:
 
     # ------------------------------------------------------------------------------------ in the thread
 
-    def _call_in_batch(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
+    def _call_in_batch(
+        self, thread: MachineThread, records: list[bytes], applied: LogIndex, term: Term
+    ) -> list[_Outcome]:
         """The machine's batch ends after the outcomes are noted.  So no crash comes between a commit and its note."""
-        self.reached = None
-        with self._host.batch():
+        storage = self._storage
+        thread.reached = None
+        with nullcontext() if storage is None else storage.batch():
             outcomes = self._call_machine(records, applied, term)
             reached = LogIndex(applied + len(outcomes))
             has_failed = bool(outcomes) and is_failure(outcomes[-1][1])
-            if outcomes and not has_failed and reached > self._time.stored_through:
-                self._host.reach(reached)  # Or a start would restore a snapshot that ends here.
-        self.reached = None if has_failed else reached
+            if storage is not None and outcomes and not has_failed and reached > self._time.stored_through:
+                storage.reach(reached)  # Or a start would restore a snapshot that ends here.
+        thread.reached = None if has_failed else reached
         return outcomes
 
     def _call_machine(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
@@ -169,6 +168,6 @@ class ThreadApplier:
         if isinstance(problem, CannotApply):
             del outcomes[-1]
             server.trust.halt(problem, server.rejected.command_for(applied + len(outcomes) + 1, term))
-        elif isinstance(problem, ReplayDiffers) and self._host.notes_changes:
+        elif isinstance(problem, ReplayDiffers) and self._storage is not None:
             del outcomes[-1]
             self._batches.refuse_replay(problem, can_resume=True)

@@ -74,7 +74,9 @@ class MachineNotes:
             else:
                 history.expiries_after = max(history.expiries_after, key)
                 history.expiries_through = max(history.expiries_through, value)
-        for _, key, outcome in _unpacked(self._server.host.carried_outcomes()):
+        storage = self._server.host.storage
+        carried = b"" if storage is None else storage.carried_outcomes()
+        for _, key, outcome in _unpacked(carried):
             self._outcomes[key] = outcome
             self.carry_outcome(key, outcome)
         self._noted_through = history.expiries_through
@@ -129,7 +131,7 @@ class MachineNotes:
             self._write((_OUTCOME, command_id[:3], outcome), sync=False)
 
     def carry_outcome(self, key: tuple[int, int, int], outcome: bytes) -> None:
-        """In place of ``note_outcome``, if the host ``carries_outcomes``."""
+        """In place of ``note_outcome``, if the storage ``carries_outcomes``."""
         self._carried[key] = msgpack.packb((_OUTCOME, key, outcome))
 
     def before_commit(self, room: int) -> bytes:

@@ -120,7 +120,7 @@ class ReplayCheck:
     def _error(self, problem: str) -> ReplayDiffers:
         server = self._server
         term = server.state.log.term_at(max(self.last, server.state.log.base_index))
-        if server.host.notes_changes:
+        if server.host.storage is not None:
             problem += " (the check compares statements and parameters, so a harmless rewrite of SQL can be the cause)"
         return ReplayDiffers(server.versions.code.name, self._first, self.last, term, problem)
 

@@ -9,7 +9,6 @@ from functools import partial
 from trio_raft._errors import RaftInternalError, SnapshotCorrupt, StorageError
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.applying.batches import Batches
-from trio_raft._server.applying.in_thread import ThreadApplier
 from trio_raft._server.applying.machine_time import MachineTime
 from trio_raft._server.applying.switches import Switches
 from trio_raft._server.machine.copying import machines_turn
@@ -33,7 +32,6 @@ class Restorer:
         switches: Switches,
         time: MachineTime,
         batches: Batches,
-        in_thread: ThreadApplier,
         stored_through: LogIndex,
     ) -> None:
         self._server = server
@@ -42,7 +40,6 @@ class Restorer:
         self._switches = switches
         self._time = time
         self._batches = batches
-        self._in_thread = in_thread
         self._stored_through = stored_through
         self._closing = closing
         """The snapshot from the last orderly close, until it is restored."""
@@ -85,8 +82,9 @@ class Restorer:
                 self._time.continue_at(position)
             else:
                 await thread.run("restore", self._time.continue_at, position)
-        if index > self._stored_through and self._batches.restart_replay(index):
-            self._in_thread.note_restored(index)
+        is_new_replay = index > self._stored_through and self._batches.restart_replay(index)
+        if is_new_replay and thread is not None:
+            thread.reached = index  # Whatever became of the last batch.
         server.note_restored(index)
         if index > self._stored_through:
             server.events.publish(StateRestored(index, server.environment.clock.now() - began))

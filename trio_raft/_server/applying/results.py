@@ -14,7 +14,7 @@ from trio_raft._errors import OutcomeUnknown, RaftInternalError, Rejected, State
 from trio_raft._server.applying.machine_notes import MachineNotes
 from trio_raft._server.applying.replay import ReplayCheck
 from trio_raft._server.machine.host import MachineHost
-from trio_raft._server.machine.lifetime import machine_failure
+from trio_raft._server.machine.lifetime import is_fault_of_storage, machine_failure
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex, Term, has_command
 
@@ -93,7 +93,7 @@ class Results:
 
     def _is_disk_to_blame(self, error: StorageError) -> bool:
         """Otherwise the program's own code has raised it."""
-        return self._host.is_fault_of_storage(error) or (self._notes is not None and self._notes.has_failed)
+        return is_fault_of_storage(self._host, error) or (self._notes is not None and self._notes.has_failed)
 
 
 def is_failure(problem: Exception | None) -> bool:

@@ -52,8 +52,8 @@ class SessionCommands(Generic[ResultT]):
         self._notes = notes
         self._running: tuple[int, tuple[int, int, int]] = 0, (0, 0, 0)
         """The index and the key of the last command in a session, while its outcome is not carried yet."""
-        if notes is not None:
-            host.carry_outcomes(partial(self._before_commit, notes))
+        if notes is not None and host.storage is not None:
+            host.storage.carry_outcomes(partial(self._before_commit, notes))
 
     def apply(self, index: LogIndex, term: Term, record: bytes, *, wanted: bool) -> ResultT | None:
         """Apply a command of a session, unless that was done before (C1).  Return the first result if it is wanted.
@@ -131,7 +131,8 @@ class SessionCommands(Generic[ResultT]):
 
     def _note_outcome(self, notes: MachineNotes, command_id: tuple[int, int, int, int], outcome: bytes) -> None:
         self._running = 0, (0, 0, 0)
-        if self._host.carries_outcomes():
+        storage = self._host.storage
+        if storage is not None and storage.carries_outcomes():
             notes.carry_outcome(command_id[:3], outcome)
         else:
             notes.note_outcome(command_id, outcome)

@@ -83,8 +83,9 @@ class Switches:
         """Before the switch at this index is applied.  Runs where the machine is called.  Raises StorageError."""
         if number <= self._format:
             return
-        if index > self._stored_through:
-            self._host.take_format(number, Committed(LogIndex(index - 1), term, None, time))
+        storage = self._host.storage
+        if storage is not None and index > self._stored_through:
+            storage.take_format(number, Committed(LogIndex(index - 1), term, None, time))
         self._note_format(number, index)
 
     def _note_format(self, number: int, index: LogIndex) -> None:
@@ -116,14 +117,15 @@ class Switches:
     def follow_up(self) -> None:
         """An earlier release passes over a switch.  Only a snapshot of the new version keeps it from starting.
 
-        A machine without ``switch_version`` may know nothing of switches, and keeps its log as long as before.
+        A machine without ``switch_version`` may know nothing of switches, and keeps its log as long as before.  No
+        release that passes over a switch has a transactional storage, whose host asks for the snapshot itself.
         """
         self.is_just_applied = False
         server = self._server
         snapshots = self._server.snapshots
         logging.getLogger("trio_raft").info("%s has applied the switch to version %d", server.node_id, self.version)
         server.waiters.wake_all()
-        is_needed = server.versions.code.migrates and self._host.needs_snapshot_after_switch
+        is_needed = server.versions.code.migrates and self._host.storage is None
         if (
             is_needed
             and snapshots.are_automatic

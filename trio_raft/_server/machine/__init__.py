@@ -1,6 +1,9 @@
-"""Committed entries reach the program.
+"""This package stands between the engine and the program's state machine, so that the engine knows no kind of machine.
 
-Reading order: ``apply``, ``host`` (all that differs between the kinds of machines), ``expiry``, ``hooks``,
-``lifetime``, ``claims``, ``tenant``, ``stored_data``, ``switches``, ``machine_notes``, ``changes``, ``history``,
-``restoring``, ``hashing``, ``record``, ``replay``, ``watchdog`` with ``call_frames``.
+* The seam: ``host``, with its parts ``copier``, ``storage`` and ``concurrent_reads``.  ``stored_data`` is what a host
+  sees at the start.
+* The start and the end: ``hooks``, ``lifetime``, ``claims``, ``tenant``, ``tenancy``.
+* Calls: ``command_check``, ``machine_thread``, ``machine_calls``, and ``watchdog`` with ``call_frames``.
+* The state: ``copying``, ``copies``, ``hashing``, ``restoring``.
+* Entries that an operator rejects: ``rejected_entries``, ``reject_command``.
 """

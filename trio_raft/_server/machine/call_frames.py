@@ -1,4 +1,4 @@
-"""Which call of a state machine a thread is in, read from its stack.  So calls that return pay nothing.
+"""This module reads from a thread's stack which call of a machine it is in, so that calls which return pay nothing.
 
 The *call* is the outermost function that this package has called with the machine or its host as an argument.
 Its *entry* is the outermost ``Committed`` among the arguments.  An expiry has none, so there it is the parameters
@@ -30,7 +30,7 @@ _HOOKS = frozenset(vars(StateMachine)) - {"query"}
 
 @attrs.frozen
 class SeenCall:
-    """The fields but the first are those of ``MachineStalled``, or empty."""
+    """This is a call that a stack has shown.  The fields but the first are those of ``MachineStalled``, or empty."""
 
     frame: FrameType
     """The same for as long as the call lasts."""
@@ -58,7 +58,7 @@ def _stack_of(frame: FrameType | None) -> list[FrameType]:
 
 
 def call_in(stack: Sequence[FrameType], owners: Sequence[object]) -> SeenCall | None:
-    """``owners``: the machine, those inside it, and its host."""
+    """``owners``: the machine, those inside it, and its host with its parts."""
     ours = list(dropwhile(lambda frame: not _is_ours(frame), stack))
     identities = {id(owner) for owner in owners}
     arguments: dict[FrameType, dict[str, Any]] = {}

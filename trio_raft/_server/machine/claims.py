@@ -1,4 +1,4 @@
-"""Each state machine belongs to one node, which gets it empty."""
+"""This module ensures that each state machine belongs to one node, which gets it empty."""
 
 import weakref
 from typing import Any

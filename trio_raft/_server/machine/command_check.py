@@ -1,4 +1,4 @@
-"""``StateMachine.check``: the leader asks the state machine before it appends a command (C4).
+"""The leader calls ``StateMachine.check`` before it appends a command, so that a bad one stays out of the log (C4).
 
 A check looks at the state after the last applied entry.  Commands that are in the log, but not applied, may change the
 answer, so ``apply`` has to check again.  Three rules keep a check from refusing a command wrongly:
@@ -23,7 +23,7 @@ from trio_raft.abc import StateMachine
 
 
 class CommandCheck:
-    """Runs the ``check`` of a state machine."""
+    """This runs the ``check`` of a state machine for each command that the leader is about to append."""
 
     def __init__(self, machine: StateMachine[Any, Any], decode: Callable[[bytes], Any]) -> None:
         self._check = machine.check

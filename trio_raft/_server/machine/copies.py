@@ -1,4 +1,4 @@
-"""The copies of the state that this server makes in steps (``machine/copying.py``)."""
+"""This module tracks the copies of the state (``copying.py``), because nothing may be applied during one."""
 
 import math
 
@@ -10,7 +10,7 @@ from trio_raft.events import SnapshotFailed
 
 @attrs.define
 class Copies:
-    """Of one server."""
+    """This tells the tasks of a server whether a copy is running, and what the last one has cost."""
 
     running: int = 0
     """While there is one, nothing is applied or restored."""

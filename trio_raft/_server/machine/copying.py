@@ -1,4 +1,4 @@
-"""Capturing the state for a snapshot or a digest, in the steps of ``MachineHost.in_steps``.
+"""This module runs the steps of ``Copier.in_steps``, so that a capture of the state stalls no event loop.
 
 Between the steps the event loop runs, but the apply task waits (``Copies.running``).  A copy also finds a value that
 cannot be saved.  So when there is no other reason for one, a server makes one now and then, just to look.
@@ -13,7 +13,7 @@ from typing import Generic, TypeVar
 import trio
 
 from trio_raft._runtime.environment import Worker, no_work
-from trio_raft._server.machine.host import Steps
+from trio_raft._server.machine.copier import Steps
 from trio_raft._server.machine.machine_thread import THREAD_SECONDS
 from trio_raft._server.raft.core.server import Server
 from trio_raft.events import SnapshotFailed
@@ -31,10 +31,10 @@ REPORT_SECONDS = 60.0
 
 
 class Capture(Generic[T]):
-    """One capture.  Nothing may be applied between its first step and ``finish``."""
+    """A capture takes the state of one moment.  So nothing may be applied between its first step and ``finish``."""
 
     def __init__(self, server: Server, name: str, steps: Steps[T], *, is_copy: bool = True) -> None:
-        """``name``: the machine's method.  ``is_copy``: do the steps update ``MachineHost.why_unsaveable``?"""
+        """``name``: the machine's method.  ``is_copy``: do the steps update ``Copier.why_unsaveable``?"""
         self._server = server
         self._name = name
         self._steps = steps
@@ -148,7 +148,7 @@ async def check_saveable(server: Server) -> None:
     if _is_check_due(server):
         async with machines_turn(server):
             if _is_check_due(server):
-                await Capture(server, "snapshot", server.host.in_steps(no_work)).finish()
+                await Capture(server, "snapshot", server.host.copier.in_steps(no_work)).finish()
     report_unsaveable(server)
 
 
@@ -157,7 +157,7 @@ def _is_check_due(server: Server) -> bool:
     applied = server.state.last_applied
     pause = max(CHECK_PAUSE_SECONDS, copies.seconds / CHECK_SHARE)
     return (
-        server.host.finds_unsaveable
+        server.host.copier.finds_unsaveable
         and applied > copies.index
         and applied >= server.start_index
         and server.environment.clock.now() >= copies.ended_at + pause
@@ -167,7 +167,7 @@ def _is_check_due(server: Server) -> bool:
 
 def report_unsaveable(server: Server) -> bool:
     """Has the last copy found a value that cannot be saved?  Then publish that, unless it was done lately."""
-    reason = server.host.why_unsaveable()
+    reason = server.host.copier.why_unsaveable
     if reason and server.events.last(SnapshotFailed, within=REPORT_SECONDS) is None:
         server.copies.reported = SnapshotFailed(reason)
         server.events.publish(server.copies.reported)

@@ -1,4 +1,4 @@
-"""From a captured state to its digest, in short steps.
+"""This module turns a captured state into its digest, in short steps, so that the node goes on serving.
 
 They run on the event loop if possible, because a thread delays each of its system calls by milliseconds.
 """
@@ -23,7 +23,7 @@ _Steps = Generator[None, None, Digest]
 def begin_capture(server: Server) -> Capture[object]:
     """Its result is what the machine returns or raises."""
     host = server.host
-    steps = host.digest_in_steps(partial(_capture_state, host))
+    steps = host.copier.digest_in_steps(partial(_capture_state, host))
     return Capture(server, "state_digest", steps, is_copy=host.has_digest_of_all_versions)
 
 

@@ -1,4 +1,4 @@
-"""Which of its optional hooks, such as ``check`` and ``expire``, a state machine defines for the node to call.
+"""This module finds the optional hooks that a machine defines, such as ``expire``, so that the node calls only those.
 
 A machine may be older than these hooks, and use their names for something else.  What cannot be the hook is left alone.
 What can be is called, because a newer machine relies on that.
@@ -24,7 +24,7 @@ from trio_raft.abc import StateMachine
 
 @attrs.frozen
 class Hooks:
-    """What the node calls."""
+    """These flags say which hooks of one machine the node calls."""
 
     check: bool
     expiry: bool

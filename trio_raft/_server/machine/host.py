@@ -1,8 +1,14 @@
-"""The seam between the engine and a kind of state machine.
+"""This module is the seam between the engine and a kind of state machine, so that the engine knows no kind.
 
 The engine calls the public methods of ``StateMachine`` itself.  For all else it asks the machine's *host*, which
 ``open_node`` chooses once.  ``MachineHost`` suits a plain machine.  The other kinds override it, in
 ``_classes/host.py``, ``_sqlite/host.py`` and ``store/_host/``.
+
+A host has three parts, each with a job of its own:
+
+    ``copier``     copies the state in short steps (``copier.py``)
+    ``storage``    if present, keeps the state in transactions (``storage.py``)
+    ``reads``      if present, runs reads beside the commands (``concurrent_reads.py``)
 
 The simulator and ``check_machine`` make a new host for each call, without a node, to treat a machine as a node does.
 
@@ -14,20 +20,24 @@ To add a kind of machine:
    machine.
 3. If the engine lacks a hook, add one with a default.  Never test for the kind there.
 
-House rule: clients load this module with their machine's class, so of the server it imports only ``hooks.py``.
+House rules:
+
+* A host assigns no field of the server.  The engine asks it, or it calls a method that says what has happened.
+* Clients load this module with their machine's class.  So of the server, it imports only ``hooks.py`` and
+  ``copier.py``.
 """
 
 import math
-from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.machine_types import latest_state_version
 from trio_raft._calls.versions import FIRST_VERSION, Code
 from trio_raft._errors import ConfigurationError
-from trio_raft._runtime.environment import Worker
+from trio_raft._server.machine.copier import Copier, Steps
 from trio_raft._server.machine.hooks import defines_both, expire_of, hooks_of
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.figure import Figure
@@ -36,8 +46,9 @@ from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
     from trio_raft._runtime.pulse import Pulse
-    from trio_raft._server.machine.machine_thread import MachineThread
-    from trio_raft._server.machine.stored_data import Claim, StoredData
+    from trio_raft._server.machine.concurrent_reads import ConcurrentReads
+    from trio_raft._server.machine.storage import TransactionalStorage
+    from trio_raft._server.machine.stored_data import StoredData
     from trio_raft._server.raft.core.leadership import Leadership
     from trio_raft._server.raft.core.server import Server
 
@@ -45,36 +56,10 @@ T = TypeVar("T")
 
 LAST_VERSION = (1 << 63) - 1
 
-BeforeCommit = Callable[[int, Any, int], bytes]
-"""Gets the index and the result of the last command that has returned, and the bytes of room for outcomes.  Returns
-those to be carried."""
-
 ExtraTask = tuple[str, Callable[[], Awaitable[None]]]
 """The name and the function of a task that only some nodes have."""
 
-Steps = Generator[Callable[[], None] | None, None, T]
-"""Short steps.  One may yield a slow function that never raises, to be called off the event loop before the next."""
-
 Propose = Callable[[Any], Awaitable[object]]
-
-
-class SqlRequest(NamedTuple):
-    """Of ``trio-raft sql``."""
-
-    mode: Literal["read", "dry run", "write"]
-    statements: list[str]
-    lines: list[int]
-    """Where each begins in the operator's script."""
-    seconds: float
-    """That a read may take."""
-
-
-class SqlNode(Protocol):
-    """The calls of ``Node`` that such a request uses."""
-
-    async def barrier(self) -> None: ...
-    async def read(self, function: Callable[[Any], T]) -> T: ...
-    def session(self) -> AbstractAsyncContextManager[Any]: ...
 
 
 def host_of(machine: StateMachine[Any, Any]) -> "MachineHost":
@@ -83,31 +68,31 @@ def host_of(machine: StateMachine[Any, Any]) -> "MachineHost":
     return host or MachineHost(machine)
 
 
-class StorageUse(NamedTuple):
-    """The room that a machine with its own storage needs, and has."""
+class HostReport(NamedTuple):
+    """A host adds these facts to the status of its member."""
 
-    size: int
-    """Bytes that a snapshot of it takes, also on that file's disk."""
-    free: int | None
-    """Bytes on that disk; None if it does not tell."""
+    sqlite_version: str = ""
+    store_format: int = 0
+    skew_advice: str = ""
+    """Further sentences for the operator, when log time differs from the wall clocks."""
 
 
 class MachineHost:
-    """Of one machine.  Its methods run on the event loop, unless they say otherwise."""
+    """A host does for one machine all that differs between the kinds of machines.
+
+    Its methods run on the event loop, unless they say otherwise.
+    """
+
+    copier = Copier()
+    storage: "TransactionalStorage | None" = None
+    reads: "ConcurrentReads | None" = None
+    """``attach`` may set it."""
 
     def __init__(self, machine: StateMachine[Any, Any]) -> None:
         self.machine = machine
 
-    # ------------------------------------------------------------------------------------ the start and the end
+    # ------------------------------------------------------------------------------------ the start
 
-    room_advice = ""
-    """How an operator makes the state smaller, when a disk is nearly full."""
-    may_block_loop = False
-    """May the event loop wait a moment for the machine's thread, if its calls are quick (``_runtime/threads.py``)?"""
-    may_end_at_placeholder = False
-    """May ``applied_index`` name an entry that a recovery has lost?  Then ``claim`` must refuse a state from before."""
-    workers: Sequence[Worker] = ()
-    """Further threads for which closing waits."""
     command_after_restore: object = None
     """The first command of a restored or recovered cluster, if any.  It is applied before anything expires there."""
 
@@ -124,17 +109,14 @@ class MachineHost:
     def require_new(self) -> None:
         """Raises ConfigurationError if the program has changed the state before a node got it."""
 
-    async def claim(self, claim: "Claim", in_thread: Callable[[Callable[[], None]], Awaitable[None]]) -> None:
-        """The directory is locked, and ``applied_index`` comes next.  Raises what ``open_node`` may raise."""
+    async def prepare(self, stored: "StoredData") -> None:
+        """Read what the host needs of the stored data, before the server is made.
 
-    async def require_readable(self, stored: "StoredData") -> None:
-        """Raises ConfigurationError if the machine does not fit the stored data, and the errors of reading."""
+        Raises ConfigurationError if the machine does not fit that data, and the errors of reading.
+        """
 
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
         """Raises ValueError if ``restore`` would fail on this state, as far as that is known.  Runs in a thread."""
-
-    async def recall_failed_switch(self, stored: "StoredData") -> None:
-        """The machine fits the stored data.  Read what this member remembers of a failed trial."""
 
     def attach(self, server: "Server") -> None:
         """The server is made, and none of its tasks runs yet."""
@@ -143,23 +125,10 @@ class MachineHost:
         """They run until the node closes."""
         return []
 
-    def detach(self) -> None:
-        """The server is closed: end every wait.  Not called after a start that has failed."""
-
-    def release(self) -> None:
-        """Runs after ``node_closed``, in the same thread, and also if that has raised.
-
-        Closing may skip it for a machine that runs in a thread and has no ``node_closed``.
-        """
-
     # ------------------------------------------------------------------------------------ applying entries
 
-    gather_seconds = 0.0
-    """So long, a follower without callers lets entries gather between two batches in the machine's thread."""
-    notes_changes = False
-    """Does each command call ``server.outcomes.note_change`` before its changes are kept?"""
     checksum_scheme = 1
-    """Of those changes.  Only checksums of one scheme are compared, and release 0.7.0 knows only the first."""
+    """Of the outcomes.  Only checksums of one scheme are compared, and release 0.7.0 knows only the first."""
 
     seed = ""
     """Of the entries' random values (``_types/draws.py``)."""
@@ -168,28 +137,10 @@ class MachineHost:
         """Called before the first entry is applied."""
         self.seed = seed
 
-    def batch(self) -> AbstractContextManager[None]:
-        """The machine's thread applies entries in the block.  Its end raises StorageError."""
-        return nullcontext()
-
-    def reach(self, index: LogIndex) -> None:
-        """In such a batch: the state is that of this entry.  Raises StorageError."""
-
-    def carry_outcomes(self, before_commit: BeforeCommit) -> None:
-        """Call this function before each commit, while ``carries_outcomes``.  See ``machine_notes.py``."""
-
-    def carries_outcomes(self) -> bool:
-        """Does each commit of the machine keep the outcomes of sessions?  Runs where the machine is called."""
-        return False
-
-    def carried_outcomes(self) -> bytes:
-        """Those of the last commit before the start.  For any thread."""
-        return b""
-
     def note_applied(self) -> None:
         """``last_applied`` has risen."""
 
-    def during(self, entry: Committed[None]) -> AbstractContextManager[None]:
+    def _during(self, entry: Committed[None]) -> AbstractContextManager[None]:
         """The block calls ``expire`` or ``switch_version`` for this entry."""
         return nullcontext()
 
@@ -210,29 +161,17 @@ class MachineHost:
         """Has an exception of a hook kept something from expiring?"""
         return False
 
-    def last_hook_error(self) -> Exception | None:
-        """The last exception of a hook after which the node would go on."""
-        return None
-
     def expire(self, time: float, index: LogIndex, term: Term) -> None:
         """Runs where the machine is called.  Raises what the machine raises."""
-        with self.during(Committed(index, term, None, time, self.machine.state_version, f"{self.seed} expiry")):
+        with self._during(Committed(index, term, None, time, self.machine.state_version, f"{self.seed} expiry")):
             self._expire(time, index, term)
 
     @cached_property
     def _expire(self) -> Callable[[float, LogIndex, Term], None]:
         return expire_of(self.machine)
 
-    def is_fault_of_storage(self, error: Exception) -> bool:
-        """Did a call of the machine raise this because of its disk, and not of the program's code?"""
-        return False
-
     # ------------------------------------------------------------------------------------ versions
 
-    needs_snapshot_after_switch = True
-    """If it has migrated: an earlier release passes over the switch, and only a snapshot keeps it from starting."""
-    prefers_switch_first = False
-    """Shall a new leader with a later version hold commands back for a moment, in case all members have that one?"""
     has_formats = False
     """Shall the leader put a later format into a switch, once all members know it?"""
 
@@ -259,7 +198,7 @@ class MachineHost:
     def switch_version(self, entry: Committed[None]) -> None:
         """The cluster switches to a higher version.  Runs where the machine is called, and raises what it raises."""
         if hooks_of(self.machine).switch_version:
-            with self.during(entry):
+            with self._during(entry):
                 self.machine.switch_version(entry)
             self.set_version(entry.version)
 
@@ -274,17 +213,6 @@ class MachineHost:
         """
         raise NotImplementedError
 
-    def take_format(self, number: int, entry: Committed[None]) -> None:
-        """A machine with its own storage takes it after this entry.  Runs in its thread.  Raises StorageError."""
-
-    def needs_first_switch(self) -> bool:
-        """Is the machine of no use before it?  Then the leader holds commands back, however long that takes."""
-        return False
-
-    def record_of(self, version: int) -> bytes:
-        """The data of a no-op entry that a leader appends when it has switched to this version; empty for none."""
-        return b""
-
     def check_record(self, record: bytes) -> None:
         """For each entry that is no command and no new switch.  Raises ValueError if the machine must stop there."""
 
@@ -292,10 +220,6 @@ class MachineHost:
 
     restores_only = False
     """Does it take no snapshots, but restore those that exist?"""
-
-    def takes_snapshots(self) -> bool:
-        """Raises ConfigurationError if the machine defines only one of ``snapshot`` and ``restore``."""
-        return not self.restores_only and defines_both(self.machine, "snapshot", "restore")
 
     def guest_version(self) -> int:
         """``SnapshotMeta.guest_version`` of a snapshot that is taken now."""
@@ -313,62 +237,24 @@ class MachineHost:
         """Runs where the machine is called, and raises what it raises."""
         return self.machine.state_digest()
 
-    def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
-        """Call a function that captures the state, for a snapshot or a digest.  Raises what it raises.
-
-        A machine may first copy its state in short steps.  Nothing may be applied between them.
-        """
-        yield from ()
-        return capture()
-
-    def digest_in_steps(self, capture: Callable[[], T]) -> Steps[T]:
-        """``in_steps`` for a digest, which may need no copy.  ``capture`` never raises, and may be called twice."""
-        return self.in_steps(capture)
-
-    snapshot_cost = 2
-    """A whole snapshot takes about so many times as long as its capture."""
-
-    finds_unsaveable = False
-    """Does ``in_steps`` find every value that would make a snapshot fail?"""
-
-    def why_unsaveable(self) -> str:
-        """Then: which one the last copy has found, without the program's data.  Empty if there was none."""
-        return ""
-
-    def inexact_values(self) -> Sequence[tuple[str, str]]:
-        """Those of the last copy that a restore would change slightly: a text and a remedy for each kind."""
-        return ()
-
-    def remedy_for_damage(self) -> str:
-        """Empty unless a snapshot or a digest has found the machine's own storage damaged."""
-        return ""
-
-    def own_storage(self) -> StorageUse | None:
-        """None if the machine has none, or cannot tell.  Blocks, in any thread."""
-        return None
-
     def digest_version(self) -> int:
         """Members compare their digests only if this is equal."""
         return latest_state_version(self.machine)
 
     # ------------------------------------------------------------------------------------ reads and clients
 
-    client_queries: Callable[..., Any] | None = None
-    """Makes the ``Queries`` of one client, in place of the usual ones (``requests/client_service.py``)."""
-
     def reader(self, function: Callable[[Any], T]) -> Callable[[Any], T]:
         """What a read calls with the machine, for this function."""
         return function
 
-    def read(self, thread: "MachineThread", function: Callable[[Any], T]) -> Awaitable[T]:
-        """Call the function with a machine that runs in a thread, and has at least the state of ``last_applied``."""
-        return thread.call(function, self.machine)
-
     def caller_reads(self, server: "Server", pulse: "Pulse") -> Any:
         """The ``CallerReads`` of a node in plain Python; None if only the node may read.  Runs in any thread."""
 
-    async def run_sql(self, node: SqlNode, request: SqlRequest) -> str:
-        """The answer as JSON.  Raises ValueError for a refusal, and RaftError.  Cancelled: a write may still happen."""
+    async def answer_operator(self, node: Any, request: Mapping[str, Any]) -> str:
+        """Answer a request from the control socket that only the host understands, as JSON.  ``node`` is the ``Node``.
+
+        Raises ValueError for a refusal, and RaftError.  Cancelled: a write may still happen.
+        """
         name = type(self.machine).__name__
         raise ValueError(f"this node runs {name}, which is no database. SQL needs a trio_raft.ReplicatedSQLite")
 
@@ -386,27 +272,25 @@ class MachineHost:
 
     uncounted_figures = frozenset[str]()
     """Names of figures that do not count towards ``MOST_FIGURES``."""
-    sqlite_version = ""
-    """Of a database."""
 
     def look(self, leadership: "Leadership") -> None:
         """The leader calls this once per heartbeat interval."""
 
-    def format_in_force(self) -> int:
-        """Of the machine's own commands and snapshots, for the status; 0 if it has no formats."""
-        return 0
+    def report(self) -> HostReport:
+        return HostReport()
 
-    def hook_problems(self, member: ServerId) -> Iterable[Problem]:
-        """The exceptions of hooks that this member has survived, while they matter."""
+    def problems(self, member: ServerId) -> Iterable[Problem]:
+        """Those that only the host knows, such as the exceptions of hooks that this member has survived."""
         return ()
 
     def problem_in(self, figure: Figure) -> Problem | None:
         """For a figure that is not near a limit."""
         return None
 
-    def skew_advice(self) -> str:
-        """Further sentences for the operator, when log time differs from the wall clocks."""
-        return ""
+
+def takes_snapshots(host: MachineHost) -> bool:
+    """Raises ConfigurationError if the machine defines only one of ``snapshot`` and ``restore``."""
+    return not host.restores_only and defines_both(host.machine, "snapshot", "restore")
 
 
 def check_state_version(machine: StateMachine[Any, Any]) -> None:

@@ -1,4 +1,4 @@
-"""The user's state machine at the start and the end of a node: what it defines, and what it has stored."""
+"""This module asks a machine what it defines and has stored, and turns its exceptions into the node's errors."""
 
 import math
 from collections.abc import Callable
@@ -7,11 +7,11 @@ from typing import Any
 import attrs
 
 from trio_raft._calls.versions import Code
-from trio_raft._errors import ConfigurationError, StateMachineError, error_text, is_wrong_thread
+from trio_raft._errors import ConfigurationError, StateMachineError, StorageError, error_text, is_wrong_thread
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.machine.host import MachineHost, takes_snapshots
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import (
     Committed,
@@ -21,7 +21,7 @@ from trio_raft.abc import (
 
 @attrs.frozen
 class MachineInfo:
-    """What recovery needs to know about the state machine."""
+    """This is what recovery needs to know about the state machine."""
 
     host: MachineHost
     snapshots: bool
@@ -41,7 +41,7 @@ def describe_machine(host: MachineHost) -> MachineInfo:
     code = host.code()
     if host.guards_state and not defines_digest(host.machine):
         raise ConfigurationError("", f"{code.name} sets guards_state, so it must define state_digest")
-    return MachineInfo(host, host.takes_snapshots(), None, code)
+    return MachineInfo(host, takes_snapshots(host), None, code)
 
 
 async def ask_next_expiry(host: MachineHost, version: int, environment: Environment) -> float:
@@ -60,6 +60,11 @@ def next_expiry_of(machine: StateMachine[Any, Any]) -> float:
     """The machine's ``next_expiry``, with infinity for None, and for a machine without expiry."""
     time = machine.next_expiry() if hooks_of(machine).expiry else None
     return math.inf if time is None else time
+
+
+def is_fault_of_storage(host: MachineHost, error: Exception) -> bool:
+    """Did a call of the machine raise this because of its disk, and not of the program's code?"""
+    return host.storage is not None and isinstance(error, StorageError)
 
 
 def machine_failure(
@@ -83,7 +88,7 @@ def migrate(host: MachineHost, before: int, entry: Committed[None]) -> None:
     try:
         host.switch_version(entry)
     except Exception as error:
-        if host.is_fault_of_storage(error):
+        if is_fault_of_storage(host, error):
             raise
         if host.survive_switch(entry, error):
             return

@@ -1,4 +1,4 @@
-"""The calls of the state machine that run in a thread, and whether one of them hangs.
+"""This module tracks the calls of the state machine that run in a thread, to notice one that hangs.
 
 Nothing can end such a call, and all others wait behind it.  So this server can only say which one it is.
 On a real node, ``machine/watchdog.py`` does that.  In a simulation, the clock alone tells.
@@ -21,12 +21,14 @@ TRIAL = "the trial of the migration"
 
 @attrs.frozen(eq=False)
 class MachineCall:
+    """This is one call of the machine for which the server waits."""
+
     name: str
     began: float
 
 
 class MachineCalls:
-    """Those that have not ended."""
+    """This holds the calls that have not ended, so that a slow one can be reported."""
 
     def __init__(self, clock: Clock, timeouts: Timeouts) -> None:
         self._clock = clock

@@ -1,4 +1,4 @@
-"""Calls of a slow state machine, in a thread (``StateMachine.runs_in_thread``).
+"""This module calls a slow machine in a thread, so that it delays no heartbeat (``StateMachine.runs_in_thread``).
 
 ``apply``, the functions of reads, ``snapshot`` and ``restore`` run one at a time, in the order in which they were asked
 for.  Whoever has the *turn* may use the machine.  The apply task keeps it until ``last_applied`` says what the thread
@@ -15,6 +15,7 @@ import trio
 from trio_raft._runtime.environment import RunBlocking, Worker
 from trio_raft._server.machine.machine_calls import READ, MachineCall, MachineCalls
 from trio_raft._server.machine.tenancy import Tenancy
+from trio_raft._types.entry import LogIndex
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -24,13 +25,16 @@ THREAD_SECONDS = 0.05
 
 
 class MachineThread:
-    """The thread of one state machine."""
+    """This makes the calls of one state machine in a thread, one at a time."""
 
     def __init__(self, run_blocking: RunBlocking, calls: MachineCalls) -> None:
         self._run_blocking = run_blocking
         self._calls = calls
         self.tenancy = Tenancy()
         self.turn = trio.StrictFIFOLock()
+        self.reached: LogIndex | None = LogIndex(0)
+        """The last entry of the last batch.  None during a batch, and after a failure.  If the node closes during a
+        batch, ``last_applied`` stays behind this."""
         self._callers: dict[trio.CancelScope, None] = {}
         """Of the callers outside the node."""
 

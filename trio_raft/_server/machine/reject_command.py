@@ -1,4 +1,4 @@
-"""The command with which the operator rejects one entry, as errors and problems print it."""
+"""This module words the command with which the operator rejects one entry, so that all errors print the same."""
 
 import shlex
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The entries that the operator has rejected on this member.  Their commands are neither decoded nor run (X4).
+"""An operator may reject an entry that stops a member.  Its command is then neither decoded nor run (X4).
 
     a mark is   since                                     then
     new         ``trio-raft reject`` has written it       the operator may still remove it
@@ -51,7 +51,7 @@ def refuse(entry: Committed[Any]) -> NoReturn:
 
 
 class RejectedEntries:
-    """Of one server."""
+    """This holds the entries that the operator has marked on one server, so that the apply task rejects them."""
 
     def __init__(self, notes: Notes | None = None, marks: Marks | None = None, directory: Path | None = None) -> None:
         """``directory``: None if the log store is the program's own."""

@@ -1,4 +1,4 @@
-"""Replacing the state of a machine by that of a snapshot."""
+"""This module replaces the state of a machine by that of a snapshot, for entries that the log no longer has."""
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -16,7 +16,7 @@ from trio_raft.abc import SavedState, SnapshotMeta, SnapshotStore, StoredSnapsho
 
 @attrs.frozen
 class ClosingSnapshot:
-    """That of an orderly close, in memory (``snapshots/closing.py``)."""
+    """This is the snapshot of an orderly close, read into memory for a restore (``snapshots/closing.py``)."""
 
     meta: SnapshotMeta
     name: str

@@ -1,4 +1,4 @@
-"""What a node has found at its start, as it shows that to the host of its machine."""
+"""This module shows a host what the node has found at its start, so that it can refuse data that does not fit."""
 
 from collections.abc import Callable, Iterable
 from contextlib import closing
@@ -17,7 +17,7 @@ READ_BYTES = 1 << 20
 
 
 class Owner(NamedTuple):
-    """The data directory to which a machine's own storage belongs."""
+    """This names the data directory to which a machine's own storage belongs."""
 
     cluster_id: str
     node_id: str
@@ -25,7 +25,7 @@ class Owner(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """What a node knows when it has locked its directory."""
+    """This is what a node knows when it has locked its directory, and claims the machine's storage."""
 
     owner: Owner
     notes: Callable[[str], Notes]
@@ -36,7 +36,7 @@ class Claim(NamedTuple):
 
 @attrs.frozen
 class StoredData:
-    """The snapshot and the log after it, before anything is applied.  Its methods raise the errors of reading."""
+    """This is the snapshot and the log after it, before anything is applied.  Methods raise the errors of reading."""
 
     log: LogStore[Any, Any, Any]
     recovered: Recovered

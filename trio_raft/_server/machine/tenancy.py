@@ -1,4 +1,4 @@
-"""A node's hold on a machine that has its own storage (S8).
+"""A tenancy is a node's hold on a machine that has its own storage, so that no two nodes change that (S8).
 
 A successor reads ``applied_index`` as soon as it has the data directory.  Nothing may change the storage after that:
 neither a call that a close has abandoned, nor ``node_closed``, which may commit.
@@ -18,7 +18,7 @@ Ts = TypeVarTuple("Ts")
 
 
 class Tenancy:
-    """Any thread may use it."""
+    """This keeps the directory locked during each call of the machine.  Any thread may use it."""
 
     def __init__(
         self,

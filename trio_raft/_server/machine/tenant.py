@@ -1,4 +1,4 @@
-"""A state machine from the moment in which a node opens its storage, until ``node_closed`` (``machine/tenancy.py``)."""
+"""This module opens a machine's storage at a node's start, and calls ``node_closed`` at its end (``tenancy.py``)."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -16,7 +16,7 @@ from trio_raft.abc import StateMachine
 
 
 class Tenant:
-    """The machine of one node."""
+    """This opens and closes the machine of one node, in the right thread and only once."""
 
     def __init__(
         self,
@@ -39,7 +39,8 @@ class Tenant:
     async def open(self, claim: Claim) -> LogIndex | None:
         """Ask for ``applied_index``, once the directory is locked.  Raises what the machine raises."""
         self.is_opened = True
-        await self._host.claim(claim, self._in_thread)
+        if self._host.storage is not None:
+            await self._host.storage.claim(claim, self._in_thread)
         index = await self._ask_applied_index()
         if index is not None:
             release_machine(self._host)
@@ -86,7 +87,8 @@ class Tenant:
             if hooks_of(self._machine).node_closed:
                 self._machine.node_closed()
         finally:
-            self._host.release()
+            if self._host.storage is not None:
+                self._host.storage.close()
 
 
 def _may_have_storage(machine: StateMachine[Any, Any]) -> bool:

@@ -1,4 +1,4 @@
-"""A thread that names a call of the state machine which does not return, also if that call holds the event loop.
+"""The watchdog names a call of the machine that does not return.  It is a thread, as the call may hold the loop.
 
 It reads the stacks only while the loop does not answer, or one call in a thread lasts.  A call that lasts for
 ``replication_stall_timeout`` goes into the log, the status, and a note in the data directory.
@@ -48,6 +48,8 @@ FROZEN_LOOKS = 4
 
 @attrs.define
 class _LongCall:
+    """This is a call that the watchdog has seen, and whose end it awaits."""
+
     identity: object
     stall: MachineStalled
     """As of the last look."""
@@ -56,7 +58,7 @@ class _LongCall:
 
 
 class Watchdog:
-    """Of one server.  Make it in a Trio task."""
+    """This watches the machine of one server for calls that hang.  Make it in a Trio task."""
 
     def __init__(self, server: Server, directory: Path | None, write_note: Callable[[Path, str], None]) -> None:
         """``directory``: None for a log store of the program's own.  ``write_note`` removes it for an empty text."""
@@ -64,7 +66,8 @@ class Watchdog:
         self._directory = directory
         self._write_to = write_note
         self._timeouts = server.config.timeouts
-        self._owners = [server.host, *server.host.machines]
+        host = server.host
+        self._owners = [each for each in (host, host.copier, host.storage, *host.machines) if each is not None]
         self._pulse = current_pulse()
         self._loop_thread = threading.get_ident()
         self._stopped = threading.Event()

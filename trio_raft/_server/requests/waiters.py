@@ -4,7 +4,7 @@ A waiter costs nothing until one of its topics is notified.  ``waiting.py`` keep
 there are waiters.
 
 House rule: a waiter is added in the step in which its query raised, so that no command is applied in between (Q6).
-A host whose reads run beside the commands must make up for that (``MachineHost.read``).
+A host whose reads run beside the commands must make up for that (``MachineHost.reads``).
 """
 
 from collections import deque

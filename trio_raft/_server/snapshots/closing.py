@@ -134,7 +134,7 @@ class ClosingSnapshots:
         run_blocking = server.environment.run_blocking
         meta = meta_at(server, server.host.machine, index)
         capture = partial(capture_pieces, server, server.host.machine)
-        pieces = await Capture(server, "snapshot", server.host.in_steps(capture)).finish()
+        pieces = await Capture(server, "snapshot", server.host.copier.in_steps(capture)).finish()
         code = server.host.code_key
         versions = meta.state_version, meta.version_in_force, meta.guest_version
         later_formats = meta.machine_format - FIRST_FORMAT

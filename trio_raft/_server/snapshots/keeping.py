@@ -59,7 +59,7 @@ async def keep_state(server: Server, notes: Notes) -> bool:
     async with machines_turn(server):
         meta = meta_at(server, machine, _reached(server))
         capture = partial(capture_pieces, server, machine)
-        pieces = await Capture(server, "snapshot", server.host.in_steps(capture)).finish()
+        pieces = await Capture(server, "snapshot", server.host.copier.in_steps(capture)).finish()
     io = server.snapshots.io
     file = _File(notes, SnapshotEncoder(meta))
     try:

@@ -7,7 +7,7 @@ import attrs
 
 from trio_raft._errors import is_about_descriptors
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.machine.host import StorageUse
+from trio_raft._server.machine.storage import StorageUse, TransactionalStorage
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.messages import Problem
 
@@ -37,9 +37,13 @@ async def measure(server: Server, measure_disk: Callable[[], tuple[int, int | No
         # In the worker whose delay does least harm, because a hung disk would keep it.
         with server.environment.clock.move_on_after(DISK_SECONDS), suppress(OSError, RuntimeError):  # No thread.
             space = Space(*await server.environment.run_blocking(Worker.CERTIFICATES, measure_disk))
-            storage = await server.environment.run_blocking(Worker.CERTIFICATES, server.host.own_storage)
-            space = attrs.evolve(space, storage=storage)
+            use = await server.environment.run_blocking(Worker.CERTIFICATES, _use_of, server.host.storage)
+            space = attrs.evolve(space, storage=use)
     return space
+
+
+def _use_of(storage: TransactionalStorage | None) -> StorageUse | None:
+    return None if storage is None else storage.measure()
 
 
 def problems(server: Server, space: Space) -> Iterator[Problem]:
@@ -95,12 +99,13 @@ def remedy_for_snapshot(server: Server) -> str:
 def _remedy_for_room(server: Server) -> str:
     steps = ["Free space or enlarge the volume, without deleting files of the data directory"]
     settings = server.config.snapshots
+    storage = server.host.storage
     if server.snapshots.supported and (settings.keep > 1 or settings.trailing_entries):
         steps.append("Or set keep = 1 and trailing_entries = 0 in [snapshots], and restart one member at a time")
-    elif server.host.room_advice and server.journal.full is not None:
+    elif storage is not None and server.journal.full is not None:
         steps.append("Or pause the writes, and restart the member, which frees its spare log files")
-    if server.host.room_advice:
-        steps.append(server.host.room_advice)
+    if storage is not None:
+        steps.append(storage.room_advice)
     return ". ".join(steps)
 
 

@@ -126,6 +126,7 @@ class Reporter:
         followers = self._followers()
         digests = self._digests()
         found = self._problems(space)
+        of_host = server.host.report()
         reply = StatusReply(
             role=state.role.value,
             term=state.current_term,
@@ -148,7 +149,7 @@ class Reporter:
             log_base=state.log.base_index,
             code_key=server.host.code_key if guards else 0,
             python_version=platform.python_version(),
-            sqlite_version=server.host.sqlite_version,
+            sqlite_version=of_host.sqlite_version,
             scripts=server.versions.code.scripts,
             problems=tuple(attrs.evolve(each, text=_cut(each.text)) for each in found[:MOST_PROBLEMS]),
             commit_seconds=server.counts.commit.seconds,
@@ -157,7 +158,7 @@ class Reporter:
             usage=server.roster.usage(),
             state_version=server.versions.code.announced,
             version_in_force=server.versions.at(state.last_applied),
-            store_format=server.host.format_in_force(),
+            store_format=of_host.store_format,
             has_just_started=clock.now() < self._began + server.config.timeouts.heartbeat_timeout,
         )
         if not _fits(reply):
@@ -276,7 +277,7 @@ class Reporter:
             f"a wrong one earlier: leases and periods are 5 % {effect} until it has met them, in "
             f"{amount_text('_seconds', round(abs(skew) / SLEW))}"
         )
-        advice = self.server.host.skew_advice()
+        advice = self.server.host.report().skew_advice
         return f"{remedy}. {advice}" if advice else remedy
 
     def _machine(self) -> Iterator[Problem]:
@@ -284,13 +285,14 @@ class Reporter:
         hub = self.server.events
         refused = self.server.versions.refused
         failed = hub.last(events.SnapshotFailed, within=90.0, unless=(events.SnapshotTaken, events.SnapshotInstalled))
-        repair = self.server.host.remedy_for_damage()
+        host = self.server.host
+        repair = "" if host.storage is None else host.storage.remedy_for_damage()
         if refused is not None and refused[0] > self.server.state.commit_index:
             text = f"it stays behind, because it cannot read the leader's snapshot: {refused[1]}"
             yield self._own("upgrade_needed", text, "Start it with the code that the leader runs. It still votes")
         elif repair:
             yield self._own("snapshot_failed", "its database is damaged, so it gives no snapshots or backups", repair)
-        elif reason := self.server.host.why_unsaveable():
+        elif reason := host.copier.why_unsaveable:
             yield self._own(
                 "snapshot_failed",
                 f"its state cannot be saved: {reason}",
@@ -301,8 +303,8 @@ class Reporter:
             yield self._own("snapshot_failed", str(failed), disks.remedy_for_snapshot(self.server))
         if self.server.versions.failed_at and (switch := self.server.versions.failed):
             yield Problem("migration_failed", ServerId(""), switch.text, switch.remedy, degrades=False)
-        yield from self.server.host.hook_problems(self.server.node_id)
-        for text, remedy in self.server.host.inexact_values():
+        yield from host.problems(self.server.node_id)
+        for text, remedy in host.copier.inexact_values():
             yield self._own("inexact_value", text, remedy, degrades=False)
         if failure := self.server.digests.failure:
             yield self._own(

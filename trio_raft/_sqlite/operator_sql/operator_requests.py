@@ -11,16 +11,15 @@ import json
 import logging
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from functools import partial
-from typing import Any, cast
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar, cast
 
 import attrs
 
 from trio_raft._calls.versions import FIRST_FORMAT
 from trio_raft._errors import MethodFailed, RaftError, StorageError, error_text
 from trio_raft._runtime.topics import applying
-from trio_raft._server.machine.host import SqlNode, SqlRequest
 from trio_raft._server.machine.machine_thread import MachineThread
 from trio_raft._server.raft.core.server import Server
 from trio_raft._sqlite.connections import full_disks
@@ -33,6 +32,27 @@ from trio_raft._sqlite.operator_sql.operator_statements import Statements
 from trio_raft._sqlite.writer import Discard, Writer
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import Committed
+
+T = TypeVar("T")
+
+
+class SqlRequest(NamedTuple):
+    """This is what ``trio-raft sql`` sends over the control socket."""
+
+    mode: Literal["read", "dry run", "write"]
+    statements: list[str]
+    lines: list[int]
+    """Where each begins in the operator's script."""
+    seconds: float
+    """That a read may take."""
+
+
+class SqlNode(Protocol):
+    """Such a request uses only these calls of ``Node``."""
+
+    async def barrier(self) -> None: ...
+    async def read(self, function: Callable[[Any], T]) -> T: ...
+    def session(self) -> AbstractAsyncContextManager[Any]: ...
 
 
 class SqlFailed(RaftError):
@@ -53,7 +73,7 @@ class OperatorRequests:
     _try_expiry: Callable[[Committed[None]], None]
 
     async def answer(self, node: SqlNode, request: SqlRequest) -> str:
-        """See ``MachineHost.run_sql``."""
+        """See ``MachineHost.answer_operator``."""
         if request.mode == "read":
             return await self._read(node, request)
         await node.barrier()

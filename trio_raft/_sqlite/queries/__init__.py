@@ -1,6 +1,7 @@
 """This package runs a database's reads on read-only connections, so that they go on beside the commands.
 
 * ``readers.py``: the connections, and the *pin* that holds one at a committed state.
+* ``concurrent_reads.py``: what the engine sees of them.
 * ``reads.py``: runs a read in a thread, or on the event loop.
 * ``client_queries.py``: queues and answers the queries of a client.
 * ``running_reads.py``: names the reads that keep all others waiting.

@@ -49,7 +49,6 @@ class DatabaseReads:
         self._environment = server.environment
         self._is_closed = False
         self._callers: dict[trio.CancelScope, None] = {}
-        server.waiters.keeps_every_topic = True
 
     async def call(self, function: Callable[[Any], T], question: object = None) -> T:
         """Call the function with a read-only machine, which has at least the state of ``last_applied``.

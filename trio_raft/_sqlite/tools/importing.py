@@ -159,7 +159,7 @@ def _model_of(kind: type[ReplicatedSQLite], done: int | None) -> _Model:
         raise ConfigurationError("migrations", f"{kind.__name__} has only {len(machine.migrations)}, not {done}")
     try:
         with _hosted(machine) as host:
-            host.take_format(LATEST_FORMAT, _switch_to(FIRST_VERSION))
+            machine._raft_open().take_format(LATEST_FORMAT, _switch_to(FIRST_VERSION))
             host.switch_version(_switch_to(FIRST_VERSION + done))
             db = machine._raft_open().writer.db
             own = [each for each in schema_rows(db) if each.name.startswith(OWN_PREFIX)]
@@ -194,7 +194,7 @@ def _hosted(machine: ReplicatedSQLite) -> Iterator[DatabaseHost]:
     try:
         yield host
     finally:
-        host.release()
+        machine._raft_close()
 
 
 def _switch_to(version: int) -> Committed[None]:

@@ -1,4 +1,4 @@
-"""What a member of a store does beside applying entries.  Unlike the machine, it may read clocks and propose commands.
+"""This package does for a store what its machine must not: it reads clocks and proposes commands.
 
 Reading order: ``host``, ``blocks``, ``housekeeping``, ``calendar_watch``.
 """

@@ -1,4 +1,4 @@
-"""The namespaces that an operator has blocked, as the store's machine on this server has them.
+"""This module tells a server which namespaces an operator has blocked, so that it can refuse their clients.
 
 The machine does not know who has sent a command.  So the member enforces a block (``_server/requests/roster.py``).
 """
@@ -17,7 +17,7 @@ logger = logging.getLogger("trio_raft.node")
 
 
 class Blocks:
-    """Of one member."""
+    """This follows the blocked namespaces in the store's machine on one member."""
 
     def __init__(self, store: PlainStore, node_id: str, last_applied: Callable[[], int]) -> None:
         self._store = store

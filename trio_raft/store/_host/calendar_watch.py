@@ -1,4 +1,4 @@
-"""Keeping a store's calendar on the members' wall clocks (``store/_machine/calendar.py``).
+"""The leader keeps a store's calendar on the wall clocks, which cron follows (``store/_machine/calendar.py``).
 
 The leader compares the two in each heartbeat interval.  The calendar is right while it lies between the earliest and
 the latest date that a majority vouches for, as for log time.  So one wrong clock among three changes nothing.
@@ -26,7 +26,7 @@ SAME_ERROR = 5.0
 
 
 class Dates(NamedTuple):
-    """What the leader reads at one moment, in seconds since 1970."""
+    """These are the times that the leader reads at one moment, in seconds since 1970."""
 
     log_time: float
     earliest: float
@@ -34,7 +34,7 @@ class Dates(NamedTuple):
 
 
 class CalendarReading(NamedTuple):
-    """How the calendar stands to log time."""
+    """This says how the calendar stands to log time."""
 
     offset: float
     """Seconds by which it is ahead."""
@@ -45,14 +45,14 @@ class CalendarReading(NamedTuple):
 
 
 class Setting(NamedTuple):
-    """As in ``CalendarReading``."""
+    """This is a correction of the calendar.  Its fields are as in ``CalendarReading``."""
 
     offset: float
     rate: float
 
 
 class CalendarWatch:
-    """Of one leadership."""
+    """This decides, during one leadership, when the calendar needs a correction."""
 
     def __init__(self) -> None:
         self._error = 0.0

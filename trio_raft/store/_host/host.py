@@ -1,9 +1,9 @@
-"""The hosts of a store, without and with a machine of the program beside it (``_server/machine/host.py``)."""
+"""This module hosts a store, without or with a machine of the program beside it (``_server/machine/host.py``)."""
 
 import math
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Iterable
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
@@ -12,6 +12,7 @@ from trio_raft._guest import (
     FIRST_VERSION,
     Code,
     ExtraTask,
+    HostReport,
     MachineHost,
     Propose,
     Steps,
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
     from trio_raft._server.raft.core.leadership import Leadership
     from trio_raft._server.raft.core.server import Server
 
-T = TypeVar("T")
 
 DIGEST_VERSION = 2
 """It changes only when the digests do."""
@@ -42,7 +42,10 @@ _OVERDUE = "store_overdue_schedules"
 
 
 class StoreHost(MachineHost):
-    """The store's own part has no ``state_version`` that the cluster switches.  Commands change its format."""
+    """This host gives a store what its machine cannot do: housekeeping, blocked namespaces and a watch on the calendar.
+
+    The store's own part has no ``state_version`` that the cluster switches.  Commands change its format.
+    """
 
     command_after_restore = v4.StoreRestoredV4()
     uncounted_figures = frozenset({"store_schedules", _OVERDUE, "store_failed_schedules", "store_blocked_namespaces"})
@@ -55,8 +58,9 @@ class StoreHost(MachineHost):
         self._has_own_code = has_own_code
 
     def attach(self, server: "Server") -> None:
-        server.stalls.has_own_machine = self._has_own_code
-        server.snapshots.timing.replay_seconds = replay_seconds(server.config.snapshots)
+        if not self._has_own_code:
+            server.stalls.note_no_own_machine()
+        server.snapshots.timing.limit_replay(replay_seconds(server.config.snapshots))
         self._blocks = Blocks(self._store, server.node_id, lambda: server.state.last_applied)
         self.housekeeping = Housekeeping(self._store, server)
 
@@ -92,8 +96,11 @@ class StoreHost(MachineHost):
     def look(self, leadership: "Leadership") -> None:
         self.housekeeping.check_calendar(leadership)
 
-    def format_in_force(self) -> int:
-        return self.machine.state_version
+    def report(self) -> HostReport:
+        advice = "That needs no action. Cron follows the wall clocks within a minute, and repeats no run"
+        if self.housekeeping.is_calendar_wrong:
+            advice = "Cron is wrong too, until all members run trio_raft 0.6 or later: upgrade them"
+        return HostReport(store_format=self.machine.state_version, skew_advice=advice)
 
     def problem_in(self, figure: Figure) -> Problem | None:
         if figure.name != _OVERDUE or figure.value <= 0:
@@ -102,14 +109,12 @@ class StoreHost(MachineHost):
         text = f"{amount} {'schedule is' if figure.value == 1 else 'schedules are'} overdue"
         return Problem("schedule_overdue", ServerId(""), text, figure.remedy, degrades=False)
 
-    def skew_advice(self) -> str:
-        if self.housekeeping.is_calendar_wrong:
-            return "Cron is wrong too, until all members run trio_raft 0.6 or later: upgrade them"
-        return "That needs no action. Cron follows the wall clocks within a minute, and repeats no run"
-
 
 class StoreWithOwnHost(StoreHost):
-    """The cluster's version is that of the program's machine, and so are the checks at the start."""
+    """This host serves a store with a machine of the program beside it, and asks that machine's host in turn.
+
+    The cluster's version is that of the program's machine, and so are the checks at the start.
+    """
 
     def __init__(self, store: StoreWithOwn) -> None:
         super().__init__(store, has_own_code=True)
@@ -119,8 +124,7 @@ class StoreWithOwnHost(StoreHost):
         self.restores_only = not store._guest.has_snapshots
         self.has_formats = self._own.has_formats
         self.has_digest_of_all_versions = self._own.has_digest_of_all_versions
-        self.snapshot_cost = max(self.snapshot_cost, self._own.snapshot_cost)
-        self.finds_unsaveable = self._own.finds_unsaveable
+        self.copier = self._own.copier
 
     @property
     def guards_state(self) -> bool:
@@ -134,8 +138,8 @@ class StoreWithOwnHost(StoreHost):
     def require_new(self) -> None:
         self._own.require_new()
 
-    async def require_readable(self, stored: "StoredData") -> None:
-        await self._own.require_readable(attrs.evolve(stored, part_of=self._with_own.guest_state))
+    async def prepare(self, stored: "StoredData") -> None:
+        await self._own.prepare(attrs.evolve(stored, part_of=self._with_own.guest_state))
 
     def code(self) -> Code:
         return attrs.evolve(self._own.code(), latest_format=PlainStore.state_version)
@@ -162,9 +166,6 @@ class StoreWithOwnHost(StoreHost):
     def try_switch(self, entry: Committed[None]) -> Steps[bytes]:
         return self._own.try_switch(entry)
 
-    async def recall_failed_switch(self, stored: "StoredData") -> None:
-        await self._own.recall_failed_switch(stored)
-
     def attach(self, server: "Server") -> None:
         super().attach(server)
         self._own.attach(server)
@@ -179,11 +180,8 @@ class StoreWithOwnHost(StoreHost):
     def is_expiry_held_up(self) -> bool:
         return self._own.is_expiry_held_up()
 
-    def last_hook_error(self) -> Exception | None:
-        return self._own.last_hook_error()
-
-    def hook_problems(self, member: ServerId) -> Iterable[Problem]:
-        return self._own.hook_problems(member)
+    def problems(self, member: ServerId) -> Iterable[Problem]:
+        return self._own.problems(member)
 
     @cached_property
     def code_key(self) -> int:
@@ -191,18 +189,6 @@ class StoreWithOwnHost(StoreHost):
 
     def capture_for_digest(self) -> object:
         return self._with_own.digest_in_parts() if self.has_digest_of_all_versions else super().capture_for_digest()
-
-    def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
-        return self._own.in_steps(capture)
-
-    def digest_in_steps(self, capture: Callable[[], T]) -> Steps[T]:
-        return self._own.digest_in_steps(capture)
-
-    def why_unsaveable(self) -> str:
-        return self._own.why_unsaveable()
-
-    def inexact_values(self) -> Sequence[tuple[str, str]]:
-        return self._own.inexact_values()
 
     def guest_version(self) -> int:
         return self._with_own.guest_version

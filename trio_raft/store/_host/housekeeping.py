@@ -1,4 +1,4 @@
-"""The commands that a store's member proposes by itself.
+"""This module proposes the commands that a store needs and that no client sends.
 
 It tells the namespaces in which limited clients write, because a client of an earlier version would not.  As the
 leader, it also corrects the calendar (``calendar_watch.py``).
@@ -35,7 +35,7 @@ MOST_NAMES = 10_000
 
 
 class Housekeeping:
-    """Of one member.  It reads the state on the event loop, also while the machine's thread applies or restores."""
+    """This proposes them for one member.  It reads the state on the event loop, even during an apply or a restore."""
 
     def __init__(self, store: PlainStore, server: "Server") -> None:
         self._store = store

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import attrs
 
 from trio_raft._calls.versions import FIRST_VERSION
-from trio_raft._server.machine.host import host_of
+from trio_raft._server.machine.host import host_of, takes_snapshots
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Committed, SavedState, StateMachine
 from trio_raft.testing._checks.object_graph import fields
@@ -153,7 +153,7 @@ def _position_places(one: Compared, other: Compared) -> set[str]:
     """Where a machine stores its index and term: in the first version, and in its latest one."""
     places: set[str] = set()
     # If a new machine is not empty, its storage belongs to another one.
-    if one.machine.applied_index() or not host_of(one.machine).takes_snapshots():
+    if one.machine.applied_index() or not takes_snapshots(host_of(one.machine)):
         return places
     with suppress(Exception):  # The checks of snapshots report it.
         places |= _restore_apart(one, other, version=FIRST_VERSION, index=1)
@@ -211,7 +211,8 @@ def close_machine(machine: AnyMachine) -> None:
 
 def close_connections(machine: AnyMachine) -> None:
     """As the end of its process would."""
-    host_of(machine).release()
+    if (storage := host_of(machine).storage) is not None:
+        storage.close()
     for connection in connections_of(machine):
         with suppress(Exception):  # It may belong to another thread.
             connection.close()

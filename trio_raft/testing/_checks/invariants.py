@@ -439,7 +439,6 @@ def attach(life: ObservedLife) -> MachineChecks:
     _after(life, snapshots, "note_taken", snapshot.after_note_taken)
     _after(life, events, "publish", life.after_publish)
     if server.host.guards_state:
-        _after(life, server.host, "reach", snapshot.after_reach)
         _after(life, server.trust, "refuse", snapshot.after_refuse)
         _after(life, events, "publish", fence.after_publish)
         _after(life, server.proposals, "submit_if_possible", fence.after_submit)

@@ -34,7 +34,6 @@ class SnapshotChecks(LifeChecks):
         super().__init__(life)
         self._installs = (0, 0)
         """(term, number of installs without an appended entry in between)."""
-        self._thread_reached = 0
         self._has_wrong_state = False
         """Has its replay failed the check?  Then a snapshot may replace the state of the same entry."""
 
@@ -170,13 +169,11 @@ class SnapshotChecks(LifeChecks):
 
     # ------------------------------------------------------------------------------------ captured and restored states
 
-    def after_reach(self, _: None, index: int) -> None:
-        """The machine's thread has applied a batch.  If the node closes meanwhile, ``last_applied`` stays behind."""
-        self._thread_reached = index
-
     def capture(self, machine: type[StateMachine[Any, Any]], pieces: Iterable[bytes], version: int) -> Iterator[bytes]:
         """A state machine writes its state: pass the pieces on, and record the state when it is complete."""
-        command = self._last_change(machine, max(self._state.last_applied, self._thread_reached))
+        thread = self._server.machine_thread
+        reached = 0 if thread is None else thread.reached or 0
+        command = self._last_change(machine, max(self._state.last_applied, reached))
         self._note(f"captures its state after the command at {command}")
         return self._record_state(machine, pieces, command, version)
 
@@ -221,7 +218,7 @@ class SnapshotChecks(LifeChecks):
         """The member would mend itself with the leader's state, and so hide the mistake from the test."""
         self._has_wrong_state = True
         self._note("refuses its replay")
-        if refusal.can_resume and self._server.host.notes_changes:
+        if refusal.can_resume and self._server.host.storage is not None:
             # A database has rolled its last command back, and gets it again if the operator accepts the replay.
             self._life.last_received = max(self._life.last_received - 1, 0)
         if not self._life.may_differ:

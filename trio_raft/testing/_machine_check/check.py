@@ -33,7 +33,7 @@ from trio_raft._classes.machine import Replicated
 from trio_raft._classes.snapshots import to_the_end
 from trio_raft._errors import MethodFailed, Rejected, error_text
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.host import MachineHost, host_of
+from trio_raft._server.machine.host import MachineHost, host_of, takes_snapshots
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.equality import DEFINE_EQUALITY
@@ -276,7 +276,7 @@ class _Check:
         self._steps = replicas.timeline.steps
         self._outcomes = OutcomeCodec[Any](result_type(first))
         self._results_travel = results_travel(result_type(first))
-        self._has_snapshots = host_of(first).takes_snapshots()
+        self._has_snapshots = takes_snapshots(host_of(first))
         self._empty: Parts = {}
         """The state of a new machine, before any command."""
         self._repeated: list[Replica] = []
@@ -370,10 +370,10 @@ class _Check:
         for host in class_hosts:
             try:
                 with replica.here.entered():
-                    to_the_end(host.in_steps(host.machine.snapshot))
+                    to_the_end(host.copier.in_steps(host.machine.snapshot))
             except ValueError as error:
                 raise self._fail(index, "it leaves a value that no snapshot can hold", f"  {error}") from None
-            if host.inexact_values():  # The host has logged that a restore gives another state.
+            if host.copier.inexact_values():  # The host has logged that a restore gives another state.
                 self._has_snapshots = False
 
     def _check_expiries(self, replica: Replica, index: int) -> None:
@@ -577,7 +577,7 @@ def report_commands(make_machine: MakeMachine, timeline: Timeline, watchdog: Wat
     # The codec first: annotations in quotes must find the real classes of ``datetime``.
     with closing(Replicas(make_machine, timeline, watchdog)) as replicas, replaced_clocks():
         replica = replicas.new()
-        with_snapshot = replicas.equality.by_method and host_of(replica.machine).takes_snapshots()
+        with_snapshot = replicas.equality.by_method and takes_snapshots(host_of(replica.machine))
         for index, step in enumerate(timeline.steps, start=1):
             outcome = replica.apply(index, step)
             if outcome.stop:

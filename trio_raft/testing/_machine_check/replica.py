@@ -11,8 +11,9 @@ import attrs
 
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
+from trio_raft._classes.host import ClassHost
 from trio_raft._errors import Rejected, text_of
-from trio_raft._guest import HasGuest
+from trio_raft._guest import HasGuest, guest_host
 from trio_raft._server.machine.hooks import expire_of, hooks_of
 from trio_raft._server.machine.host import check_state_version, host_of
 from trio_raft._server.machine.lifetime import next_expiry_of
@@ -263,7 +264,8 @@ class Replica:
 
     def _raise_survived(self) -> None:
         """A store goes on after an exception in a hook of the class beside it.  It is a finding all the same."""
-        if isinstance(self.machine, HasGuest) and (error := host_of(self.machine).last_hook_error()):
+        host = guest_host(self.machine) if isinstance(self.machine, HasGuest) else None
+        if isinstance(host, ClassHost) and (error := host.last_hook_error()):
             raise error
 
     def read_snapshot(self, pieces: Iterable[bytes] | None = None, version: int | None = None) -> Pieces:

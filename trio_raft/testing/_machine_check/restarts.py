@@ -13,7 +13,7 @@ from functools import partial
 from operator import methodcaller
 
 from trio_raft._errors import Rejected, error_text
-from trio_raft._server.machine.host import host_of
+from trio_raft._server.machine.host import host_of, takes_snapshots
 from trio_raft._server.machine.lifetime import next_expiry_of, problem_of
 from trio_raft.testing._checks.equality import close_machine
 from trio_raft.testing._checks.value_comparison import compare
@@ -176,7 +176,7 @@ def check_threads(replicas: Replicas, steps: Sequence[Step]) -> None:
     replica = replicas.construct({})
     if replica.machine.runs_in_thread:
         work = partial(_apply_and_close, replica, steps)
-    elif host_of(replica.machine).takes_snapshots():
+    elif takes_snapshots(host_of(replica.machine)):
         replica.start()
         for index, step in enumerate(steps, start=1):
             replica.apply(index, step)

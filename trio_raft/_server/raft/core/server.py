@@ -340,7 +340,8 @@ class Server:
             self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
         self._follow_configuration(leadership)
         may_try = not (self.versions.failed_at and leadership.followers)
-        is_ahead = self.host.prefers_switch_first and self.versions.is_ahead and may_try
+        # After a deploy that has stopped all members, a command that needs a migration would halt them all.
+        is_ahead = self.host.storage is not None and self.versions.is_ahead and may_try
         lacks_format = self.versions.format < self.common_format(leadership)
         leadership.awaits_versions = is_ahead or (may_switch if is_founding else lacks_format)
         self.election_timer.elected()
@@ -395,7 +396,7 @@ class Server:
     def needs_first_switch(self) -> bool:
         """Is the first switch of the version still to come, and the machine of no use before it?"""
         is_before_switch = self.versions.newest == FIRST_VERSION < self.versions.code.announced
-        return is_before_switch and self.host.needs_first_switch()
+        return is_before_switch and self.host.storage is not None and self.host.storage.is_blank()
 
     def knows_log_time(self, leadership: Leadership) -> bool:
         """Bring ``leadership.time`` up to date.  False if that needs new dates of the voters, as after a pause (C2)."""
@@ -1011,5 +1012,6 @@ class Server:
         self.waiters.close(self.not_leader())
         if self.machine_thread is not None:
             self.machine_thread.close()
-        self.host.detach()
+        if self.host.reads is not None:
+            self.host.reads.close()
         self.jobs.lot.unpark_all()

@@ -113,6 +113,10 @@ class ServerSnapshots:
     """Does the state machine take no snapshots, but restore those that exist?"""
     found_damage: bool = attrs.field(default=False, kw_only=True)
     """Has the start ignored damaged snapshots that are newer than the one it has taken?"""
+    keeps_way_back: bool = attrs.field(default=False, kw_only=True)
+    """Does the log on disk reach the snapshot before the newest?"""
+    spaces_small_snapshots: bool = attrs.field(default=False, kw_only=True)
+    """See ``SnapshotTiming``."""
     _journal: Journal = attrs.field(alias="journal")
     _events: EventHub = attrs.field(alias="events")
 
@@ -141,9 +145,7 @@ class ServerSnapshots:
         self.sending: dict[ServerId, SnapshotTransfer] = {}
         """The transfer in progress to each follower."""
         self.receiving: SnapshotTransfer | None = None
-        self.timing = SnapshotTiming(self.settings)
-        self.keeps_way_back = False
-        """Does the log on disk reach the snapshot before the newest?  The machine's host may set this."""
+        self.timing = SnapshotTiming(self.settings, spaces_small_snapshots=self.spaces_small_snapshots)
         self._way_back = LogIndex(0)
         """The last entry of that snapshot; 0 until the first snapshot after a start."""
         self._disk_base = self._state.log.base_index

@@ -13,7 +13,7 @@ _DEFAULT_BYTES = Snapshots().threshold_bytes
 class SnapshotTiming:
     """This class counts what was applied since the newest snapshot, and compares that with the thresholds."""
 
-    def __init__(self, settings: Snapshots) -> None:
+    def __init__(self, settings: Snapshots, *, spaces_small_snapshots: bool = False) -> None:
         self._settings = settings
         self.entries = 0
         """How many entries were applied since the newest snapshot was taken or installed."""
@@ -23,11 +23,15 @@ class SnapshotTiming:
         """How long they took to apply, and so about how long a start would replay them."""
         self.since = 0.0
         """When the last snapshot was tried or installed, perhaps before the start; seconds on this server's clock."""
-        self.replay_seconds = math.inf
-        """The threshold for that time.  The machine's host may set one."""
-        self.spaces_small_snapshots = False
-        """Do the thresholds also grow with a snapshot below the default ``threshold_bytes``?  The host may set this.
+        self._replay_seconds = math.inf
+        """The threshold for that time."""
+        self._spaces_small_snapshots = spaces_small_snapshots
+        """Do the thresholds also grow with a snapshot below the default ``threshold_bytes``?
         Other machines may rely on low thresholds, as for a short replay."""
+
+    def limit_replay(self, seconds: float) -> None:
+        """A snapshot is also due when the entries since the newest one have taken so long to apply."""
+        self._replay_seconds = seconds
 
     def count(self, entries: int, size: int, seconds: float) -> None:
         self.entries += entries
@@ -50,7 +54,7 @@ class SnapshotTiming:
     def _spacing(self, newest_size: int) -> float:
         """Both thresholds grow by this factor, or a growing state would be written a quadratic number of times."""
         size = self._settings.threshold_bytes or _DEFAULT_BYTES
-        if not self.spaces_small_snapshots:
+        if not self._spaces_small_snapshots:
             size = max(size, _DEFAULT_BYTES)
         return max(1.0, newest_size / size)
 
@@ -66,4 +70,4 @@ class SnapshotTiming:
     @property
     def replay_is_long(self) -> bool:
         """Would a start replay the log for so long that a snapshot is due?"""
-        return self.seconds >= self.replay_seconds
+        return self.seconds >= self._replay_seconds

@@ -262,7 +262,7 @@ class SnapshotTaker:
                 size = snapshots.timing.size
                 seconds = snapshots.timing.seconds
                 snapshots.timing.count_anew()
-                pieces = await Capture(server, "snapshot", server.host.in_steps(self._capture)).finish()
+                pieces = await Capture(server, "snapshot", server.host.copier.in_steps(self._capture)).finish()
                 save_history = self._history.capture(index)
             if save_history is not None:
                 await snapshots.io.run(Worker.SNAPSHOT, save_history)

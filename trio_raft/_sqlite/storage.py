@@ -1,0 +1,126 @@
+"""This module shows a database's file to the engine as a storage with transactions (``_server/machine/storage.py``)."""
+
+import hashlib
+import json
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager, suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.machine.storage import BeforeCommit, StorageUse
+from trio_raft._sqlite.connections.script_text import normalized
+from trio_raft._types.entry import LogIndex
+from trio_raft.abc import Committed
+
+if TYPE_CHECKING:
+    from trio_raft._server.machine.stored_data import Claim
+    from trio_raft._sqlite.machine import ReplicatedSQLite
+
+MIGRATIONS = b"migrations "
+"""In a no-op entry.  A version follows, and the hash of the migrations that the leader has run up to it.
+
+The hash is the SHA-256 of the JSON list of those scripts, as ``_trio_raft_migrations`` has them."""
+
+
+class DatabaseStorage:
+    """This is the ``TransactionalStorage`` of a ``ReplicatedSQLite``.  It opens the file at its first use."""
+
+    workers: Sequence[Worker] = (Worker.QUERY, Worker.CERTIFICATES)
+    """Both hold connections; the second runs ``measure``."""
+    gather_seconds = 0.02
+    """A transaction costs more than a command."""
+    room_advice = (
+        "Delete rows in batches of a few MB, because each needs its size free. Then run trio-raft backup on "
+        "each member, which takes a snapshot. To shrink the file, stop one member at a time and run trio-raft vacuum"
+    )
+
+    def __init__(self, machine: "ReplicatedSQLite", before_batch: Callable[[], None], *, has_own_switch: bool) -> None:
+        self._machine = machine
+        self._before_batch = before_batch
+        self._has_own_switch = has_own_switch
+
+    # ------------------------------------------------------------------------------------ the start and the end
+
+    async def claim(self, claim: "Claim", in_thread: Callable[[Callable[[], None]], Awaitable[None]]) -> None:
+        """A file that may be torn is emptied, so that the node builds it again."""
+        await in_thread(partial(self._claim, claim))
+
+    def _claim(self, claim: "Claim") -> None:
+        tried = migration_hash(self._machine, type(self._machine).state_version)
+        self._machine._raft_open().claim(claim, tried, has_hook=self._has_own_switch)
+
+    def close(self) -> None:
+        """An override of ``node_closed`` may not have called ours."""
+        self._machine._raft_close()
+
+    # ------------------------------------------------------------------------------------ transactions
+
+    def batch(self) -> AbstractContextManager[None]:
+        """Its entries share a transaction."""
+        self._before_batch()
+        return self._machine._raft_open().batch()
+
+    def reach(self, index: LogIndex) -> None:
+        self._machine._raft_open().writer.reach(index)
+
+    def carry_outcomes(self, before_commit: BeforeCommit) -> None:
+        self._machine._raft_open().writer.before_commit = before_commit
+
+    def carries_outcomes(self) -> bool:
+        return self._machine._raft_open().writer.carries_outcomes
+
+    def carried_outcomes(self) -> bytes:
+        return self._machine._raft_open().carried_outcomes
+
+    # ------------------------------------------------------------------------------------ migrations
+
+    def take_format(self, number: int, entry: Committed[None]) -> None:
+        self._machine._raft_open().take_format(number, entry)
+
+    def is_blank(self) -> bool:
+        """True if the database has had no table of the program since the node started."""
+        database = self._machine._raft_database
+        return database is not None and database.is_blank
+
+    def record_of(self, version: int) -> bytes:
+        """Of the recorded texts.  The class may have other line ends by now."""
+        return MIGRATIONS + b"%d %s" % (version, _hash_of(self._scripts_run(version)).encode())
+
+    def can_replay(self, version: int) -> bool:
+        """False if the class no longer has the line ends with which its scripts have run."""
+        pairs = zip(self._scripts_run(version), self._machine.migrations, strict=False)
+        return all(done in (script, normalized(script)) for done, script in pairs)
+
+    def _scripts_run(self, version: int) -> Sequence[str]:
+        return self._machine._raft_open().scripts_run[: version - FIRST_VERSION]
+
+    # ------------------------------------------------------------------------------------ the status
+
+    def measure(self) -> StorageUse | None:
+        from trio_raft._storage.files import OsFiles
+
+        database = self._machine._raft_database
+        if database is not None:
+            with suppress(Exception):  # Also of ``connection_opened``.  Commands and queries report such faults.
+                return StorageUse(database.used_bytes(), OsFiles().free_bytes(database.writer.db.path))
+        return None
+
+    def remedy_for_damage(self) -> str:
+        database = self._machine._raft_database
+        if database is None or not database.readers.is_damaged:
+            return ""
+        return (
+            f"Check the disk. Stop this member, move {self._machine._raft_path} away together with its -wal and -shm, "
+            f"and start it again. Keep its data directory, from which it builds the database"
+        )
+
+
+def migration_hash(machine: "ReplicatedSQLite", version: int) -> str:
+    """Of the migrations that its class has, up to this version."""
+    return _hash_of([normalized(each) for each in machine.migrations[: version - FIRST_VERSION]])
+
+
+def _hash_of(scripts: Sequence[str]) -> str:
+    return hashlib.sha256(json.dumps(scripts).encode()).hexdigest()
