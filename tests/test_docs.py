@@ -171,6 +171,8 @@ def test_links_lead_somewhere(page: Path) -> None:
         file, _, heading = target.partition("#")
         linked = page.parent / file if file else page
         assert linked.exists(), target
+        if linked == ROOT / "docs" / "changelog.md":  # It only includes that file.
+            linked = ROOT / "CHANGELOG.md"
         headings = re.findall(r"^#+ (.*)$", linked.read_text(encoding="utf-8"), flags=re.MULTILINE) if heading else []
         assert not heading or heading in [re.sub(r"[^\w -]", "", text).lower().replace(" ", "-") for text in headings]
 

@@ -130,9 +130,9 @@ async def test_join_example_runs(autojump_clock, monkeypatch):
 
 
 async def test_guard_of_the_leader_runs(raft_cluster):
-    """Only the leader passes the guard that upgrading.md shows."""
-    [source], send_invoices = blocks("upgrading", "From 0.1.0"), AsyncMock()
-    code = compile(source, "upgrading", "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    """Only the leader passes the guard that the changelog shows."""
+    [source], send_invoices = blocks("../CHANGELOG", "0.2.0"), AsyncMock()
+    code = compile(source, "CHANGELOG", "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT)
     async with raft_cluster(store.StoreMachine) as cluster:
         await cluster.wait_leader()
         for node in cluster.nodes.values():

@@ -1,4 +1,4 @@
-"""What programs and stores that were written for release 0.1.0 need.  ``docs/upgrading.md`` has the new names.
+"""What programs and stores that were written for release 0.1.0 need.  ``CHANGELOG.md`` has the new names.
 
 The old names are added from here, so that no class, ``__all__`` or type checker shows them.  They raise no
 DeprecationWarning, which would stop a program that treats warnings as errors.
@@ -165,7 +165,7 @@ def open_log_store(
         return recovered
     logging.getLogger("trio_raft").warning(
         "%s.open returns no configurations, so each start reads the whole log. Return them, and store all fields of "
-        "SaveBootstrap: see docs/upgrading.md",
+        "SaveBootstrap: see CHANGELOG.md",
         type(store).__name__,
     )
     found: list[Entry] = []
