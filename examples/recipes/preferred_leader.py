@@ -1,4 +1,9 @@
-"""The leadership returns to one member whenever that has been healthy for a while."""
+"""The leadership returns to one member whenever that has been healthy for a while.
+
+* Another leader hands over (docs/leadership.md) once the preferred member has been healthy for 30 s.  Each attempt
+  doubles that wait, up to an hour.
+* The recipe also undoes ``trio-raft transfer``, so stop the preferred member for maintenance.
+"""
 
 import logging
 from typing import Any

@@ -1,4 +1,9 @@
-"""Take a backup, and only then remove the oldest ones."""
+"""Take a backup, and only then remove the oldest ones.
+
+* A failed backup removes nothing.  Alert on the exit status, or on the age of the newest file.
+* Each backup takes a snapshot, which shortens that member's way back in time (docs/runbook.md, "How far back").  If you
+  take backups often, leave one member out.
+"""
 
 import fcntl
 import subprocess

@@ -15,6 +15,7 @@ import pytest
 from trio_raft.__main__ import _parser, main
 from trio_raft._cli import console
 from trio_raft._cli.cluster import output
+from trio_raft._cli.details import JSON_FIELDS, NOTES
 from trio_raft._cli.help import EXAMPLES, TASKS
 from trio_raft._cli.offline import commands
 
@@ -51,6 +52,12 @@ def test_every_help_has_examples_and_fits_80_columns(monkeypatch, program):
         assert re.search(rf"^Examples:\n  .*trio-raft {command.path}", text, re.MULTILINE), command.path
         assert text.isascii(), command.path
         assert [line for line in text.splitlines() if len(line) > 80] == []
+
+
+def test_each_detail_is_in_the_help_of_its_command():
+    helps = {command.path: " ".join(command.format_help().split()) for command in _parser().walk()}
+    details = [*JSON_FIELDS.items(), *((path, note) for path, notes in NOTES.items() for note in notes)]
+    assert [(path, text) for path, text in details if text not in helps[path]] == []
 
 
 def test_every_example_is_valid():

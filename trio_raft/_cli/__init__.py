@@ -8,7 +8,7 @@ Each group of commands has a package, whose ``arguments`` declares them:
 * ``cluster/``: operate a running cluster, through the control socket of one node.
 * ``offline/``: inspect and recover data directories, and create certificates.
 
-They share ``arguments`` (types of arguments), ``parser`` (usage errors) with ``help`` and ``completion``, ``location``
-(``-d`` and ``--config``), ``references`` (``module:name``) with ``machine_option``, ``runner`` (errors and exit
-statuses) and ``console`` (output).
+They share ``arguments`` (types of arguments), ``parser`` (usage errors) with ``help``, ``details`` and
+``completion``, ``location`` (``-d`` and ``--config``), ``references`` (``module:name``) with ``machine_option``,
+``runner`` (errors and exit statuses) and ``console`` (output).
 """

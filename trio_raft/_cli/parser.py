@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import takewhile
 from typing import Any, NoReturn, cast
 
+from trio_raft._cli.details import detail_lines
 from trio_raft._cli.help import WIDTH, example_lines, overview_lines
 
 _OTHER_WORDS = {"help": "--help", "version": "--version", "set": "put", "ls": "list", "rm": "delete", "del": "delete"}
@@ -61,7 +62,7 @@ class Parser(argparse.ArgumentParser):
         else:
             summaries = {each.dest: each.help for each in self._verbs._get_subactions()}  # noqa: SLF001
             text = "\n".join([self.format_usage(), *overview_lines(summaries), ""])
-        return "\n".join([text, *example_lines(self.path), ""])
+        return "\n".join([text, *detail_lines(self.path), *example_lines(self.path), ""])
 
     # -------------------------------------------------------------------------------- errors
 

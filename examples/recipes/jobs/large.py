@@ -1,5 +1,8 @@
 """A large payload: docs/recipes.md.
 
+Crashes and failed jobs leave files, so run ``sweep`` daily.  Do not delete the file if ``push`` raises: the job may
+exist.
+
 Run it with::
 
     PAYLOADS=/mnt/payloads trio-raft worker large:load --queue import

@@ -1,5 +1,7 @@
 """Failing without a retry: docs/recipes.md.
 
+The failed job has a new id and no ``error``, so the log must say why.  ``Store.requeue_job`` sends it back to ``mail``.
+
 Run it with::
 
     trio-raft worker no_retry:send --queue mail

@@ -1,5 +1,7 @@
 """A job that is queued only once: docs/recipes.md.
 
+The ``ttl`` frees the key of a deleted job, so choose it above a job's longest wait and all its retries.
+
 Run it with::
 
     trio-raft worker once:export --queue export

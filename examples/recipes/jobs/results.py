@@ -1,5 +1,7 @@
 """Waiting for a job's result or failure: docs/recipes.md.
 
+After ``NoLeader`` or ``TimeoutError``, wait again, and do not push again.
+
 Run it with::
 
     trio-raft worker results:average --queue average

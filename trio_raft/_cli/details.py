@@ -1,0 +1,170 @@
+"""This module has what a command's ``--help`` says after its options: corner cases, and the fields of ``--json``.
+
+``docs/command-line.md`` has what concerns several commands, or needs a table.
+"""
+
+import textwrap
+from collections.abc import Iterator
+
+from trio_raft._cli.help import WIDTH
+
+_JOBS = (
+    "--all handles no job twice, but is not atomic; repeat the command if it stops.",
+    "If an id is unknown, the command handles the others, and exits with 3.",
+)
+_KILLED = "If the command is killed while it fills a mounted volume, empty that, apart from lost+found, and repeat."
+_ANY_NAMESPACE = "The command ignores TRIO_RAFT_NAMESPACE."
+
+NOTES = {
+    "delete": ("Beyond 1,000 keys, --prefix is not atomic; repeat the command if it stops.",),
+    "watch": ("Changes can share a revision, so pass --after only a revision that you have handled completely.",),
+    "queue requeue": _JOBS,
+    "queue delete": ("Running jobs are deleted too.", *_JOBS),
+    "usage": (
+        (
+            "The table has the 20 largest keys, queues and prefixes up to a / or :, in packed bytes as the quota counts "
+            "them. The rows other-key and other-job have the rest, and the row changed has what changed meanwhile."
+        ),
+        "A limited certificate does not see the store's totals.",
+        "The command reads every key, so poll trio-raft quota or the metrics instead.",
+    ),
+    "namespace list": (
+        "Any first part of a key counts as a namespace, and the rest as -. An unknown amount is shown as ?.",
+        "The list has the 1,000 largest users of each limit. Connections are summed over the members that answer.",
+        "A limited certificate sees only its own namespace.",
+    ),
+    "namespace block": (
+        "Any name is accepted, so check the spelling.",
+        "The command waits 2 s for the members to confirm, and is safe to repeat.",
+        _ANY_NAMESPACE,
+    ),
+    "namespace unblock": (_ANY_NAMESPACE,),
+    "schedule list": (
+        "The outcome is running, done, failed or cancelled, or lost if the run has lost its process or lock.",
+        (
+            "A run of lock --every is overdue after a minute and a tenth of its period. Its duration includes the wait for "
+            "the lock."
+        ),
+    ),
+    "schedule start": (
+        "The run begins once a holder is idle, or at the next cron line. Several requests give one run.",
+    ),
+    "schedule remove": ("The store also forgets the last start.",),
+    "events": (
+        "The command starts with the last 100 events, and exits with 5 if the node stops.",
+        "A slow reader gets the event EventsDropped.",
+    ),
+    "backup": (
+        (
+            "A slow reader of a pipe does not delay the node, but the snapshot keeps its disk space until the command "
+            "ends. The copy goes on if the node is killed."
+        ),
+        "A backup that breaks off exits with 1, or 141 if the pipe was closed. A restore refuses the partial copy.",
+    ),
+    "verify": ("The command exits with 1 if it could not compare some members.",),
+    "migrate": (
+        "The command exits with 0 if all migrations have run, so a deploy script can use it as a check.",
+        "It exits with 1 if a migration fails, or a member is down or has other scripts.",
+    ),
+    "snapshot restore": (_KILLED,),
+    "reject": (
+        (
+            "The command is safe to repeat. log inspect lists the marks, and recover keeps them. A mark does not apply to "
+            "a later leader's entry at the same index."
+        ),
+        (
+            "Retries of the entry's command get Rejected too, and Node.changes leaves it out. Log time and expiry advance "
+            "as usual."
+        ),
+        "A follower that lacks the entry gets a snapshot instead, unless taking one fails.",
+        (
+            "The directory's record of what was applied may lack the last 0.1 s after a kill, and more after a power "
+            "failure. If a database has applied the entry after all, the node refuses to start, and says what to do."
+        ),
+        (
+            "A damaged rejected.notes causes LogCorrupt. Delete that file only if a snapshot covers the marked entries; "
+            "otherwise treat the member as lost."
+        ),
+    ),
+    "recover": (
+        (
+            "--as-of refuses a time after the last entry, and skips a damaged snapshot. An entry without log time can only "
+            "be named by its index."
+        ),
+        (
+            "The dry run of --as-of warns of an entry that is not known to be committed. A later leader may have replaced "
+            "it, so pass the other members' directories too."
+        ),
+        (
+            "With --as-of, rejected entries, the check of the replay and a fence carry over, so avoid a fenced member, or "
+            "unfence the new node. Sessions and leases are those of the point, and whatever has become due since expires "
+            "at the start."
+        ),
+        _KILLED,
+    ),
+}
+
+_MEMBERS = "leader, members; both may be null if the node removed itself"
+
+JSON_FIELDS = {
+    "serve": "time, level, logger, node_id, message; for events also event",
+    "get": "key, revision, value",
+    "put": "key, revision",
+    "delete": "key; with --prefix: prefix, deleted",
+    "list": "revision, items (key, revision, value); --sizes replaces value by size",
+    "watch": "revision, kind, key, value",
+    "locks": "items (name, limit, waiting, holders with token and value)",
+    "unlock": "name, ended",
+    "queue list": "items (name, waiting, taken)",
+    "queue push": "queue, id",
+    "queue jobs": "items (id, value, attempts, due, is_taken, error)",
+    "queue show": "those of the class JobStatus",
+    "queue requeue": "requeued",
+    "queue delete": "deleted",
+    "usage": "size, quota, keys, jobs, leases, namespaces, shares (kind, name, items, size), and any namespace",
+    "quota": "size, quota",
+    "schedule list": "items (name, every in seconds, cron, next, is_requested, is_overdue, is_held, holder, and of the "
+    "last run started, seconds, runner, outcome, error)",
+    "schedule start": "name, and from before the request is_held, is_running",
+    "schedule remove": "name",
+    "clients": 'missing, items (member, namespace or "", address, age in seconds, protocol, watches)',
+    "namespace list": "items (namespace, is_blocked, size, leases, numbered_leases, schedules, connections, watches)",
+    "namespace block": "namespace, ended_leases",
+    "namespace unblock": "namespace",
+    "status": "those of the class ClusterStatus",
+    "events": "time, level, kind, text",
+    "member list": "leader, members",
+    "member add": _MEMBERS,
+    "member remove": _MEMBERS,
+    "member replace": _MEMBERS,
+    "transfer": "leader",
+    "backup": "backup (path, size, cluster_id, index, digest and more)",
+    "verify": "those of the class Verification",
+    "sql": "see docs/operator-sql.md",
+    "log inspect": "with --entries or --find also entries (index, term, kind, size, time in ISO 8601)",
+    "snapshot save": "lacks_entries, which does not change the exit status, and more",
+    "reject": "directory, index, term, changed",
+    "recover": "in a dry run reach (first, last, first_time, last_time) and more; --as-of adds last, time, "
+    "is_known_committed",
+    "import": "created (the class NewCluster), migrations; a member's file adds origin (cluster_id, node_id, index)",
+    "export": "exported (path, migrations, snapshot)",
+    "vacuum": "path, size_before, size",
+}
+"""For ``serve``, these are the fields of ``--log-format json``."""
+
+
+def detail_lines(command: str) -> Iterator[str]:
+    """Each part ends with an empty line.  A command without details has no lines."""
+    if notes := NOTES.get(command):
+        yield "Notes:"
+        yield from (_indented(note, "  - ") for note in notes)
+        yield ""
+    if fields := JSON_FIELDS.get(command):
+        yield f"Fields of {'--log-format json' if command == 'serve' else '--json'}:"
+        yield _indented(fields, "  ")
+        yield ""
+
+
+def _indented(text: str, first: str) -> str:
+    others = " " * len(first)
+    return textwrap.fill(text, WIDTH - 2, initial_indent=first, subsequent_indent=others, break_on_hyphens=False)
