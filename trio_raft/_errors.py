@@ -415,6 +415,9 @@ class NotYet(Exception):
 
     The query runs again after ``StateMachine.notify`` was called with one of the topics, and sometimes without
     that.  A topic is any hashable value that never changes, such as a string or a tuple.
+
+    The query keeps waiting across failovers and snapshots.  It costs CPU time whenever its topic is notified, so choose
+    narrow topics, such as one for each key.
     """
 
     def __init__(self, topic: Hashable, *more: Hashable) -> None:

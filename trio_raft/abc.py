@@ -148,8 +148,8 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         """Refuse a command before it is in the log, by raising ``trio_raft.Rejected``.  Optional.
 
         The leader calls this for every new command, perhaps more than once.  A refusal is linearizable: like a read, it
-        costs a round of heartbeats and no disk write.  Any other exception reaches the proposer, too, and stops no
-        node.  So this is the place to find commands that ``apply`` could not handle.
+        costs a round of heartbeats and no disk write.  Any other exception stops no node.  It reaches the proposer,
+        too: on another node as a ValueError.  So this is the place to find commands that ``apply`` could not handle.
 
         It sees the state after the last applied command.  Earlier commands may still be in flight, so ``apply`` has to
         check again what depends on the state.  It must not change the state, and must be fast: it runs on the event
@@ -205,6 +205,10 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         a thread while later commands are applied.  So it must use a copy, or data that later commands do not change.
 
         Implement ``restore`` too.  Without these two methods the log grows for ever.
+
+        If ``sqlite3`` forbids another thread to read the iterable, and the machine has ``runs_in_thread``, the
+        machine's own thread reads it between commands.  Use WAL mode then, so that the iterable does not block
+        ``apply``.
         """
         raise TypeError(f"{type(self).__name__} defines no snapshot")
 
@@ -256,6 +260,9 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
 
         ``index`` and ``term`` are those of that entry, or of the one before it if its command is still to be applied.
         So ``index`` is always right as ``applied_index``, and the call before may have had the same one.
+
+        The call comes just before the first command whose log time has reached the expiry time, or without a command if
+        none comes.  If a command sets an expiry time in the past, the call comes right after that command.
         """
 
     def applied_index(self) -> LogIndex | None:
@@ -270,6 +277,8 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
 
         The node keeps the results that sessions and command keys need.  If it crashes between your commit and its own
         write, a repeated command raises a SessionExpired which says that the command was certainly applied.
+
+        The directory stays locked from this call to ``node_closed``.  A custom ``LogStore`` must take that lock itself.
         """
         return None
 
@@ -323,6 +332,8 @@ class Committed(HasDraws, Generic[CommandT]):
         and time, and from a number that clients learn.  So make passwords and tokens outside, and pass them in.
 
         A copy of the entry begins with the first UUID again.
+
+        A recovery changes neither these UUIDs nor the numbers of ``random``.
         """
         return draws_of(self).uuid(self._name())
 
@@ -554,8 +565,17 @@ class LogStore(abc.ABC, Generic[PlanT, ReadPlanT, UpkeepT]):
     def write_notes(self, name: str, data: bytes, *, append: bool, sync: bool) -> None:
         """Append bytes to those under this name, or replace them atomically.  With ``sync``, make all of them durable.
 
-        Optional: ``docs/class-guarantees.md`` says what a restart loses without notes.  A crash may tear an append.
-        Called in any thread, beside other calls, but one at a time for each name.  Raises StorageFull, StorageError.
+        Optional.  A crash may tear an append.  Called in any thread, beside other calls, but one at a time for each
+        name.  Raises StorageFull, StorageError.
+
+        Without ``read_notes`` and ``write_notes``:
+
+        * A node that guards its state records nothing to check a replay against, takes no closing snapshot, and keeps
+          no copy of a state that it replaces.  A restart lifts its fence.
+        * A machine with its own storage loses, at a restart, all results since the last snapshot.  ``Node.changes`` may
+          report too low a version for entries before that snapshot.  ``expire`` **must** store its ``index``, or a
+          restart may reapply a rejected command after the expiry.
+        * A database cannot check at its start that its file is whole.
         """
 
     @abc.abstractmethod
@@ -759,6 +779,8 @@ class Transport(abc.ABC):
     The class of a stream may have two more members.  ``send_nowait(data)`` sends as much as possible without waiting,
     and returns the number of bytes sent; the next send begins with the rest.  ``peer_name`` is a string that identifies
     a peer in messages before its id is known.
+
+    Without ``send_nowait``, a leader confirms reads by a heartbeat to all followers.
     """
 
     fallback: "Transport | None" = None

@@ -554,7 +554,11 @@ class Quarantined(Event, subsystem="membership", level=logging.ERROR):
 
 @attrs.frozen
 class CannotReturn(Event, subsystem="membership", level=logging.WARNING):
-    """This node's settings name too few of the members.  After a loss of data, the cluster could split in two."""
+    """This node's settings name too few of the members.  After a loss of data, the cluster could split in two.
+
+    Published if a cluster of one has grown, or if the members missing from ``Config.members`` could form a quorum.  It
+    is not published if ``Config.join`` names another node.
+    """
 
     others: tuple[ServerId, ...]
     """The members that the settings do not name."""
@@ -615,7 +619,11 @@ class LogWayChosen(Event, subsystem="storage"):
 
 @attrs.frozen
 class DiskSlow(Event, subsystem="storage", level=logging.WARNING):
-    """Writes of the log keep taking a tenth of ``disk_stall_timeout`` or more.  Repeated once a minute."""
+    """Writes of the log keep taking a tenth of ``disk_stall_timeout`` or more.  Repeated once a minute.
+
+    Such a write is slow: by default, one of 0.2 s or more.  The event comes when slow writes have made up half of the
+    writes, or half of the time, for at least 5 s and four slow writes.  An idle disk is not tested.
+    """
 
     seconds: float
     """The mean duration of the recent slow writes."""

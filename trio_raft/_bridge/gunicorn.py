@@ -5,6 +5,9 @@ worker raised DirectoryInUse, gunicorn would end.  So it waits for the old one, 
 
 gunicorn has no call that gives an application its worker or its arbiter.  But both are on the stack of the worker's
 main thread, and the forked copy of the arbiter lists the workers that ran before this one.
+
+The wait happens in ``open_node`` or ``open_store`` in the new worker's main thread, also under asyncio, and logs a
+warning.  gunicorn lets the new worker wait, and kills the old one after at most ``graceful_timeout`` and ``timeout``.
 """
 
 import inspect

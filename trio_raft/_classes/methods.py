@@ -176,6 +176,9 @@ def command(method: Callable[Concatenate[Any, P], ResultT], /) -> CommandMethod[
 
     Every node runs it, so it must be fast, and depend only on the state, its arguments and ``Replicated.entry``.
 
+    If unrelated bases ``A`` and ``B`` both define ``add``, proposing ``B.add()`` to ``class C(A, B)`` raises TypeError,
+    unless ``C`` overrides ``add``.  Open clients with ``C``, because a client of ``B`` cannot see the conflict.
+
     Raises TypeError for an async or generator method, for ``*args`` and ``**kwargs``, and for a parameter or a result
     without an annotation.
     """
@@ -203,6 +206,9 @@ def query(method: Any = _NO_METHOD, /, *, quick: Any = False) -> Any:
     ``@query(quick=True)`` declares that a query of ``ReplicatedSQLite`` reads a few rows and waits for nothing.  It
     then runs on the event loop, and is repeated in a thread if its SQL exceeds a budget.  For other classes this
     changes nothing.  Adding or removing it needs no new version.
+
+    Once quick queries have taken 2 ms of one iteration of the event loop, further ones let other tasks run first.
+    After 25 ms, further ones run in threads.
 
     Raises TypeError as ``command`` does.
     """

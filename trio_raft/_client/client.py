@@ -128,9 +128,9 @@ class Client(Generic[MachineT_co]):
         The command is applied exactly once, also if a member fails and it must be sent again (``Node.session``).
         With a ``key``, this also holds for other calls with the same key, in any process: see ``CommandKey``.
 
-        An ``urgent`` command, such as the renewal of a lease, overtakes this client's calls that are not sent yet,
-        and commands that wait under backpressure in the cluster.  Urgent commands keep their order among themselves,
-        unless one waits for a failover, or has so many values that it waits to be encoded.
+        An ``urgent`` command, such as the renewal of a lease, overtakes this client's calls that are not sent yet, and
+        commands that wait under backpressure in the cluster.  Urgent commands keep their order among themselves, unless
+        one waits for a failover or for its session to open, or has thousands of values to encode.
 
         If the command was sent before an outage began, this waits for its outcome until ``timeouts.outcome_timeout``,
         by default an hour.
@@ -333,6 +333,10 @@ async def open_client(
     unless ``insecure`` is set.  ``timeouts``, ``transport`` and ``environment``: as for a node.
 
     The block begins at once; there may be no connection yet, and the first call waits for it.
+
+    The client logs one warning, and keeps trying, if most nodes refuse it for ``heartbeat_timeout``.  Before its first
+    successful connection, it also warns if host names do not resolve, or only one side uses TLS.  Elections and closed
+    ports cause no warning.
 
     Raises ConfigurationError.  An exception of the block is raised unchanged.  Cancelled: the client is closed at once.
     """

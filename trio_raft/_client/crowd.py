@@ -58,7 +58,10 @@ class Crowd:
         return self._uses_tls
 
     def draw_pause_for_spare(self, *, has_moved: bool) -> float:
-        """Seconds until a client dials its spare.  After a move, those that no member serves yet go first."""
+        """Seconds until a client dials its spare.  After a move, those that no member serves yet go first.
+
+        With the defaults, that is at most 3 s, or in the largest crowds 6 to 15 s after a move.
+        """
         return 2 * self.spread + 3 * self.draw_pause() if has_moved else self.draw_pause()
 
     def since_tick(self, ahead: float) -> float:

@@ -11,6 +11,14 @@ That saves waking the client's thread twice.  The client *lends* its own connect
 
 Nobody reads a lent connection between two calls.  So there is no loan while a query waits, such as that of a watch.
 
+This changes no guarantee.  It applies to calls of up to 8 KiB: ``query``, ``propose`` without ``key`` or ``urgent``,
+and a store's ``get``, ``put``, ``delete``, ``add``, ``commit`` and ``push``.
+
+* Direct calls are off on Windows.  A mirror or an idle worker turns them off too, because it has a waiting query.
+* A store that holds a lease, lock or job makes only its reads directly.
+* A lease's renewal, or another thread's call, may wait 25 ms for the socket.
+* If a thread is interrupted, or stalls for 0.25 s, while it uses the socket, the client reconnects.
+
 House rule: a plain thread repairs nothing.  The client finishes an unanswered call as if it had sent it itself.
 """
 

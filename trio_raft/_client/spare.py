@@ -8,6 +8,8 @@ place from any client (``_server/requests/spares.py``), so its member may end it
     idle      ``take`` hands it over           asking, after each ``replication_stall_timeout``; none when it is taken
     asking    a keepalive is under way         idle after the answer; otherwise none
 
+A client opens no spare while its process uses three quarters of its limit of open files.
+
 House rule: a client works without a spare, so no failure of one is reported.
 """
 

@@ -37,11 +37,14 @@ MachineT_co = TypeVar("MachineT_co", covariant=True)
 class SyncClient(Generic[MachineT_co]):
     """Use a cluster without Trio: ``with SyncClient(members, "shop", Store) as client: client.propose(command)``.
 
-    Many threads may use one client.  A forked process gets a connection and a session of its own.  Without ``with``,
-    call ``close`` at the end.  Otherwise the end of the program does it; or, with a ResourceWarning, the garbage
-    collector.
+    Many threads may use one client.  Its own thread starts at the first call.  A forked process gets a connection and a
+    session of its own.  Without ``with``, call ``close`` at the end.  Otherwise the end of the program does it; or,
+    with a ResourceWarning, the garbage collector.
 
     The calls block.  Inside a Trio program, use ``open_client``; under asyncio, ``trio_raft.aio.open_client``.
+
+    Under gevent, this client works with ``patch_all(thread=False, select=False)``, but each call blocks all greenlets
+    of its thread.
     """
 
     def __init__(

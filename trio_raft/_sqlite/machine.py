@@ -80,7 +80,19 @@ class ReplicatedSQLite(Replicated):
 
     New ones run at one entry, once all members have them.  ``state_version`` is their number plus one, so in a command
     ``self.entry.version > 2`` says that the second has run.  To enforce foreign keys, put ``pragma foreign_keys = on``
-    into one."""
+    into one.
+
+    Scripts from other tools:
+
+    * Annotations such as ``NO TRANSACTION`` have no effect, except for the markers of up and down sections. goose's
+      ``ENVSUB ON`` is refused, and Flyway's placeholders are not replaced.
+    * Line ends outside quotes become LF.  Those inside quotes are converted only if the whole script uses CR LF, or
+      only CR, also outside quotes.  Mark a dump ``-text`` in ``.gitattributes``, or a checkout may change the text in
+      its rows.
+    * A dump keeps its sequences and statistics.  The node skips ``pragma writable_schema``,
+      ``pragma journal_mode = wal``, and the creation of ``sqlite_sequence`` and ``sqlite_stat1``.  For a database with
+      a virtual table, use ``trio-raft import`` instead.
+    """
 
     max_command_steps: ClassVar[int | None] = 350_000_000
     """The budget of one command, in steps of SQLite's virtual machine over all its statements; about 15 s of work.
@@ -119,6 +131,8 @@ class ReplicatedSQLite(Replicated):
         On an instance that no node has, as in a unit test, the first use runs all migrations, but not
         ``switch_version``; the path may then be ``":memory:"``.  On a running node's object, statements of other
         threads raise RuntimeError: use ``Node.read``.
+
+        If an instance without a node opens a member's file, queries work, and commands raise RuntimeError.
         """
         if self._raft_pin is not None:
             return self._raft_pin.db_for_query()
@@ -132,6 +146,16 @@ class ReplicatedSQLite(Replicated):
 
         Optional.  Called for the connection of the commands and for each of the queries, in any thread.  It must not
         write, and must do the same on all members.  ``db.create_function`` may replace any function of SQLite.
+
+        It may set these pragmas: ``analysis_limit``, ``automatic_index``, ``busy_timeout``, ``cache_size``,
+        ``cache_spill``, ``case_sensitive_like``, ``cell_size_check``, ``checkpoint_fullfsync``, ``fullfsync``,
+        ``hard_heap_limit``, ``ignore_check_constraints``, ``legacy_alter_table``, ``max_page_count``, ``mmap_size``,
+        ``recursive_triggers``, ``reverse_unordered_selects``, ``secure_delete``, ``soft_heap_limit``, ``temp_store``,
+        ``threads`` and ``wal_autocheckpoint``.
+
+        Leave out all others, such as ``journal_mode`` and ``synchronous``, because the node manages the file.
+        ``auto_vacuum``, ``page_size`` and ``optimize`` only cause a warning.  Instead of ``optimize``, run ``analyze``
+        in a command.
         """
 
     @Replicated.entry.getter  # type: ignore[attr-defined, untyped-decorator]

@@ -1,7 +1,7 @@
 """A line of text in the data directory that names a call of the state machine which has not returned.
 
-``trio-raft status`` prints it when the node cannot answer, or no longer runs.  The end of the call removes it, and so
-does the next start.
+``trio-raft status`` prints it when the node cannot answer, or no longer runs.  The file, ``trio-raft.stalled``, stays
+until the call ends or the node starts again.
 
 House rule: it is only a help, so no function here raises, and none syncs.
 """

@@ -23,7 +23,8 @@ ResultT_co = TypeVar("ResultT_co", covariant=True)
 class Command(Generic[ResultT_co]):
     """A call of a ``command``, such as ``Stock.take("tea", 2)``.  Pass it to ``propose``.
 
-    It is an instance of ``Stock.take``, and has the arguments as attributes.  The type in brackets is the result's.
+    It is an instance of ``Stock.take``, and has the arguments as attributes, so ``match`` works on calls.  The type in
+    brackets is the result's.  Wrong arguments raise TypeError before the call is sent.
     """
 
     if TYPE_CHECKING:

@@ -94,11 +94,14 @@ async def connect_store(
     at once.  A write that was sent before raises OutcomeUnknown.  Mirrors, singletons, workers and leases wait as ever.
 
     ``namespace``: every key, lock, queue and schedule is inside it, under the prefix ``NAME/``.  It defaults to the
-    variable ``TRIO_RAFT_NAMESPACE``, and then to the namespace of a limited certificate, from which it may not differ.
+    variable ``TRIO_RAFT_NAMESPACE``, and then to the namespace of a limited certificate, where any other namespace
+    raises ConfigurationError.
 
     Without ``members``, what is not given comes from the shell's variables ``TRIO_RAFT_ADDRESS``,
     ``TRIO_RAFT_CLUSTER_ID``, ``TRIO_RAFT_TLS`` and ``TRIO_RAFT_INSECURE``.  Without those, this reaches
     ``trio-raft serve`` on this machine.
+
+    ``TRIO_RAFT_NAMESPACE`` applies even if you pass ``members``, and an empty value is an error.
     """
     _require_trio("connect_store")
     namespace = variables.store_namespace(namespace)
@@ -134,6 +137,8 @@ async def use_store(
 
     ``fail_fast``: as for ``connect_store``.  With a node, it raises ConfigurationError.  ``namespace``: likewise, but
     also for a node, and without the variable.
+
+    ``trio_raft.aio`` and ``trio_raft.sync`` have neither this function nor ``StoreMachine``.
     """
     if fail_fast and not isinstance(source, Client):
         raise ConfigurationError("fail_fast", "is for clients. On a member, look at why_not_connected before a call")

@@ -267,6 +267,8 @@ class Store(Generic[OwnT_co]):
         ``limit``: how many may hold it at once.  ``value``: what ``holders`` shows, such as a leader's address.  Raises
         Conflict if the lock is in use with another limit, and if it is not free and ``wait`` is false.  Cancelled while
         it waits: it leaves the queue of waiters.
+
+        A lock held in a suspended generator, such as a FastAPI dependency, may cause a false warning about reentrancy.
         """
         packed = Packed(value, name)
 
@@ -377,7 +379,10 @@ class Store(Generic[OwnT_co]):
     async def get_job(self, job_id: str) -> JobStatus | None:
         """Return the state of a job, in whichever queue it is; or None if it is finished or deleted.
 
-        Raises InvalidArgument for a text that is no id.  Asking for a delayed job writes an empty entry to the log.
+        Asking for a delayed job writes an empty entry to the log, which advances the store's time.  A read-only client
+        cannot write that entry, so on an idle store it may see a due job as delayed.
+
+        Raises InvalidArgument for a text that is no id.
         """
         question = v3.StoreJobV3(as_stamp("the id of a job", job_id))
         found = await self._calls.query(question)
@@ -392,12 +397,17 @@ class Store(Generic[OwnT_co]):
     async def requeue_job(self, job_id: str) -> None:
         """Make a job due now, and reset its attempts.  From ``NAME/failed`` it goes back to ``NAME``.
 
-        A worker that has it gets LeaseLost.  Raises Conflict if there is no such job.
+        A running job's lease ends at once, and its worker gets LeaseLost, usually within a second.  Raises Conflict if
+        there is no such job.
         """
         await self._calls.propose(v2.StoreRepairJobV2(as_stamp("the id of a job", job_id), delete=False))
 
     async def delete_job(self, job_id: str) -> None:
-        """Delete a job.  A worker that has it gets LeaseLost.  Raises Conflict if there is no such job."""
+        """Delete a job.
+
+        A running job's lease ends at once, and its worker gets LeaseLost, usually within a second.  Raises Conflict if
+        there is no such job.
+        """
         await self._calls.propose(v2.StoreRepairJobV2(as_stamp("the id of a job", job_id), delete=True))
 
     # ------------------------------------------------------------------------------------ in the background
@@ -452,6 +462,13 @@ class Store(Generic[OwnT_co]):
         Without either, the function should run until it is cancelled.  Leaving the block does that at once, and waits
         ``grace`` for its end.  If it ends by itself, another process takes over, or this one starts it again after a
         pause that grows from 1 to 60 s.
+
+        If you change ``cron`` while a run is due, that run is logged as missed, unless the new expression has had an
+        instant since the run became due.  In that case, the latest such instant runs at once.
+
+        The lock's value is ``{"host": …, "pid": …}``, or None on a mock clock.  A waiting schedule costs nothing.  A
+        process's singletons with different names and the same ``ttl`` share one lease, until the store has 500,000
+        locks of singletons, or 40,000 locks and queues, in use.
         """
         self._check_background(function)
         name = typed("the name", name, str)
@@ -511,6 +528,10 @@ class Store(Generic[OwnT_co]):
 
         Leaving the block lets running jobs finish for ``grace``, also when cancelled.  Then it cancels them and gives
         them back, which uses no attempt.  Nested blocks share that time, and take no job during it.
+
+        If the annotated type is unsupported, or imported only for a type checker, this raises TypeError.  If such a
+        type is inside an alias or a union, the worker only warns, and passes plain values.  For an unannotated wrapper
+        such as ``lambda job: send(job)``, the worker may infer the type from ``send``, and warns.
         """
         self._check_background(function)
         request = _take_request(queue, ttl, True, attempts, backoff, "any")
@@ -591,6 +612,9 @@ class Store(Generic[OwnT_co]):
 
         A limited client may not.  Raises InvalidArgument while a member runs 0.5.0 or older, and StoreFull at 10,000
         blocks.  Cancelled: the block may hold, and only some leases have ended; call it again.
+
+        The clients are disconnected within 0.25 s, and get NoLeader.  They resume about a second after you lift the
+        block, or within 12 s if there are very many.
         """
         command = v4.StoreBlockV4(typed("the namespace", namespace, str), bool(end_leases))
         total = 0

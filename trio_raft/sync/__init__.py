@@ -4,8 +4,9 @@
         store.put("report/owner", "worker-1", holding=lock)
 
 The calls block, and many threads may share a store.  ``trio_raft.store.Store`` describes each call.  Here they also
-take a duration as ``timeout``, and raise TimeoutError after it.  A timeout or Ctrl-C has the effect of a cancel.
-With ``timeout=0``, ``lease``, ``lock``, ``take`` and a watch ask the cluster once, and get what is there now.
+take a duration as ``timeout``, and raise TimeoutError after it.  A timeout or Ctrl-C has the effect of a cancel.  With
+``timeout=0``, ``lease``, ``lock``, ``take`` and a watch ask the cluster once, and get what is there now.  The cluster
+still has 3 s to answer.
 
 Plain code cannot be cancelled when its lease is lost.  Call ``lock.check()``, or look at the event ``lock.lost``.  The
 end of the block raises LeaseLost.

@@ -49,6 +49,13 @@ class Node(Generic[MachineT_co]):
 
     Each call that waits raises TimeoutError after its ``timeout``.  It raises RuntimeError where it would wait for
     itself: in the state machine, and in a function for ``read`` or ``wait_for``.
+
+    A TimeoutError is also a NoLeader if the call was a read, ``wait_leader``, or a command that is certainly not in the
+    log.
+
+    If the node fails, the command that caused the failure raises StateMachineError, and other writes in flight raise
+    OutcomeUnknown.  All other calls raise ``trio.ClosedResourceError``, with the failure as ``__cause__``.  Closing the
+    node raises the failure itself, unless Ctrl-C or SystemExit ends the ``with`` block.
     """
 
     def __init__(self, opened: "Opened[trio_raft.Node[MachineT_co]]") -> None:
@@ -223,6 +230,19 @@ class Node(Generic[MachineT_co]):
 
         The function runs in a thread of the node.  But for a ``Replicated`` class or a database, a lease or stale read
         without ``timeout`` usually runs in the calling thread, which is much faster.
+
+        The node's thread still makes such a read if:
+
+        * the read comes from a leader job, or must wait;
+        * the class sets ``runs_in_thread``;
+        * the caller is the main thread, and it reads a database, or your program has signal handlers.
+
+        If the function raises NotYet, or calls Trio or a method such as ``statistics``, the node's thread runs it a
+        second time.
+
+        Only one thread at a time reads a class, and the node's event loop waits meanwhile, so a slow function blocks
+        that loop.  Reads of a database in calling threads count among its 8 concurrent reads, and may wait 10 ms for
+        each other.  Closing the node interrupts their SQL, but not their Python code.
         """
         if found := self._caller.read_here(function, consistency, timeout):
             return found[0]
@@ -454,7 +474,8 @@ def open_node(
     """Start a node in a thread of its own: ``with open_node(config, machine) as node: ...``.
 
     See ``trio_raft.open_node``.  The node runs when this returns, because the other members need its vote.  Without
-    ``with``, it runs until ``close`` or the end of the program.  It stays with this process after a fork.
+    ``with``, it runs until ``close`` or the end of the program, even if nothing refers to it.  It stays with this
+    process after a fork.
 
     During a reload of gunicorn with one worker, this first waits until the old worker has ended.
 

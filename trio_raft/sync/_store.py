@@ -73,6 +73,10 @@ class Store(Generic[OwnT_co]):
     """Keys, leases, locks and queues.  Use it in a ``with`` block, or call ``close`` at the end.
 
     It opens at the first call in each process, or at ``with``.  So a client may be made, and used, before a fork.
+
+    Unlike the store on Trio, it has no ``node`` or ``why_not_connected``.
+
+    Without ``close``, it is closed at exit, or with a ResourceWarning when it is garbage collected.
     """
 
     def __init__(self, open_one: Callable[[], AbstractAsyncContextManager[on_trio.Store[OwnT_co]]]) -> None:
@@ -334,6 +338,8 @@ class Store(Generic[OwnT_co]):
 
         In place of a cancel, ``job.lost`` is set.  After ``grace`` or ``time_limit``, a job is given back although its
         thread goes on.
+
+        If the system refuses a new thread, the job returns to its queue after 5 s, and uses no attempt.
         """
         run = _in_threads(function)
         blocks = self._blocks(

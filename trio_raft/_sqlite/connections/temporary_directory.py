@@ -1,7 +1,7 @@
 """This module makes sure that SQLite has a directory for its temporary files, because a container may have none.
 
 Savepoints, sorts and new indexes need such files.  If SQLite cannot write one, we point it beside a database.  It has
-one such setting for the whole process.
+one such setting for the whole process, so all connections use that directory until the database is closed.
 
 House rule: a directory that works stays in use, whoever has chosen it.
 """

@@ -80,7 +80,10 @@ class Mirror(Mapping[str, ValueT]):
 
     @property
     def is_current(self) -> bool:
-        """Has the store confirmed, in the last three seconds, that it lacks no change?  False after its block."""
+        """Has the store confirmed, in the last three seconds, that it lacks no change?  False after its block.
+
+        This assumes that clock rates differ by less than 5 %.
+        """
         return os.getpid() in self._by_process and self._now() < self._current_until
 
     if TYPE_CHECKING:

@@ -81,7 +81,11 @@ class Lock(Lease):
     token = ""
     """A fencing token: higher than that of each earlier holder."""
     due: datetime | None = None
-    """In a singleton with ``cron`` or ``every``: the instant that this run is for, in the schedule's zone."""
+    """In a singleton with ``cron`` or ``every``: the instant that this run is for, in the schedule's zone.
+
+    For a run that you start by hand, this is its start time; after a failed run of ``cron``, the instant of the failed
+    run.
+    """
     _group: _Group | None = None
     """If it shares a lease, that has the holder's deadline.  So a renewal need not visit thousands of locks."""
 
@@ -99,7 +103,10 @@ class Lock(Lease):
 
 
 class Job(Lease, Generic[ValueT]):
-    """A job that is being worked on while its block runs."""
+    """A job that is being worked on while its block runs.
+
+    ``error`` has the first 1,000 bytes of the last exception's text.  Escape it before you display it.
+    """
 
     id = ""
     """As ``push`` returned it."""

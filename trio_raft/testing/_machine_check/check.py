@@ -161,6 +161,10 @@ def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_t
     an ``OrderedDict``.  A large or cyclic object is described once, and elsewhere as ``the same as tree.root``.  A long
     path loses its middle.
 
+    ``command_timeout`` does not count pauses in a debugger.  If your program handles SIGVTALRM, or the check runs
+    outside the main thread, the timeout interrupts only loops and SQL.  C code that holds the GIL and ignores signals
+    hangs the check silently.
+
     Raises MachineCheckFailed, whose message names the first command with a wrong result or state, and the probable
     mistake; TypeError and ValueError if a command cannot be encoded, or if there is none; ValueError for a
     ``command_timeout`` that is not positive; ConfigurationError if the class cannot be used by a node.  This function

@@ -53,6 +53,10 @@ class MemoryStore(sync.Store):
     block raises StateMachineError.
 
     In a thread with an event loop, await ``advance`` and ``end_lease``, and use ``async with`` for ``outage``.
+
+    This store ignores the cluster id, ``max_clients``, the limit of 16,384 waiting queries, and certificates.  So a
+    test must name its namespace.  ``open_store`` still opens a real store.  Your ``machine`` is never saved, restored
+    or compared, and its ``runs_in_thread`` is ignored: test it with ``check_machine``.
     """
 
     def __init__(self, *, machine: StateMachine[Any, Any] | None = None) -> None:
@@ -144,6 +148,10 @@ class MemoryStore(sync.Store):
         The application's new calls raise at once what they would raise if the outage lasted: NoLeader, which is also a
         TimeoutError if their ``timeout`` would pass first.  The end of the block advances by one second, in which
         mirrors, singletons and workers resume.
+
+        A real call might first meet a timeout of your own.  Without ``fail_fast``, a call that was already waiting
+        fails only when you advance by ``replication_stall_timeout``, and a mirror without ``wait`` or ``timeout`` does
+        not begin.
         """
         server = self._opened().server
         # Renewing first makes the moment at which a lease is lost independent of what came before.
