@@ -94,8 +94,8 @@ async def connect_store(
     at once.  A write that was sent before raises OutcomeUnknown.  Mirrors, singletons, workers and leases wait as ever.
 
     ``namespace``: every key, lock, queue and schedule is inside it, under the prefix ``NAME/``.  It defaults to the
-    variable ``TRIO_RAFT_NAMESPACE``, and then to the namespace of a limited certificate, where any other namespace
-    raises ConfigurationError.
+    variable ``TRIO_RAFT_NAMESPACE``, and then to the namespace of a limited certificate.  With such a certificate, any
+    other namespace raises ConfigurationError.
 
     Without ``members``, what is not given comes from the shell's variables ``TRIO_RAFT_ADDRESS``,
     ``TRIO_RAFT_CLUSTER_ID``, ``TRIO_RAFT_TLS`` and ``TRIO_RAFT_INSECURE``.  Without those, this reaches
