@@ -22,8 +22,9 @@ NOTES = {
     "queue delete": ("Running jobs are deleted too.", *_JOBS),
     "usage": (
         (
-            "The table has the 20 largest keys, queues and prefixes up to a / or :, in packed bytes as the quota counts "
-            "them. The rows other-key and other-job have the rest, and the row changed has what changed meanwhile."
+            "The table has the 20 largest keys, queues and prefixes up to a / or :, in packed bytes as the quota "
+            "counts them. The rows other-key and other-job have the rest, and the row changed has what changed "
+            "meanwhile."
         ),
         "A limited certificate does not see the store's totals.",
         "The command reads every key, so poll trio-raft quota or the metrics instead.",
@@ -42,8 +43,8 @@ NOTES = {
     "schedule list": (
         "The outcome is running, done, failed or cancelled, or lost if the run has lost its process or lock.",
         (
-            "A run of lock --every is overdue after a minute and a tenth of its period. Its duration includes the wait for "
-            "the lock."
+            "A run of lock --every is overdue after a minute and a tenth of its period. Its duration includes the wait "
+            "for the lock."
         ),
     ),
     "schedule start": (
@@ -69,12 +70,12 @@ NOTES = {
     "snapshot restore": (_KILLED,),
     "reject": (
         (
-            "The command is safe to repeat. log inspect lists the marks, and recover keeps them. A mark does not apply to "
-            "a later leader's entry at the same index."
+            "The command is safe to repeat. log inspect lists the marks, and recover keeps them. A mark does not apply "
+            "to a later leader's entry at the same index."
         ),
         (
-            "Retries of the entry's command get Rejected too, and Node.changes leaves it out. Log time and expiry advance "
-            "as usual."
+            "Retries of the entry's command get Rejected too, and Node.changes leaves it out. Log time and expiry "
+            "advance as usual."
         ),
         "A follower that lacks the entry gets a snapshot instead, unless taking one fails.",
         (
@@ -82,23 +83,23 @@ NOTES = {
             "failure. If a database has applied the entry after all, the node refuses to start, and says what to do."
         ),
         (
-            "A damaged rejected.notes causes LogCorrupt. Delete that file only if a snapshot covers the marked entries; "
-            "otherwise treat the member as lost."
+            "A damaged rejected.notes causes LogCorrupt. Delete that file only if a snapshot covers the marked "
+            "entries; otherwise treat the member as lost."
         ),
     ),
     "recover": (
         (
-            "--as-of refuses a time after the last entry, and skips a damaged snapshot. An entry without log time can only "
-            "be named by its index."
+            "--as-of refuses a time after the last entry, and skips a damaged snapshot. An entry without log time can "
+            "only be named by its index."
         ),
         (
-            "The dry run of --as-of warns of an entry that is not known to be committed. A later leader may have replaced "
-            "it, so pass the other members' directories too."
+            "The dry run of --as-of warns of an entry that is not known to be committed. A later leader may have "
+            "replaced it, so pass the other members' directories too."
         ),
         (
-            "With --as-of, rejected entries, the check of the replay and a fence carry over, so avoid a fenced member, or "
-            "unfence the new node. Sessions and leases are those of the point, and whatever has become due since expires "
-            "at the start."
+            "With --as-of, rejected entries, the check of the replay and a fence carry over, so avoid a fenced member, "
+            "or unfence the new node. Sessions and leases are those of the point, and whatever has become due since "
+            "expires at the start."
         ),
         _KILLED,
     ),
