@@ -15,7 +15,7 @@ Each note is a msgpack value behind its size and checksum.  The first one names 
     quarantine              why this server serves nothing (``members/quarantine.py``)
     closing-1, closing-2    a header, and a snapshot's chunks (``snapshots/closing.py``)
     replay                  appended checksums of changes, and digests (``applying/record.py``)
-    fence                   how far the member's state is trusted (``trust.py``)
+    fence                   how far the member's state is trusted (``trust/member_trust.py``)
     fenced-state[-N]        no notes, but the snapshot file of a state that a leader's has replaced
     class                   the outline of the last class (``_classes/evolution.py``)
     database                two pairs of an index and a ``schema_version``, which are equal once a checkpoint is
