@@ -1,6 +1,7 @@
 """One server: as a value that the search can store and compare (``Server``), and while it acts (``Running``).
 
-``Running`` is the model's ``_server/raft/core/server.py``, without time, tasks and disks: every write is durable at once.
+``Running`` is the model's ``_server/raft/core/server.py``, without time, tasks and disks: every write is durable at
+once.
 """
 
 from operator import attrgetter

@@ -28,7 +28,7 @@ from trio_raft._rules import append_entries
 from trio_raft._rules.progress import Mode, Progress
 from trio_raft._rules.state import Role
 from trio_raft._server.raft.core.server import Server
-from trio_raft._server.raft.replication.sending import replicate_to
+from trio_raft._server.raft.replication.follower_tasks import replicate_to
 from trio_raft._settings.config import Limits
 from trio_raft._transport.channel import Channel
 from trio_raft._types.entry import LogIndex, Term

@@ -32,7 +32,7 @@ from trio_raft._server.raft.core import peers
 from trio_raft._server.raft.core.follower_progress import LONGEST_OFFER_DELAY, Follower, Offer
 from trio_raft._server.raft.core.peers import dial_peer
 from trio_raft._server.raft.core.server import Server
-from trio_raft._server.raft.replication.sending import replicate_to
+from trio_raft._server.raft.replication.follower_tasks import replicate_to
 from trio_raft._server.raft.snapshots.sending import release_snapshot
 from trio_raft._settings.config import Snapshots
 from trio_raft._transport.channel import Channel, ChannelBroken

@@ -1,4 +1,6 @@
-"""The answer of ``trio-raft sql`` as a table or as CSV.  ``_sqlite/operator_sql/operator_statements.py`` describes its JSON.
+"""The answer of ``trio-raft sql`` as a table or as CSV.
+
+``_sqlite/operator_sql/operator_statements.py`` describes its JSON.
 
 House rule: rows come from the application's users, so none may control a terminal or run in a spreadsheet.
 """

@@ -1,7 +1,7 @@
 """This module runs the tasks of a leader in one nursery, so that the end of the leadership cancels them all.
 
-``lead`` starts the replication to each follower (``replication/sending.py``), and one task each for changes of the
-members (``membership/reconfiguration.py``), for unconfirmed reads (``reads/confirming.py``), for transfers
+``lead`` starts the replication to each follower (``replication/follower_tasks.py``), and one task each for changes of
+the members (``membership/reconfiguration.py``), for unconfirmed reads (``reads/confirming.py``), for transfers
 (``elections/transfer.py``), and for the end of jobs from earlier leaderships (``_server/leader_jobs.py``).
 
 Two more tasks make a leader step down when it can no longer serve.  Without them, a leader that can send but not
@@ -25,7 +25,7 @@ from trio_raft._server.raft.core.server import Server
 from trio_raft._server.raft.elections.transfer import run_transfers
 from trio_raft._server.raft.membership.reconfiguration import manage_members
 from trio_raft._server.raft.reads.confirming import watch_rounds
-from trio_raft._server.raft.replication.sending import start_followers
+from trio_raft._server.raft.replication.follower_tasks import start_followers
 from trio_raft._server.version_switch import VersionSwitch
 from trio_raft._types.messages import ServerId
 from trio_raft.events import ClockSkew, ReplicationResumed, ReplicationStalled

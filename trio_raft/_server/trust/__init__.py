@@ -19,5 +19,5 @@ and hands over.
 * ``refusal`` asks for the leader's state after a replay that has differed.
 * ``advice`` words the remedies that ``status`` gives.
 
-``snapshots/keeping.py`` saves a state that is in doubt before a leader's snapshot replaces it.
+``_server/snapshots/keeping.py`` saves a state that is in doubt before a leader's snapshot replaces it.
 """

@@ -35,7 +35,7 @@ from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.raft.core.peers import note_vocabulary
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.raft.membership.change_guard import Plan, append_change, require_knows_version, require_reads_log
-from trio_raft._server.raft.replication.sending import replicate_to, start_followers
+from trio_raft._server.raft.replication.follower_tasks import replicate_to, start_followers
 from trio_raft._settings.config import canonical_address
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import ChannelBroken

@@ -11,9 +11,9 @@ The leader has one nursery for each follower, so that a slow one delays no other
             +-- decoder                    reads the replies, and advances the commit index
             +-- late entries               with ``inline_writes``: sends what was held back (``pacing/late_followers``)
 
-Reading order: ``sending``, ``replicate`` and ``pipeline``; ``exchange``, which makes the requests and handles the
-replies for both probe and pipeline; ``receiving``, which is the follower's side; ``heartbeat`` with ``heartbeat_link``;
-and ``data_loss``, which tells a follower that it has lost entries.
+Reading order: ``follower_tasks``, ``replicate`` and ``pipeline``; ``exchange``, which makes the requests and handles
+the replies for both probe and pipeline; ``receiving``, which is the follower's side; ``heartbeat`` with
+``heartbeat_link``; and ``data_loss``, which tells a follower that it has lost entries.
 
 House rules: after every await, ask whether this server still leads.  The time of the last contact is when the request
 was sent, not when the reply came.
