@@ -6,6 +6,7 @@ import threading
 import time
 from contextlib import contextmanager
 
+import attrs
 import pytest
 import trio
 
@@ -240,6 +241,26 @@ async def test_a_loop_that_the_program_itself_holds_is_not_blamed_on_the_machine
                 await trio.lowlevel.checkpoint()
             time.sleep(1.2)  # noqa: ASYNC251
     assert "has not returned" not in caplog.text
+
+
+async def test_a_hung_snapshot_is_not_blamed_on_another_node_of_the_process(config, tmp_path):
+    class Saving(ByHand):
+        def snapshot(self):
+            time.sleep(1.2)
+            return []
+
+        def restore(self, state):
+            pass
+
+    other_config = attrs.evolve(config, data_directory=tmp_path / "other")
+    async with trio_raft.open_node(config, Saving()) as node, trio_raft.open_node(other_config, ByHand()) as other:
+        await node.wait_leader()
+        await node.barrier()
+        await node.snapshot()
+        with trio.fail_after(PATIENCE):
+            while not any(isinstance(event, MachineResumed) for _, event in node.recent_events()):  # noqa: ASYNC110
+                await trio.sleep(0.02)
+        assert not any(isinstance(event, MachineStalled) for _, event in other.recent_events())
 
 
 def test_a_hung_query_is_named_and_its_end_is_reported(config, caplog):

@@ -83,13 +83,14 @@ class MachineHost:
     Its methods run on the event loop, unless they say otherwise.
     """
 
-    copier = Copier()
     storage: "TransactionalStorage | None" = None
     reads: "ConcurrentReads | None" = None
     """``attach`` may set it."""
 
     def __init__(self, machine: StateMachine[Any, Any]) -> None:
         self.machine = machine
+        self.copier = Copier()
+        """No other node's host has it, because the watchdog tells by it whose call a stack shows."""
 
     # ------------------------------------------------------------------------------------ the start
 
