@@ -300,10 +300,28 @@ def test_directory_sync_that_fails_leaves_the_older_one() -> None:
     with pytest.raises(StorageError):
         write_one(store)
     store.retain(1)
-    assert names(disk) == [path_of(5).name, path_of(9).name]
+    assert names(disk) == [path_of(5).name, path_of(9).name, snapshot_files.IN_DOUBT]
     take(store, meta(9))
     store.retain(1)
-    assert names(disk) == [path_of(9).name]
+    assert names(disk) == [path_of(9).name, snapshot_files.IN_DOUBT]
+
+
+def test_start_after_a_failed_directory_sync_makes_the_snapshot_durable() -> None:
+    """The start finds it, and will compact the log.  So another sync is not enough (S7)."""
+    disk = disk_with(5)
+    store = open_snapshots(disk, incarnation="bb")
+    disk.fail("sync_directory", errno.EIO)
+    with pytest.raises(StorageError):
+        write_one(store)
+    store.close()
+    written = disk.contents(path_of(9))
+
+    store = FileSnapshotStore(DIRECTORY, files=disk)
+    found = store.open(identity())
+    store.tidy()
+    assert (found.newest.position.index, found.unfinished) == (9, ())
+    assert names(disk) == [path_of(5).name, path_of(9).name]
+    assert disk.after_power_cut(lambda _: False).contents(path_of(9)) == written
 
 
 def test_full_disk_says_how_much_is_needed() -> None:

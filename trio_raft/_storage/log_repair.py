@@ -33,6 +33,7 @@ from trio_raft._storage.log_segments import (
     write_zeros,
 )
 from trio_raft._storage.open_files import OpenFiles, has_unfinished_work
+from trio_raft._storage.snapshot_files import sync_data_directory
 
 
 def lock_directory(files: Files, open_files: OpenFiles, directory: Path, *, needed: int) -> None:
@@ -68,7 +69,7 @@ def repair(
     with storage_errors(directory, "discarding unused segments"):
         if before_gap:
             # The snapshot that covers them must be durable first, and its name may not be yet (S7).
-            files.sync_directory(directory)
+            sync_data_directory(files, directory)
         discard_segments(files, directory, [*sorted(scanned.unused, reverse=True), *before_gap])
     if scanned.active is None:
         return None

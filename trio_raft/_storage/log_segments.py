@@ -26,6 +26,7 @@ from trio_raft._settings.config import MAX_SEGMENT_HEADER_BYTES
 from trio_raft._storage.files import SECTOR_BYTES, Files, aligned_copy, storage_errors
 from trio_raft._storage.log_format import upgraded_sector
 from trio_raft._storage.open_files import OpenFiles
+from trio_raft._storage.snapshot_files import sync_data_directory
 
 SLICE_BYTES = 1 << 20
 """Zeros written and synced at a time."""
@@ -109,7 +110,7 @@ def run_slice(upkeep: Upkeep, files: Files, open_files: OpenFiles) -> None:
                 if not upkeep.removed:
                     files.remove(upkeep.path)
                     upkeep.removed = True
-                files.sync_directory(upkeep.path.parent)
+                sync_data_directory(files, upkeep.path.parent)
 
 
 def _fill(descriptor: int, upkeep: Preparation, files: Files) -> None:
@@ -144,7 +145,7 @@ def as_segment(done: Preparation) -> Segment:
 def _create(path: Path, files: Files, open_files: OpenFiles) -> int:
     descriptor = open_files.add(files.create(path))
     try:
-        files.sync_directory(path.parent)
+        sync_data_directory(files, path.parent)
     except OSError:
         open_files.close_one(descriptor)
         with contextlib.suppress(OSError):
@@ -182,4 +183,4 @@ def discard_segments(files: Files, directory: Path, numbers: Iterable[int]) -> N
     """
     for number in numbers:
         files.remove(segment_path(directory, number))
-        files.sync_directory(directory)
+        sync_data_directory(files, directory)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from trio_raft._storage.files import Files, removed_after_failure
 from trio_raft._storage.open_files import OpenFiles
+from trio_raft._storage.snapshot_files import sync_data_directory
 
 _UNFINISHED = ".notes.new", ".notes.partial"
 """The endings of the temporary files of a node, and of the tools."""
@@ -65,7 +66,7 @@ class NoteFiles:
         else:
             with suppress(FileNotFoundError):
                 self._files.remove(path)
-            self._files.sync_directory(path.parent)
+            sync_data_directory(self._files, path.parent)
 
     def _create(self, path: Path, data: bytes) -> int:
         files = self._files
@@ -78,7 +79,7 @@ class NoteFiles:
                 files.write(descriptor, data, offset=0)
                 files.sync(descriptor)
                 files.rename(new, path)
-            files.sync_directory(path.parent)
+            sync_data_directory(files, path.parent)
         except BaseException:
             self._open_files.close_one(descriptor)
             raise
@@ -90,4 +91,4 @@ class NoteFiles:
         for name in names:
             self._files.remove(directory / name)
         if names:
-            self._files.sync_directory(directory)
+            sync_data_directory(self._files, directory)

@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-from trio_raft._errors import DirectoryMismatch, IncompatibleVersion, SnapshotCorrupt, StorageError
+from trio_raft._errors import DESCRIPTOR_ADVICE, DirectoryMismatch, IncompatibleVersion, SnapshotCorrupt, StorageError
 from trio_raft._runtime.platform import CAN_START_WRITING
 from trio_raft._storage.files import Files, OsFiles, ReportProgress, no_progress, storage_errors
 from trio_raft._storage.open_files import OpenFiles
@@ -33,6 +33,9 @@ delays it (K1); less where the disk cannot be asked to start writing.  More freq
 because both wait for the file system's journal."""
 
 PARTIAL = ".partial"
+
+IN_DOUBT = f"snapshot-in-doubt{PARTIAL}"
+"""This empty file says that the newest snapshot's name may not be durable.  Earlier releases just remove it."""
 
 _NAME = re.compile(r"snapshot-([0-9]{16,20})-([0-9]{16,20})\.snapshot")
 _PARTIAL_NAME = re.compile(r"snapshot-.*\.partial")
@@ -68,6 +71,22 @@ def newest_first(names: Iterable[str]) -> list[LogPosition]:
 def sorted_newest_first(positions: Iterable[LogPosition]) -> list[LogPosition]:
     """Sort by (term, index), as numbers (N4)."""
     return sorted(positions, key=lambda position: (position.term, position.index), reverse=True)
+
+
+def sync_data_directory(files: Files, directory: Path) -> None:
+    """Make the names in a data directory durable.  Raises OSError.
+
+    After a failed sync, no later one saves a name that was pending, although the directory shows it.  The next start
+    would trust such a snapshot, and compact the log.  So this leaves ``IN_DOUBT``, and that start writes the snapshot
+    again.  The mark needs no sync: a power cut that removes it also settles the name.
+    """
+    try:
+        files.sync_directory(directory)
+    except OSError as error:
+        with contextlib.suppress(OSError):
+            if error.errno not in DESCRIPTOR_ADVICE and newest_first(files.list_directory(directory)):
+                files.close(files.create(directory / IN_DOUBT))
+        raise
 
 
 # ---------------------------------------------------------------------------------------------- errors
@@ -194,7 +213,7 @@ class GrowingFile(SnapshotFile):
             self._sync()
             self._files.rename(self.path, target)
             self._is_partial = False
-            self._files.sync_directory(target.parent)
+            sync_data_directory(self._files, target.parent)
         self.close()
 
     def discard(self) -> None:

@@ -22,11 +22,12 @@ from pathlib import Path
 
 import trio
 
-from trio_raft._errors import RaftError, SnapshotCorrupt, StorageError
+from trio_raft._errors import RaftError, SnapshotCorrupt, StorageError, StorageFull
 from trio_raft._settings.paths import as_path
 from trio_raft._storage.files import Files, OsFiles, directory_errors, start_errors, storage_errors
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.snapshot_files import (
+    IN_DOUBT,
     PARTIAL,
     GrowingFile,
     SnapshotFile,
@@ -40,6 +41,7 @@ from trio_raft._storage.snapshot_files import (
     snapshot_errors,
     snapshot_path,
     stored_snapshot,
+    sync_data_directory,
     verify_snapshot,
 )
 from trio_raft._storage.snapshot_format import SnapshotEncoder, SnapshotParser
@@ -112,7 +114,7 @@ class FileSnapshotStore(SnapshotStore):
         if newest:
             self._found = Path(newest.name)
             self._digests[newest.position] = newest.digest
-        unfinished = sorted(name for name in names if is_partial(name))
+        unfinished = sorted(name for name in names if is_partial(name) and name != IN_DOUBT)
         return SnapshotsFound(newest, tuple(damaged), tuple(unfinished))
 
     def tidy(self) -> None:
@@ -126,11 +128,24 @@ class FileSnapshotStore(SnapshotStore):
         if self._found:
             with SnapshotFile(self._files, self._found) as file:
                 file.sync()
+                if IN_DOUBT in self._names():
+                    with contextlib.suppress(StorageFull):  # A node must start to make room.
+                        self._write_again(file)
         with storage_errors(self._directory, "removing unfinished snapshots"):
             for name in self._files.list_directory(self._directory):
                 if is_partial(name) and self._directory / name not in in_use:
                     self._remove(self._directory / name)
-            self._files.sync_directory(self._directory)
+            sync_data_directory(self._files, self._directory)
+
+    def _write_again(self, snapshot: SnapshotFile) -> None:
+        """Replace the file by a copy, which makes its name durable: see ``sync_data_directory``."""
+        copy = self._create()
+        try:
+            for block in snapshot.blocks():
+                copy.put(block)
+            copy.publish(snapshot.path)
+        finally:
+            copy.discard()
 
     def begin(self, meta: SnapshotMeta) -> SnapshotWriter:
         return _Writer(self._create(), meta, self._publish)
@@ -183,7 +198,7 @@ class FileSnapshotStore(SnapshotStore):
                 with self._mutex:
                     self._digests.pop(position, None)
                     self._doubtful.discard(position)
-            self._files.sync_directory(self._directory)
+            sync_data_directory(self._files, self._directory)
 
     def close(self) -> None:
         with self._mutex:
