@@ -147,7 +147,7 @@ async def test_keeping_one_snapshot_makes_room_at_the_start(one_node, config, pa
     leave_free(monkeypatch, 0)
     lean = attrs.evolve(config, snapshots=trio_raft.Snapshots(keep=1, trailing_entries=0))
     async with trio_raft.open_node(lean, Sql(path)) as node:
-        await node.wait_leader()
+        await node.barrier()  # Before a new entry is applied, ``snapshot`` returns the last one.
         with pytest.raises(trio_raft.SnapshotUnavailable):
             await node.snapshot()
         assert [newest.name] == list(map(str, config.data_directory.glob("*.snapshot")))
