@@ -349,6 +349,9 @@ class Server:
         data = switch_to_format(self.common_format(leadership)) if is_founding else b""
         # In the same step, so that the no-op comes before every command and every read (paper section 8).
         leadership.no_op_index = self.append_no_op(leadership, data)
+        if self.versions.is_ahead and not leadership.followers:
+            # The no-op may commit before the next entry begins the switch, which a lone node's first query expects.
+            leadership.reads_after = LogIndex(leadership.no_op_index + 1)
         if not self.trust.may.lead:
             self._lead_only_to_hand_over(leadership)
 
