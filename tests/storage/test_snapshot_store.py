@@ -306,7 +306,8 @@ def test_directory_sync_that_fails_leaves_the_older_one() -> None:
     assert names(disk) == [path_of(9).name, snapshot_files.IN_DOUBT]
 
 
-def test_start_after_a_failed_directory_sync_makes_the_snapshot_durable() -> None:
+@pytest.mark.parametrize("is_full_at_first", [False, True])
+def test_start_after_a_failed_directory_sync_makes_the_snapshot_durable(is_full_at_first: bool) -> None:
     """The start finds it, and will compact the log.  So another sync is not enough (S7)."""
     disk = disk_with(5)
     store = open_snapshots(disk, incarnation="bb")
@@ -315,6 +316,10 @@ def test_start_after_a_failed_directory_sync_makes_the_snapshot_durable() -> Non
         write_one(store)
     store.close()
     written = disk.contents(path_of(9))
+    if is_full_at_first:
+        disk.capacity, capacity = disk.used, disk.capacity
+        open_snapshots(disk, incarnation="cc").close()
+        disk.capacity = capacity
 
     store = FileSnapshotStore(DIRECTORY, files=disk)
     found = store.open(identity())

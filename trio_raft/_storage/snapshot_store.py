@@ -114,7 +114,7 @@ class FileSnapshotStore(SnapshotStore):
         if newest:
             self._found = Path(newest.name)
             self._digests[newest.position] = newest.digest
-        unfinished = sorted(name for name in names if is_partial(name) and name != IN_DOUBT)
+        unfinished = sorted(filter(_is_unfinished, names))
         return SnapshotsFound(newest, tuple(damaged), tuple(unfinished))
 
     def tidy(self) -> None:
@@ -128,22 +128,27 @@ class FileSnapshotStore(SnapshotStore):
         if self._found:
             with SnapshotFile(self._files, self._found) as file:
                 file.sync()
-                if IN_DOUBT in self._names():
-                    with contextlib.suppress(StorageFull):  # A node must start to make room.
-                        self._write_again(file)
         with storage_errors(self._directory, "removing unfinished snapshots"):
-            for name in self._files.list_directory(self._directory):
-                if is_partial(name) and self._directory / name not in in_use:
+            names = self._files.list_directory(self._directory)
+            for name in names:
+                if _is_unfinished(name) and self._directory / name not in in_use:
                     self._remove(self._directory / name)
             sync_data_directory(self._files, self._directory)
+        if IN_DOUBT in names:
+            # A node must start to make room.  Then the mark stays for the next start.
+            with contextlib.suppress(StorageFull), storage_errors(self._directory, "using"):
+                if self._found:
+                    self._write_again(self._found)
+                self._remove(self._directory / IN_DOUBT)
 
-    def _write_again(self, snapshot: SnapshotFile) -> None:
-        """Replace the file by a copy, which makes its name durable: see ``sync_data_directory``."""
+    def _write_again(self, path: Path) -> None:
+        """Replace the snapshot by a copy, which makes its name durable: see ``sync_data_directory``."""
         copy = self._create()
         try:
-            for block in snapshot.blocks():
-                copy.put(block)
-            copy.publish(snapshot.path)
+            with SnapshotFile(self._files, path) as snapshot:
+                for block in snapshot.blocks():
+                    copy.put(block)
+            copy.publish(path)
         finally:
             copy.discard()
 
@@ -276,6 +281,10 @@ class FileSnapshotStore(SnapshotStore):
             self._doubtful.discard(snapshot.position)
             self._digests[snapshot.position] = snapshot.digest
             self._fresh = snapshot.position
+
+
+def _is_unfinished(name: str) -> bool:
+    return is_partial(name) and name != IN_DOUBT
 
 
 class _Writer(SnapshotWriter):
