@@ -4,10 +4,10 @@ import sqlite3
 
 import pytest
 import trio
-import trio.testing
 
 import trio_raft
 from tests.sqlite.machines import Sql, with_migrations
+from tests.support.late_leader import lead_after_the_first_commit
 from trio_raft._rules.state import Role
 from trio_raft._server import services
 from trio_raft._server.raft.leader import lead
@@ -215,14 +215,6 @@ async def test_a_lone_node_serves_the_old_version_after_a_failure_and_tries_at_e
     async with one_node(Mended(path)) as node:
         assert await node.query(Sql.rows("select distinct domain from users")) == [("example.org",)]
         assert await node.migrate() == 3
-
-
-async def lead_after_the_first_commit(server):
-    """On a quick disk, the journal's task may commit the no-op before the leader's task has its turn."""
-    while server.state.last_applied < server.leadership.no_op_index:
-        await server.change_lot.park()
-    await trio.testing.wait_all_tasks_blocked()
-    await lead(server)
 
 
 @pytest.mark.parametrize("leading", [lead, lead_after_the_first_commit])

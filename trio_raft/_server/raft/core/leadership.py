@@ -163,7 +163,7 @@ class Leadership:
     is_trying_switch: bool = False
     """Do commands wait for the trial of a switch (``switch_trial.py``)?"""
     reads_after: LogIndex = LogIndex(0)
-    """Reads wait until this entry is committed, as they do for the no-op."""
+    """Reads and refusals wait until this entry is committed, as they do for the no-op."""
     needs_lease: bool = False
     """Has a lease read ever asked for the promises of the voters?"""
     lease_until: float = NEVER

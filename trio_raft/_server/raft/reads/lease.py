@@ -83,7 +83,8 @@ def is_current(server: Server) -> bool:
     leadership, state = server.leadership, server.state
     return (
         leadership is not None
-        and leadership.no_op_index <= state.commit_index <= state.last_applied
+        and leadership.serves_reads(state.commit_index)
+        and state.commit_index <= state.last_applied
         and not why_no_lease(server, leadership)
     )
 
