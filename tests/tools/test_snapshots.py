@@ -112,6 +112,7 @@ def test_inspect_all_of_a_directory(tmp_path: Path) -> None:
     change(path_of(directory, 6), 0, b"????")
     path_of(directory, 8).write_bytes(path_of(directory, 4).read_bytes())
     (directory / "snapshot-ff-1.partial").write_bytes(b"half")
+    (directory / "snapshot-in-doubt.partial").touch()  # This mark is no snapshot, and nobody should delete it.
     before = contents(directory)
     report = recovery.inspect_snapshots(directory)
     assert [each.index for each in report.snapshots] == [4]

@@ -30,7 +30,7 @@ from trio_raft._recovery.snapshot_reader import CheckingReader, read_backup
 from trio_raft._storage.files import Files, OfflineFiles, ReportProgress, no_progress, storage_errors
 from trio_raft._storage.snapshot_files import (
     is_gone,
-    is_partial,
+    is_unfinished,
     newest_first,
     require_position,
     snapshot_path,
@@ -146,7 +146,7 @@ def inspect_snapshots(
         in_use=is_in_use(files, directory),
         snapshots=tuple(reports),
         damaged=tuple(damaged),
-        unfinished=tuple(sorted(name for name in names if is_partial(name))),
+        unfinished=tuple(sorted(name for name in names if is_unfinished(name))),
     )
 
 

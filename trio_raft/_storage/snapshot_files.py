@@ -59,8 +59,13 @@ def position_in_name(name: str) -> LogPosition | None:
 
 
 def is_partial(name: str) -> bool:
-    """Is this the name of an unfinished snapshot?"""
+    """Is this the name of an unfinished snapshot, or ``IN_DOUBT``?"""
     return _PARTIAL_NAME.fullmatch(name) is not None
+
+
+def is_unfinished(name: str) -> bool:
+    """Is this the name of an unfinished snapshot?"""
+    return is_partial(name) and name != IN_DOUBT
 
 
 def newest_first(names: Iterable[str]) -> list[LogPosition]:

@@ -32,7 +32,7 @@ from trio_raft._storage.snapshot_files import (
     GrowingFile,
     SnapshotFile,
     is_gone,
-    is_partial,
+    is_unfinished,
     kept_open,
     newest_first,
     not_announced,
@@ -114,7 +114,7 @@ class FileSnapshotStore(SnapshotStore):
         if newest:
             self._found = Path(newest.name)
             self._digests[newest.position] = newest.digest
-        unfinished = sorted(filter(_is_unfinished, names))
+        unfinished = sorted(filter(is_unfinished, names))
         return SnapshotsFound(newest, tuple(damaged), tuple(unfinished))
 
     def tidy(self) -> None:
@@ -131,7 +131,7 @@ class FileSnapshotStore(SnapshotStore):
         with storage_errors(self._directory, "removing unfinished snapshots"):
             names = self._files.list_directory(self._directory)
             for name in names:
-                if _is_unfinished(name) and self._directory / name not in in_use:
+                if is_unfinished(name) and self._directory / name not in in_use:
                     self._remove(self._directory / name)
             sync_data_directory(self._files, self._directory)
         if IN_DOUBT in names:
@@ -281,10 +281,6 @@ class FileSnapshotStore(SnapshotStore):
             self._doubtful.discard(snapshot.position)
             self._digests[snapshot.position] = snapshot.digest
             self._fresh = snapshot.position
-
-
-def _is_unfinished(name: str) -> bool:
-    return is_partial(name) and name != IN_DOUBT
 
 
 class _Writer(SnapshotWriter):
