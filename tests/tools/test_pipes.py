@@ -159,6 +159,8 @@ def test_a_packed_backup_is_not_called_damaged(backup, capsys, pack, command):
     assert run_with_input(packed, "snapshot", "restore", "-", *TARGET) == 1
     errors = capsys.readouterr().err
     assert (errors.count(command), errors.count("damaged")) == (3, 0)
+    assert main(["snapshot", "verify", "packed", "--json"]) == 1
+    assert json.loads(capsys.readouterr().out)["error"]["type"] == "SnapshotCorrupt"
     with pytest.raises(SnapshotCorrupt, match=command):
         recovery.inspect_snapshot("packed")
 

@@ -55,4 +55,5 @@ def error_line(error: RaftError) -> str:
 def error_plain(error: RaftError) -> dict[str, Any]:
     """The error's type, message and attributes."""
     attributes = {name: plain(value) for name, value in vars(error).items() if not name.startswith("_")}
-    return {"type": type(error).__name__, "message": error_line(error), **attributes}
+    public_type = SnapshotCorrupt if isinstance(error, NotASnapshot) else type(error)
+    return {"type": public_type.__name__, "message": error_line(error), **attributes}
