@@ -89,6 +89,15 @@ def test_a_constant_comes_back_as_itself_in_any_place(constant):
     assert all(each is constant for each in [items[1], *keys, *keys.values(), *members, *record.dish])
 
 
+@pytest.mark.parametrize(("value", "number"), [([SOUP, NOBODY], 2), (INHERIT, 3)])
+def test_an_instance_without_a_node_writes_the_oldest_format_that_holds_its_values(value, number):
+    """A hand-written machine may wrap it, and send that snapshot to a member of 0.7.0."""
+    shelf = Shelf()
+    shelf.value = value
+    shelf.setting = None
+    assert list(shelf.snapshot()) == snapshot_with(value, number)
+
+
 def test_a_value_that_was_only_equal_stays_another_object():
     text, meal = round_trip([NOBODY.encode().decode(), Meal("soup"), NOBODY, SOUP])[:2]
     assert (text, meal) == (NOBODY, SOUP)
@@ -121,6 +130,7 @@ def holder(record=Any, **constants):
 
 def deployed(old, values, new):
     machine = old()
+    host_of(machine).set_format(3)
     machine.value = values
     return restored(new(), list(machine.snapshot())).value
 

@@ -5,7 +5,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from trio_raft._calls.versions import LATEST_FORMAT
 from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.snapshots import Copy
 from trio_raft._log_text import foreign_log_text
@@ -58,7 +57,7 @@ class ClassCopier(Copier):
     def copy(self) -> Generator[None, None, Copy | Exception]:
         """Returns the copy, or why there is none."""
         copy: Copy | Exception
-        number = cast("Any", self._machine)._raft_format or LATEST_FORMAT  # noqa: SLF001
+        number = cast("Any", self._machine)._raft_format  # noqa: SLF001
         approximations = self._approximations if self.finds_unsaveable else None
         steps = self._declaration.state.writing(vars(self._machine), number, approximations=approximations)
         try:

@@ -70,6 +70,8 @@ class ClassHost(MachineHost):
             machine, declaration, has_own_digest=has_own_digest, finds_unsaveable=self._has_state_in_attributes
         )
         self.copier = self._copier
+        if cast("Any", machine)._raft_format is None:  # noqa: SLF001
+            self.set_format(LATEST_FORMAT)  # For ``check_machine`` and the simulator.  A node sets its own.
 
     def require_new(self) -> None:
         state = vars(self.machine)
@@ -141,7 +143,7 @@ class ClassHost(MachineHost):
             return self.machine.state_digest()
         machine = cast("Any", self.machine)
         pieces = machine._raft_copy().pieces  # noqa: SLF001
-        rules = Rules.THIRD if (machine._raft_format or LATEST_FORMAT) >= THIRD_FORMAT else Rules.SECOND  # noqa: SLF001
+        rules = Rules.THIRD if machine._raft_format >= THIRD_FORMAT else Rules.SECOND  # noqa: SLF001
         return StateInParts(partial(parts_of, pieces, self._declaration.state.declared, rules), rules=rules)
 
     def digest_version(self) -> int:

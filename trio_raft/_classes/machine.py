@@ -88,7 +88,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     _raft_entry: Committed[Any] | None
     _raft_guard: QueryGuard
     _raft_format: int | None
-    """The format whose rules a node's cluster keeps.  None without a node."""
+    """The format whose rules a node's cluster keeps.  None without a host."""
     if TYPE_CHECKING:  # A client does not import the server, but may resolve these annotations.
         _raft_outbox: Outbox | None
         """Of the node that has the instance."""
@@ -242,7 +242,10 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     def snapshot(self) -> Iterable[bytes]:
         """Copy the annotated attributes.  Raises ValueError for a value that cannot be saved."""
         declaration: Declaration = self.__raft_declaration__
-        return declaration.state.in_format(self._raft_format or LATEST_FORMAT, self._raft_copy().pieces)
+        if self._raft_format is None:
+            # A hand-written machine may wrap this instance.  No switch tells when all its members know a format.
+            return declaration.state.in_oldest_format(vars(self))
+        return declaration.state.in_format(self._raft_format, self._raft_copy().pieces)
 
     def restore(self, state: SavedState) -> None:
         """Replace the annotated attributes.  Those that the snapshot lacks get their defaults."""

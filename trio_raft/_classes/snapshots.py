@@ -132,6 +132,12 @@ class DeclaredState:
             return b"".join(to_the_end(self.writing(state, SECOND_FORMAT)))
         return b"".join(to_the_end(self.writing(state)))
 
+    def in_oldest_format(self, state: Mapping[str, Any]) -> Iterator[bytes]:
+        """A snapshot that release 0.7.0 can read, unless that could not have held these values."""
+        with suppress(ValueError):
+            return self.in_format(SECOND_FORMAT, to_the_end(self.writing(state, SECOND_FORMAT)))
+        return self.in_format(LATEST_FORMAT, to_the_end(self.writing(state)))
+
     def in_format(self, number: int, pieces: Pieces) -> Iterator[bytes]:
         """What ``writing`` has returned for it.  The iterator raises TypeError and ValueError if it does not fit."""
         if number == FIRST_FORMAT:
