@@ -1,4 +1,4 @@
-"""A lone node begins its switch at its start, so ``check`` refuses nothing in the old version."""
+"""While a switch is on its way, ``check`` refuses nothing in the old version."""
 
 import pytest
 
@@ -44,3 +44,9 @@ async def test_check_sees_the_new_version_for_the_first_commands(one_node, monke
         with pytest.raises(trio_raft.Rejected, match="too few"):
             await node.propose(Points.earn(0))
         assert await ticket.wait() == 2
+
+
+@pytest.mark.parametrize("machine", [Checked, Migrating])
+async def test_check_of_a_new_cluster_sees_its_version(raft_cluster, machine):
+    async with raft_cluster(machine) as cluster:
+        assert await cluster.client().propose(Points.earn(1)) == 2

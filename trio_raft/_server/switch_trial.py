@@ -74,7 +74,7 @@ class SwitchTrial:
         leadership = self._leadership
         leadership.time = self._time
         leadership.time_read_at = -math.inf
-        self._server.append_no_op(leadership, switch)
+        leadership.switch_index = self._server.append_no_op(leadership, switch)
 
 
 async def retry_switch(server: Server) -> int:

@@ -101,7 +101,9 @@ class VersionSwitch:
     def _switch(self) -> None:
         server = self._server
         if not self._needs_trial(self._agreed):
-            server.append_no_op(self._leadership, switch_to(self._agreed, self._format))
+            index = server.append_no_op(self._leadership, switch_to(self._agreed, self._format))
+            if self._agreed > server.versions.newest:
+                self._leadership.switch_index = index
             self._is_appended = True
             return
         # The trial needs the rules that the switch will have.

@@ -164,6 +164,8 @@ class Leadership:
     """Do commands wait for the trial of a switch (``switch_trial.py``)?"""
     reads_after: LogIndex = LogIndex(0)
     """Reads and refusals wait until this entry is committed, as they do for the no-op."""
+    switch_index: LogIndex = LogIndex(0)
+    """Of this leader's last switch to a higher version.  Refusals wait until it is applied."""
     needs_lease: bool = False
     """Has a lease read ever asked for the promises of the voters?"""
     lease_until: float = NEVER

@@ -239,7 +239,7 @@ class Proposals:
         """Does the state include every write that completed before this command arrived (C4, dissertation 6.4)?"""
         server = self._server
         state = server.state
-        if state.last_applied < max(state.commit_index, leadership.reads_after):
+        if state.last_applied < max(state.commit_index, leadership.reads_after, leadership.switch_index):
             return False
         return server.is_alone or (
             waited is not None
