@@ -351,6 +351,7 @@ def test_a_global_may_be_anything(monkeypatch):
         def __getattribute__(self, name):
             raise RuntimeError(name)
 
+    monkeypatch.setitem(globals(), "Proxy", Proxy)
     monkeypatch.setitem(globals(), "PROXY", Proxy())
     monkeypatch.setitem(globals(), "PROXIES", (Proxy(),))
 
@@ -358,3 +359,4 @@ def test_a_global_may_be_anything(monkeypatch):
         names: list[str] = ["ada"]
 
     assert b"ada" in b"".join(Plain().snapshot())
+    assert round_trip(Seat(1)) == Seat(1)

@@ -219,7 +219,8 @@ class Declared:
         for name in sorted(names - {"builtins", "typing", "abc"}):
             if not name.startswith("trio_raft"):
                 members = list(getattr(sys.modules.get(name), "__dict__", {}).values())
-                yield from (each for each in members if issubclass(type(each), type) and _may_be_named(each))
+                named = [each for each in members if issubclass(type(each), type) and type(each).__hash__ is not None]
+                yield from filter(_may_be_named, named)
 
     def _imported_class(self, label: str) -> Any:
         imported = {each for module in modules.modules_of(self._own_classes()) for each in modules.imported_by(module)}
