@@ -1,6 +1,7 @@
 """Measures the CPU time in which a large ``Replicated`` state is saved and restored, for two sizes.
 
-There is no node, and each measurement has a new process. To compare with another checkout, put that on PYTHONPATH.
+There is no node, so the snapshot has format 2. Each measurement has a new process. To compare with another checkout,
+put that on PYTHONPATH.
 """
 
 import argparse

@@ -21,6 +21,7 @@ import attrs
 import pydantic
 
 import trio_raft
+from tests.replicated.node_snapshots import node_snapshot
 from trio_raft._classes.snapshots import to_the_end
 from trio_raft._server.machine.host import host_of
 from trio_raft._values.digest_parts import packed, parts_of
@@ -272,7 +273,7 @@ def mutable_objects(state):
 
 def restored(machine, pieces=None):
     replica = type(machine)()
-    replica.restore(trio_raft.SavedState(1, 1, 1, iter(machine.snapshot() if pieces is None else pieces)))
+    replica.restore(trio_raft.SavedState(1, 1, 1, iter(node_snapshot(machine) if pieces is None else pieces)))
     return replica
 
 

@@ -5,6 +5,7 @@ import dataclasses
 import attrs
 
 import trio_raft
+from tests.replicated.node_snapshots import node_snapshot
 from trio_raft import command, query
 
 
@@ -65,7 +66,7 @@ class Stock(trio_raft.Replicated):
 
 def restored(machine, kind=None):
     """A new machine with the state of this one's snapshot, which arrives in other chunks."""
-    data, twin = b"".join(machine.snapshot()), (kind or type(machine))()
+    data, twin = b"".join(node_snapshot(machine)), (kind or type(machine))()
     pieces = (data[start : start + 1000] for start in range(0, len(data), 1000))
     twin.restore(trio_raft.SavedState(1, 1, machine.state_version, pieces))
     return twin

@@ -18,6 +18,7 @@ import pytest
 
 import trio_raft
 from tests.replicated.graphs import digest, restored
+from tests.replicated.node_snapshots import node_snapshot
 from trio_raft._server.machine.host import host_of
 from trio_raft._values.digest_parts import totals, unpacked
 from trio_raft.testing import check_machine
@@ -130,9 +131,8 @@ def holder(record=Any, **constants):
 
 def deployed(old, values, new):
     machine = old()
-    host_of(machine).set_format(3)
     machine.value = values
-    return restored(new(), list(machine.snapshot())).value
+    return restored(new(), list(node_snapshot(machine))).value
 
 
 @pytest.mark.parametrize(
@@ -325,7 +325,7 @@ def test_a_stored_record_gets_the_field_that_its_new_class_computes(record):
 def test_a_computed_field_makes_no_member_differ_during_a_deploy(record):
     old, new = holder(Post)(), holder(record)()
     old.value = [Post("Hello")]
-    new = restored(new, list(old.snapshot()))
+    new = restored(new, list(node_snapshot(old)))
     assert len(set(totals({"old": unpacked(digest(old)), "new": unpacked(digest(new))}).values())) == 1
 
 

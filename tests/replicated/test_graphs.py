@@ -26,6 +26,7 @@ from tests.replicated.graphs import (
     drawn_world,
     restored,
 )
+from tests.replicated.node_snapshots import node_snapshot
 from tests.support.extent import extent, seeds
 from trio_raft._log_text import log_text
 from trio_raft._state.graph import CHUNK
@@ -137,7 +138,7 @@ def test_bytes_grow_with_the_objects_and_the_digest_stays_small(shape):
     count = extent(1200, 100_000)
     machine = Both()
     machine.anything = shape(count)
-    pieces = list(machine.snapshot())
+    pieces = list(node_snapshot(machine))
     assert sum(map(len, pieces)) < 100 * count
     replica = restored(machine, pieces)
     assert_same_graph(machine, replica)
@@ -160,7 +161,7 @@ def test_a_large_state_keeps_deleted_and_added_attributes():
 def test_a_snapshot_of_many_records_leaves_the_garbage_collector_no_more_to_do():
     world = world_with([Derived(number) for number in range(3 * CHUNK)])
     before = len(gc.get_objects())
-    world.snapshot()
+    node_snapshot(world)
     assert len(gc.get_objects()) < before + CHUNK
 
 
@@ -276,7 +277,7 @@ def test_what_the_constructor_does_not_make_is_reported_and_not_dropped(name):
     machine = holding(records)
     setattr(records[-1], name, [iter([])])
     with pytest.raises(ValueError, match=rf"Holder.value\[119\].{name}\[0\] cannot be saved: its type is list_iter"):
-        machine.snapshot()
+        node_snapshot(machine)
     assert {len(each.siblings) for each in records} == {1}
 
 
@@ -295,6 +296,6 @@ def test_the_error_has_attribute_path_and_type_and_its_log_text_no_data(value, p
     with pytest.raises(
         ValueError, match=re.escape(f"World.anything{path} cannot be saved: its type is {kind}")
     ) as info:
-        world_with(value).snapshot()
+        node_snapshot(world_with(value))
     assert log_text(info.value).startswith(f"World.anything{log_path} cannot be saved: its type is {kind}")
     assert "secret" not in log_text(info.value)

@@ -9,6 +9,7 @@ import msgpack
 import pytest
 
 from tests.replicated.graphs import World, drawn_world, restored
+from tests.replicated.node_snapshots import node_snapshot
 from tests.support.extent import extent, seeds
 from trio_raft._state.graph import BLOCK, HEADER, KIND, MORE, ROOT, THIRD_HEADER, TYPES, Form
 from trio_raft._state.hash_costs import DEEPEST
@@ -134,7 +135,7 @@ def test_a_snapshot_cannot_ask_for_a_constructor_that_only_stores():
 def test_a_truncated_snapshot_is_refused():
     world = World()
     world.anything = [{"a": (1, 2)}, {3}]
-    data = b"".join(world.snapshot())
+    data = b"".join(node_snapshot(world))
     for size in range(len(data)):
         with pytest.raises(ValueError, match=r"damaged|was not written by"):
             restored(world, [data[:size]])
@@ -192,7 +193,7 @@ def mutate(frames, chance):
 def test_a_mutated_snapshot_is_refused_or_read(seed):
     chance = random.Random(seed)
     world = drawn_world(seed, size=16)
-    data = b"".join(world.snapshot())
+    data = b"".join(node_snapshot(world))
     count = extent(40, 200)
     read = 0
     for _ in range(count):

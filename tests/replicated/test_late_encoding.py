@@ -12,6 +12,7 @@ import pytest
 
 import trio_raft
 from tests.replicated.graphs import assert_same_graph, restored
+from tests.replicated.node_snapshots import node_snapshot
 from trio_raft._classes.snapshots import to_the_end
 from trio_raft._server.machine.host import host_of
 from trio_raft._values.digest_parts import parts_of
@@ -62,11 +63,11 @@ def filled():
 def test_commands_between_the_pieces_do_not_change_a_snapshot():
     table = filled()
     pieces = []
-    for piece in table.snapshot():
+    for piece in node_snapshot(table):
         pieces.append(piece)
         table.disturb(len(pieces))
     assert len(pieces) > 3
-    assert b"".join(filled().snapshot()) == b"".join(pieces) != b"".join(table.snapshot())
+    assert b"".join(node_snapshot(filled())) == b"".join(pieces) != b"".join(node_snapshot(table))
 
 
 def test_commands_after_the_capture_do_not_change_a_digest():
@@ -80,12 +81,12 @@ def test_a_foreign_zone_is_read_during_the_copy():
     table = Table()
     zone = Zone()
     table.rows[0] = datetime(2020, 1, 1, tzinfo=zone)
-    expected = b"".join(table.snapshot())
-    pieces = table.snapshot()
+    expected = b"".join(node_snapshot(table))
+    pieces = node_snapshot(table)
     zone.offset = None
     assert expected == b"".join(pieces)
     with pytest.raises(ValueError, match=r"Table\.rows\[0\] cannot be saved.*no offset"):
-        table.snapshot()
+        node_snapshot(table)
 
 
 @pytest.mark.parametrize("number", [2, 3])

@@ -12,6 +12,7 @@ import pytest
 import trio_raft
 from tests.replicated.graphs import digest
 from tests.replicated.machines import restored
+from tests.replicated.node_snapshots import node_snapshot
 from trio_raft._server.machine.host import host_of
 
 
@@ -115,7 +116,7 @@ def test_a_constructor_may_make_a_defaultdict_with_a_lambda_while_it_stays_as_ma
     assert restored(machine).x[0].counts["a"] == 3
     machine.x[0].counts["a"] += 1
     with pytest.raises(ValueError, match=r"State\.x\[0\]\.counts\.default_factory cannot be saved"):
-        machine.snapshot()
+        node_snapshot(machine)
 
 
 @dataclasses.dataclass
@@ -195,4 +196,4 @@ def test_a_subclass_is_never_restored_as_another_of_the_same_name():
     double, triple = subclass(2), subclass(3)
     assert restored(machine_with(Tally, triple(1))).x[0].factor == 3
     with pytest.raises(ValueError, match=r"State\.x\[0\] cannot be saved: its type is Scaling"):
-        machine_with(Tally, double(1)).snapshot()
+        node_snapshot(machine_with(Tally, double(1)))
