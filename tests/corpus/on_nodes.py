@@ -224,5 +224,5 @@ async def verify(members, record):
         record.add(f"these members differ: {', '.join(verification.diverged)}")
     if not verification.digests:
         record.add("no member has a digest")
-    for problem in getattr(verification, "problems", ()):  # Release 0.6.0 has none.
+    for problem in verification.problems:
         record.add(f"a member has the problem {problem}")

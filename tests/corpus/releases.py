@@ -17,7 +17,7 @@ from tests.corpus.comparisons import differences_between
 from tests.corpus.program import new_machine
 from tests.support.releases import ROOT, directory_of
 
-RELEASES = {"0.7.0": "ef95b71f", "0.6.0": "70008683"}
+RELEASES = {"0.8.0": "9445ab2f", "0.7.0": "ef95b71f"}
 """The last two.  Each name is that of a comparison."""
 
 MISSING_NAME = re.compile(r"(module 'trio_raft'|'Committed' object) has no attribute '\w+'")
