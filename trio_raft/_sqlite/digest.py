@@ -5,14 +5,13 @@ The files of equal members differ, so the hash covers the names in the schema an
 House rule: members compare this hash, so any change to it needs a new ``DatabaseDigest.rules``.
 """
 
-import sqlite3
 from collections.abc import Generator
 from contextlib import closing
 from hashlib import blake2b
 
 import msgpack
 
-from trio_raft._sqlite.connections.connection import Connection
+from trio_raft._sqlite.connections.connection import Connection, plain_cursor
 from trio_raft._sqlite.connections.schema import (
     RTREE_MODULES,
     RTREE_SUFFIXES,
@@ -80,7 +79,7 @@ def _packed_rows(db: Connection) -> Generator[bytes, None, None]:
                 continue
             yield pack((item.kind, item.name))
             for query in _queries_of(db, item):
-                with closing(sqlite3.Cursor(db)) as cursor:
+                with closing(plain_cursor(db)) as cursor:
                     yield from map(pack, cursor.execute(query))
     finally:
         db.text_factory = text_factory

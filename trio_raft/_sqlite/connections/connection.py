@@ -98,6 +98,16 @@ def host_error(error: sqlite3.Error, path: Path) -> OSError:
     return failure
 
 
+def plain_cursor(db: sqlite3.Connection) -> sqlite3.Cursor:
+    """A cursor for our own statements, whose rows are tuples.
+
+    Python keeps a weak reference to each cursor.  Only ``cursor()`` drops the dead ones, and ``Cursor(db)`` does not.
+    """
+    cursor = sqlite3.Connection.cursor(db)
+    cursor.row_factory = None
+    return cursor
+
+
 @lru_cache(maxsize=64)
 def _marked(sql: str) -> str:
     """With the comment, no method finds our ``commit`` in Python's cache of statements."""
@@ -142,7 +152,7 @@ class Connection(sqlite3.Connection):
         self._is_set_up = False
         self._factories = self.row_factory, self.text_factory
         """A method may change them for itself."""
-        self._own_cursor = sqlite3.Cursor(self)
+        self._own_cursor = plain_cursor(self)
         self._cursors: set[weakref.ref[Cursor]] = set()
         """Those of the running method.  Left to the garbage collector, one would block any thread that collects it
         until this connection is idle."""

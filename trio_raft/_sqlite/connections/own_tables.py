@@ -18,7 +18,7 @@ from typing import NamedTuple
 from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
 from trio_raft._errors import ConfigurationError, IncompatibleVersion
 from trio_raft._server.machine.stored_data import Owner
-from trio_raft._sqlite.connections.connection import Connection, code_of
+from trio_raft._sqlite.connections.connection import Connection, code_of, plain_cursor
 
 PAGE_BYTES = 4096
 """The same on all members, because a restore cannot change it."""
@@ -139,7 +139,7 @@ def has_column(db: Connection, name: str) -> bool:
 
 def drop_outcomes(copy: sqlite3.Connection) -> None:
     """From a copy, because they are one member's.  Raises sqlite3.Error."""
-    with closing(sqlite3.Cursor(copy)) as cursor:  # It has no ``row_factory`` of the program.
+    with closing(plain_cursor(copy)) as cursor:
         if cursor.execute(_FIND_COLUMN, ["outcomes"]).fetchall():
             cursor.execute("pragma secure_delete = on")
             cursor.execute(STORE_OUTCOMES, [None])

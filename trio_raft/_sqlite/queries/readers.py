@@ -14,7 +14,7 @@ from typing import Any, NoReturn, Self, TypeVar
 
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._runtime.moments import next_moment
-from trio_raft._sqlite.connections.connection import Connection, code_of, host_error
+from trio_raft._sqlite.connections.connection import Connection, code_of, host_error, plain_cursor
 from trio_raft._sqlite.connections.refused_sql import NO_TRANSACTIONS_IN_QUERIES, NO_WRITES, refusal_in_query
 from trio_raft._sqlite.file.integrity import shows_damaged_file
 from trio_raft._sqlite.file.owned_file import replaced
@@ -134,7 +134,7 @@ class Pin:
         self._readers = readers
         least_index = readers.least_index()
         self.db = readers.take()
-        self._cursor = sqlite3.Cursor(self.db)
+        self._cursor = plain_cursor(self.db)
         self.began_at = next_moment()
         try:
             [migrations, applied] = self._cursor.execute(_PIN).fetchone()
