@@ -4,6 +4,7 @@
 * ``write_connection.py``: keeps a command's SQL deterministic.
 * ``refused_sql.py``: the statements that are refused.
 * ``pragmas.py``: what to do instead of a refused pragma.
+* ``defensive_mode.py``: makes the SQLite of macOS accept what others accept.
 * ``functions.py``: the clock and the random numbers of SQL.
 * ``steps.py``: ends endless SQL.
 * ``callbacks.py``: wraps the program's functions and aggregates.

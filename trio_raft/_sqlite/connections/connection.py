@@ -29,6 +29,7 @@ from trio_raft._calls.versions import LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._sqlite.connections import functions
 from trio_raft._sqlite.connections.callbacks import reporting, reporting_aggregate
+from trio_raft._sqlite.connections.defensive_mode import leave_defensive_mode
 from trio_raft._sqlite.connections.descriptors import lacks_descriptors
 from trio_raft._sqlite.connections.refused_sql import NO_SETTINGS, NO_TRANSACTIONS
 from trio_raft._sqlite.connections.script_text import BYTE_ORDER_MARK
@@ -158,6 +159,7 @@ class Connection(sqlite3.Connection):
         until this connection is idle."""
         self._dates: dict[tuple[Any, ...], Any] = {}
         """Results of date functions in the running statement, which may make one call for each row."""
+        leave_defensive_mode(self)
         functions.replace_clock(self, self._call_date_function)
         for keyword, name in functions.KEYWORDS.items():
             sqlite3.Connection.create_function(self, keyword, 0, partial(self._present, name))

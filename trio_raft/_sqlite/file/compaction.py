@@ -7,6 +7,8 @@ SQLite                                                          so
 does not promise that                                           we check it
 sorts the rows of ``sqlite_master`` by their kind               we put them back in their order
 drops ``sqlite_sequence`` if no table has ``autoincrement``     we make it again
+
+The order matters because a command may read ``sqlite_master``, as in a loop over all tables.
 """
 
 import sqlite3
@@ -14,6 +16,7 @@ from contextlib import closing
 from pathlib import Path
 
 from trio_raft._sqlite.connections.connection import Connection
+from trio_raft._sqlite.connections.defensive_mode import leave_defensive_mode
 from trio_raft._sqlite.connections.own_tables import PAGE_BYTES
 from trio_raft._sqlite.connections.schema import rowid_name, schema_rows
 from trio_raft._sqlite.connections.scripts import quoted
@@ -63,6 +66,7 @@ def without_journal(copy: Path) -> sqlite3.Connection:
     """For a temporary file.  Raises sqlite3.Error."""
     connection = sqlite3.Connection(copy, isolation_level=None)
     try:
+        leave_defensive_mode(connection)
         connection.execute("pragma synchronous = off")
         connection.execute("pragma journal_mode = off")
     except sqlite3.Error:

@@ -29,6 +29,7 @@ from trio_raft._runtime.forks import close_descriptor, open_descriptor
 from trio_raft._runtime.platform import lock_nowait
 from trio_raft._server.notes import Notes
 from trio_raft._sqlite.connections.connection import BUSY_SECONDS, Connection, host_error
+from trio_raft._sqlite.connections.defensive_mode import leave_defensive_mode
 from trio_raft._sqlite.connections.descriptors import lacks_descriptors
 from trio_raft._sqlite.connections.own_tables import PAGE_BYTES, READ_INDEX, Label
 from trio_raft._sqlite.file.backfill import lacks_copied_pages
@@ -140,6 +141,7 @@ class OwnedFile:
         """Without the WAL.  None if the main file is damaged, or has the rows of another owner."""
         try:
             with closing(sqlite3.Connection(f"{self._db.path.as_uri()}?immutable=1", uri=True)) as main:
+                leave_defensive_mode(main)
                 main.execute("pragma writable_schema = on")  # It may be in the middle of a checkpoint.
                 [(schema_version,)] = main.execute("pragma schema_version")
                 if not schema_version:
