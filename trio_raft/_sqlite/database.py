@@ -292,9 +292,12 @@ class Database:
             self.writer.persist(switch.rehearse)
 
     def _switch_at(self, entry: Committed[None], hook: Hook | None, warn: Callable[[str], object]) -> Switch:
+        return Switch(self.writer, self._definition.migrations, self.due_at(entry.version), entry, hook, warn)
+
+    def due_at(self, version: int) -> range:
+        """The numbers of the migrations that a switch to this version would run."""
         with reporting_faults(self._definition.path):
-            due = migrations.due_at(entry.version, self.writer.db)
-        return Switch(self.writer, self._definition.migrations, due, entry, hook, warn)
+            return migrations.due_at(version, self.writer.db)
 
     def take_format(self, number: int, entry: Committed[None]) -> None:
         writer = self.writer

@@ -24,6 +24,7 @@ from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import HostReport
 from trio_raft._sqlite.storage import MIGRATIONS, DatabaseStorage, migration_hash
 from trio_raft._types.entry import LogIndex, Term, no_op_data_in
+from trio_raft._types.messages import Feature
 from trio_raft._values.method_calls import OperatorCommand
 from trio_raft.abc import Committed
 
@@ -63,6 +64,8 @@ class DatabaseHost(ClassHost):
         """A snapshot should cover this entry.  The machine's thread raises it."""
         self._snapshot_wanted = LogIndex(0)
         self._has_migrated_tables = False
+        self._has_skipped_new_pragma = False
+        """Then release 0.8.0 cannot replay the switch, and needs a snapshot."""
         self._refusal: Refusal | None = None
         """Of a rebuild with another SQLite or Python."""
         self._caller_reads: DatabaseCallerReads | None = None
@@ -233,12 +236,21 @@ class DatabaseHost(ClassHost):
         yield from ()
         token = applying.set(lambda _topic: None)
         try:
+            self._require_members_can_run(entry.version)
             self.rehearse(entry)
         except Exception as error:  # Also a lasting fault of this host: the next leader may well have it, too.
             return failed_switch.record_of_failure(self._migration_hash(entry.version), problem_of(error))
         finally:
             applying.reset(token)
         return b""
+
+    def _require_members_can_run(self, version: int) -> None:
+        """Raises MigrationFailed if a script would pass here, and stop a member of an earlier release."""
+        from trio_raft._sqlite.migrations.migrations import require_no_new_file_pragmas
+
+        server = self._server
+        if old := server.features.lacking(Feature.FILE_PRAGMAS, server.state.configuration.members):
+            require_no_new_file_pragmas(self._machine.migrations, self._machine._raft_open().due_at(version), old)
 
     def rehearse(self, entry: Committed[None]) -> None:
         """A passing fault of this host is no reason to fail the deploy."""
@@ -252,9 +264,13 @@ class DatabaseHost(ClassHost):
 
     def switch_version(self, entry: Committed[None]) -> None:
         """Run the migrations up to the entry's version, and the program's ``switch_version``."""
+        from trio_raft._sqlite.migrations.script_statements import new_file_pragma_in
+
         database = self._machine._raft_open()
         self._has_migrated_tables |= database.has_tables()
         database.switch(entry, self._call_switch_version)
+        if not self._has_migrated_tables:  # Otherwise a snapshot follows anyway.
+            self._has_skipped_new_pragma = any(map(new_file_pragma_in, database.scripts_run))
         self.set_version(entry.version)
 
     def _call_switch_version(self, before: int, entry: Committed[None]) -> None:
@@ -282,7 +298,7 @@ class DatabaseHost(ClassHost):
             raise with_log_text(ValueError(f"{problem}. {advice}"))
         switches = [each for each in self._server.versions.switches if each.version <= version]
         follows_rows = len(switches) > 1 or self._has_migrated_tables  # The founding one does not.
-        if switches and (follows_rows or not self._storage.can_replay(version)):
+        if switches and (follows_rows or self._has_skipped_new_pragma or not self._storage.can_replay(version)):
             self._snapshot_due = max(self._snapshot_due, switches[-1].index)
 
     def _migration_hash(self, version: int) -> str:

@@ -89,9 +89,10 @@ class ReplicatedSQLite(Replicated):
     * Line ends outside quotes become LF.  Those inside quotes are converted only if the whole script uses CR LF, or
       only CR, also outside quotes.  Mark a dump ``-text`` in ``.gitattributes``, or a checkout may change the text in
       its rows.
-    * A dump keeps its sequences and statistics.  The node skips ``pragma writable_schema``,
-      ``pragma journal_mode = wal``, and the creation of ``sqlite_sequence`` and ``sqlite_stat1``.  For a database with
-      a virtual table, use ``trio-raft import`` instead.
+    * A dump keeps its sequences and statistics.  The node skips ``pragma writable_schema``, and the creation of
+      ``sqlite_sequence`` and ``sqlite_stat1``.  For a database with a virtual table, use ``trio-raft import`` instead.
+    * The node skips ``pragma journal_mode = wal``, and ``pragma synchronous`` with any value.  Writes are durable
+      because the Raft log is synced.
     """
 
     max_command_steps: ClassVar[int | None] = 350_000_000

@@ -148,6 +148,9 @@ class Feature(enum.IntFlag):
     SUBSCRIBERS = 2048
     """A client's calls ``ClientAsks.STATE`` and ``ClientAsks.MESSAGES``."""
 
+    FILE_PRAGMAS = 4096
+    """Migrations that set ``synchronous``, or WAL mode in any spelling (``script_statements.py``)."""
+
 
 # ---------------------------------------------------------------------------------------------- handshake
 

@@ -5,15 +5,18 @@
     ``begin`` and ``commit``                          are left out, because a switch is one transaction
     ``pragma foreign_keys = off`` beside these        is for that script alone (``migrations.py``)
     a statement that a dump needs, and we do not      is left out
+    a *file pragma*: ``synchronous`` or WAL mode      is left out, because the node manages the file
     a dump's virtual table                            is refused
 
 Before the second format, every statement runs as it is written.
 
-House rule: a replay must find the same statements, so a change to what runs needs a new format.
+House rule: a replay must find the same statements, so a change to what runs needs a new format.  To leave out a
+statement that has always failed, a ``Feature`` is enough.
 """
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import NamedTuple
 
 from trio_raft._sqlite.connections.script_text import QUOTE_OR_COMMENT, normalized
@@ -34,9 +37,14 @@ _SPACE_AND_COMMENTS = re.compile(r"(?:\s+|--[^\n]*|/\*.*?(?:\*/|\Z))*+", re.DOTA
 _BEGIN = re.compile(r"begin( deferred| immediate| exclusive)?( transaction( \w+)?)?")
 _COMMIT = re.compile(r"(commit|end)( transaction( \w+)?)?")
 _NEEDLESS = re.compile(
-    r"pragma (writable_schema ?=.*|journal_mode ?= ?'?wal'?)"
+    r"pragma writable_schema ?=.*"
     r"|create table (if not exists )?sqlite_(sequence|stat1) ?\([\w, ]*\)"
 )
+_WORD = r"""(?:[-+]? ?\w+|'\w+'|"\w+"|`\w+`|\[\w+])"""
+_SETS_PRAGMA = re.compile(rf"pragma\b ?(?:{_WORD} ?\. ?)?{_WORD} ?(?:==? ?{_WORD}|\( ?{_WORD} ?\))")
+_FILE_PRAGMA = re.compile(r"pragma\W+((main|temp)\W+)?(synchronous\b.*|journal_mode\W+wal\W*)")
+_OLD_FILE_PRAGMA = re.compile(r"pragma journal_mode ?= ?'?wal'?")
+"""The only one that release 0.8.0 leaves out."""
 _WRITES_SCHEMA = re.compile(r"insert into sqlite_(master|schema) ?\(", re.IGNORECASE)
 _LONGEST_SPECIAL = 1000
 """Characters of a statement that are compared with these."""
@@ -87,12 +95,28 @@ def as_meant(script: str) -> Reading:
             begun = None
         elif _WRITES_SCHEMA.match(words):
             raise Unreadable(f"it writes to the schema's table. {USE_IMPORT}", statement.line)
-        elif not _NEEDLESS.fullmatch(words):
+        elif not _NEEDLESS.fullmatch(words) and not _is_file_pragma(words):
             statements.append(statement)
     if begun is not None:
         problem = f"the begin of line {begun.line} has no commit. The script is cut off, or this statement does not end"
         raise Unreadable(problem, max(each.line for each in [begun, *statements]))
     return Reading(text, statements, has_transaction)
+
+
+def new_file_pragma_in(script: str) -> Statement | None:
+    """The first one that fails on a member without ``Feature.FILE_PRAGMAS``.  Its text has no comments."""
+    with suppress(Unreadable):  # Such a script fails on every member.
+        for statement in _up_statements(normalized(script)):
+            words = _words_of(statement.sql)
+            if _is_file_pragma(words) and not _OLD_FILE_PRAGMA.fullmatch(words):
+                return Statement(words, statement.line)
+    return None
+
+
+def _is_file_pragma(words: str) -> bool:
+    if _OLD_FILE_PRAGMA.fullmatch(words):
+        return True
+    return bool(_SETS_PRAGMA.fullmatch(words) and _FILE_PRAGMA.fullmatch(words))
 
 
 def has_down_statements(script: str) -> bool:
