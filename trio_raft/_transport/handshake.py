@@ -11,9 +11,10 @@ Then the dialling side checks the reply.  The checks, in this order, by the ``re
 ``cluster``
     Both servers have the same cluster id, and their logs have the same beginning.  Two clusters may have been started
     with one id by mistake.
-``rival``, ``namesake``
+``rival``, ``namesake``, ``undecided``
     In place of ``cluster``, for the purpose ``join``, if the beginnings differ (``_server/members/rivals.py``).
     ``namesake``: the listening server is its cluster's only member, and does not know the other's id.
+    ``undecided``: it has not served yet, and may still give way to the other.
 ``quarantined``, ``disowned``
     The listening server is not quarantined (``_server/members/quarantine.py``).  ``disowned``: it is a founder of the
     other's cluster, and has given way to a rival.
@@ -141,6 +142,8 @@ class Handshake:
     """Empty unless this namespace is blocked."""
     founders: Callable[[], Collection[ServerId]] = tuple[ServerId, ...]
     """The members of the first configuration."""
+    is_new_founder: Callable[[], bool] = lambda: False
+    """Has this server founded its cluster alone, and never been elected?"""
     quarantined_for: Callable[[], str] = lambda: ""
     """Why this server serves nothing; empty if it serves."""
     disowns: Callable[[], bool] = lambda: False
@@ -326,6 +329,7 @@ class Handshake:
             f"same cluster id, which was started separately",
             "rival": "it belongs to another cluster with the same cluster id, which was started separately",
             "namesake": "it is the only member of another cluster with the same cluster id",
+            "undecided": "it is about to begin another cluster with the same cluster id",
             "disowned": "it has founded this cluster, and given way to another one with the same cluster id",
             "quarantined": "its data contradicts the cluster's; see its log",
             "receiver": "its version of trio_raft needs its id beside the address. Name it, or upgrade the server"
@@ -360,8 +364,7 @@ class Handshake:
             return "disowned" if disowns else "quarantined", self.quarantined_for()
         joins = hello.purpose == Purpose.JOIN.value
         if objection := self._origin_objection(hello.sender, hello.origin):
-            is_rival = self.has_heard_of(hello.sender) or len(self.configuration().members) > 1
-            return ("rival" if is_rival else "namesake", objection[1]) if joins else objection
+            return (self._code_for_rival(hello), objection[1]) if joins else objection
         if hello.receiver != config.node_id and not ((joins or hello.sender == CLIENT) and not hello.receiver):
             return "receiver", (
                 f"{shown_id(hello.sender)} expected {quoted(hello.receiver)} at this address, but it is "
@@ -376,6 +379,14 @@ class Handshake:
             or self._purpose_objection(hello)
             or self._limits_objection(hello)
         )
+
+    def _code_for_rival(self, hello: Hello) -> str:
+        """What this server is to a member of another cluster with the same id."""
+        decides_first = hello.leads or (self.config.node_id, self.origin()) > (hello.sender, hello.origin)
+        if self.is_new_founder() and decides_first:
+            return "undecided"
+        is_rival = self.has_heard_of(hello.sender) or len(self.configuration().members) > 1
+        return "rival" if is_rival else "namesake"
 
     def _other_id_objection(self, hello: Hello) -> tuple[str, str] | None:
         """Only a client may have another cluster id: that of a cluster which this one replaces (O5)."""

@@ -7,8 +7,19 @@ living cluster, and a leftover of an earlier one is not elected.  To give way is
 
 The first cluster does not dial the servers that the second one has added.  They give way when a founder has.
 
-A lone founder, which is what a repeated ``init`` makes, needs no leader's word.  It also asks the servers in ``join``.
+A lone founder, which is what ``init``, a restore, a recovery and an import make, needs no leader's word.  It also asks
+the servers in ``join``.  It is *new* until its first election, so it has acknowledged nothing.
+
+    the refusal   the other cluster                      a new founder   one that has served   one that has grown
+    rival         is larger, or knows this id            gives way       gives way             reports it
+    namesake      is any other one                       gives way       reports it            reports it
+    undecided     is new, and must decide before this    asks again
+
+Of two new founders, the one with the higher id decides first.  Otherwise each could give way to the other.  What a
+founder only reports is left to the operator, because both clusters may have acknowledged writes.
 """
+
+from functools import partial
 
 import trio
 
@@ -33,7 +44,7 @@ def note_hello(server: Server, hello: Hello, accepted: bool) -> None:
             server.standing.quarantine(f"its committed log contradicts that of the leader {shown_id(hello.sender)}")
     elif hello.origin and hello.receiver_incarnation and not server.handshake.has_heard_of(hello.sender):
         evidence = f"that of {shown_id(hello.sender)} knows {server.node_id} with another data directory"
-        if hello.leads or _is_lone_founder(server):
+        if hello.leads or server.standing.is_lone_founder:
             give_way(server, evidence)
 
 
@@ -47,40 +58,71 @@ def disowns(server: Server) -> bool:
 
 
 async def watch_for_rival(server: Server) -> None:
-    """Keep looking while this server is the only member that its cluster ever had.
+    """Keep looking if this server has founded its cluster alone.
 
     The other cluster may have been down at the start, and does not dial a server that it has removed.
     """
-    while server.config.join and _is_lone_founder(server):
-        await server.environment.clock.sleep(server.config.timeouts.heartbeat_timeout)
+    standing = server.standing
+    pause = partial(server.environment.clock.sleep, server.config.timeouts.heartbeat_timeout)
+    if not server.config.join or standing.bootstrap.incarnations != {server.node_id: server.state.incarnation}:
+        return
+    if standing.is_new_founder:
+        await pause()  # It looks before its first election anyway.
+    while standing.ready:
         await look_for_rival(server)
+        await pause()
 
 
 async def look_for_rival(server: Server) -> None:
-    """Give way if a server in ``join`` belongs to another cluster of this name.  Takes up to ``dial_timeout``."""
+    """Ask the servers in ``join`` whether they belong to another cluster of this name.
+
+    Takes up to ``dial_timeout``, or a few times as long if one of them is undecided.
+    """
+    standing = server.standing
+    known = [server.config.own_address, *server.state.configuration.addresses.values(), *standing.aliases]
     async with trio.open_nursery() as nursery:
         for address in server.config.join:
-            if not same_address(address, server.config.own_address):
+            if any(same_address(address, each) for each in known):
+                standing.rivals.discard(address)
+            else:
                 nursery.start_soon(_look_at, server, address)
 
 
 async def _look_at(server: Server, address: str) -> None:
+    standing = server.standing
+    code = await _refusal_at(server, address)
+    if code == "undecided" and standing.is_new_founder:
+        code = await _wait_for_decision(server, address)
+    if code not in ("rival", "namesake"):
+        standing.rivals.discard(address)
+    elif standing.is_new_founder or (code == "rival" and standing.is_lone_founder):
+        give_way(server, f"{address}, in the setting join, belongs to another one")
+    else:
+        standing.rivals.add(address)
+
+
+async def _wait_for_decision(server: Server, address: str) -> str:
+    """Return the refusal of a new founder once it serves or has given way.  One that does neither may yet serve."""
+    clock = server.environment.clock
+    timeouts = server.config.timeouts
+    # It needs time for its own look and for its election, and this server for one more question.
+    with clock.move_on_after(2 * timeouts.dial_timeout + timeouts.election_timeout):
+        while (code := await _refusal_at(server, address)) == "undecided":
+            await clock.sleep(timeouts.heartbeat_interval)
+        return code
+    return "namesake"
+
+
+async def _refusal_at(server: Server, address: str) -> str:
+    """The code with which the server at this address refuses this one; empty if it accepts, or does not answer."""
     try:
         channel = await dial_to_join(server, address)
     except (ChannelBroken, ProtocolError) as error:
-        # Of two lone founders, only one that has not served yet knows that it is the second.
-        codes = ("rival",) if server.state.current_term else ("rival", "namesake")
-        if isinstance(error, HandshakeRefused) and error.code in codes and _is_lone_founder(server):
-            give_way(server, f"{address}, in the setting join, belongs to another one")
-    else:
-        await channel.drop()
-
-
-def _is_lone_founder(server: Server) -> bool:
-    configuration = server.state.configuration
-    return (
-        server.standing.ready and server.state.is_member and not configuration.index and len(configuration.members) == 1
-    )
+        return error.code if isinstance(error, HandshakeRefused) else ""
+    if server.state.configuration.names(channel.peer, channel.peer_incarnation):
+        server.standing.aliases.add(address)
+    await channel.drop()
+    return ""
 
 
 def give_way(server: Server, evidence: str) -> None:

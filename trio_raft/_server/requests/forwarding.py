@@ -92,6 +92,9 @@ async def find_leader(server: Server) -> None:
         return
     clock, began = server.environment.clock, server.environment.clock.now()
     ends = max(began, server.election_timer.silent_until) + 2 * server.config.timeouts.election_timeout
+    if server.standing.is_new_founder and server.config.join:
+        # It asks the servers in ``join`` before its first election, and their machines may be gone.
+        ends += server.config.timeouts.dial_timeout
     server.links.seekers += 1
     try:
         with clock.move_on_at(ends):

@@ -171,7 +171,7 @@ class Reporter:
         """All that this server finds, for both the status and the metrics.  Uses neither the disk nor the network."""
         server = self.server
         found = [*problems_of_trust(server.node_id, server.trust), *disks.problems(server, space), *self._membership()]
-        found += [*self._listening(), *self._certificate(), *self._leading()]
+        found += [*self._rivals(), *self._listening(), *self._certificate(), *self._leading()]
         found += [*self._machine(), *self._stalled_machine(), *self._slow_links(), *self._mismatches()]
         return [*sorted(found, key=lambda each: not each.degrades), *self._joiners()]
 
@@ -232,6 +232,17 @@ class Reporter:
             yield self._own(
                 "cannot_return", f"it {event}", "Set address and join before the member's next start", degrades=False
             )
+
+    def _rivals(self) -> Iterator[Problem]:
+        """A problem of the whole cluster, since only the operator can tell which side is at fault."""
+        server = self.server
+        if server.standing.ready and server.standing.rivals:
+            text = (
+                f"several clusters have the id {server.config.cluster_id!r}, and each accepts its own writes, as after "
+                f"a restore, recover, import or init on more than one node. The setting join of {server.node_id} leads "
+                f"to another one at {', '.join(sorted(server.standing.rivals))}"
+            )
+            yield Problem("refused", ServerId(""), text, _KEEP_ONE)
 
     def _listening(self) -> Iterator[Problem]:
         """Only a notice, because a proxy may translate between the families."""
@@ -368,6 +379,11 @@ class Reporter:
 _REMOVE = "remove it: trio-raft member remove"
 _ADD = "If it belongs to this cluster, add it: trio-raft member add"
 _JOIN = "Check that the setting join names running members. Then add this server on one of them: trio-raft member add"
+_KEEP_ONE = (
+    "Choose one cluster to keep. Stop the nodes of the others, and move their data directories and any databases away: "
+    "they may hold writes that it lacks. Start them empty, with the settings join and address, and add each on the "
+    "kept cluster: trio-raft member add. If the clusters are meant to be separate, correct the setting join"
+)
 
 EMPTIED = (
     "If the member's old data directory still exists, start it with that one. Otherwise it rejoins by itself once "

@@ -247,6 +247,7 @@ class Server:
             named_at=lambda: max(handshake.named_at(), self.standing.bootstrap.recalled_at),
             founders=lambda: self.standing.bootstrap.members,
             lineage=lambda: self.standing.bootstrap.lineage,
+            is_new_founder=lambda: self.standing.is_new_founder,
             quarantined_for=lambda: self.standing.quarantined_for,
             with_committed=partial(divergence.with_committed, self.state),
             vocabulary=lambda: self.vocabularies.announcement,

@@ -72,6 +72,10 @@ class Standing:
         """Is the first configuration settled and durable?  If not, this server may not vote or acknowledge (O1)."""
         self.quarantined_for = ""
         """Why this server serves nothing (``quarantine.py``); empty if it serves."""
+        self.rivals: set[str] = set()
+        """The addresses in ``join`` at which another cluster with this id answered the last look (``rivals.py``)."""
+        self.aliases: set[str] = set()
+        """Those at which a member answered that the configuration knows by another address.  They need no more look."""
         self.accepted_at = -math.inf
         """When this process began its last successful handshake with another server, which vouches for its settings."""
         self.caught_up_at = LogIndex(0) if has_caught_up else None
@@ -125,6 +129,18 @@ class Standing:
             server.state.configuration = server.committed_configuration = self.bootstrap.configuration
         server.events.publish(BootstrapDone(tuple(sorted(self.bootstrap.members))))
         server.change_lot.unpark_all()
+
+    @property
+    def is_lone_founder(self) -> bool:
+        """Is this server the only member that its cluster ever had?"""
+        state = self._server.state
+        configuration = state.configuration
+        return self.ready and state.is_member and not configuration.index and len(configuration.members) == 1
+
+    @property
+    def is_new_founder(self) -> bool:
+        """Is it a lone founder that was never elected?  The term cannot tell: a restore or an import chooses any."""
+        return self.is_lone_founder and self._server.state.voted_for is None
 
     @property
     def may_vote(self) -> bool:

@@ -32,6 +32,9 @@ async def settle_first_configuration(server: Server) -> None:
         if server.is_alone and not server.state.current_term:
             # The first start after ``init``, which may have been repeated.
             await _listen_for_cluster(server)
+        elif server.standing.is_new_founder:
+            # The first start after a restore, a recovery or an import, which may have been done on every member.
+            await look_for_rival(server)
         return
     async with trio.open_nursery() as nursery:
         if bootstrap.members:
