@@ -19,7 +19,7 @@ from trio_raft._etcd import requests
 from trio_raft._etcd.answers import Headers, Writer, array, base64, id_of, number
 from trio_raft._etcd.operations import Translation, is_in_key_order
 from trio_raft._etcd.pages import Pages
-from trio_raft._etcd.replies import FAILURES, Code, Refusal, Reply, Send, blocked, in_time, unsupported
+from trio_raft._etcd.replies import FAILURES, Code, Refusal, Reply, Send, blocked, in_time, request_seconds, unsupported
 from trio_raft._etcd.requests import Fields, Layout
 from trio_raft._etcd.rights import WITH_ALL_RIGHTS, Caller
 from trio_raft._etcd.turns import Line
@@ -65,6 +65,7 @@ class Gateway:
             raise ValueError("only the store of a member can serve etcd's clients")
         self._raw, self._node, self._url = RawStore(store), store.node, url
         self._headers = Headers(self._node)
+        self._request_seconds = request_seconds(self._node._server.config.timeouts.election_timeout)  # noqa: SLF001
         self._known_revision = 0
         """The last that ``_revision`` has returned."""
         self._has_been_current = False
@@ -104,7 +105,7 @@ class Gateway:
         if method != allowed:
             return Refusal(Code.UNIMPLEMENTED, f"Method Not Allowed: use {allowed}", 405).reply()
         try:
-            with in_time():
+            with in_time(self._request_seconds):
                 caller.require_call("health" if method == "OPTIONS" else path[1:].split("/", 1)[-1])
                 return await call(body, caller)
         except Refusal as refusal:
@@ -197,7 +198,7 @@ class Gateway:
         first = await self._raw.run(Read(read.key, read.end, limit=0), stale=True)
         await Writer().fields("range", request, first)  # Refuses another revision.
         pages = Pages(self._raw, read, first, partial(self._lines["large", True].place, caller.namespace))
-        return Reply(partial(pages.send, self._headers.at(first.revision)))
+        return Reply(partial(pages.send, self._headers.at(first.revision), self._request_seconds))
 
     async def _watch(self, body: bytes, caller: Caller) -> Reply:
         found = requests.WATCH.parse_stream(body, 2)
@@ -234,7 +235,7 @@ class Gateway:
         await send(first)
         for lease in leases:
             try:
-                with in_time():
+                with in_time(self._request_seconds):
                     message = await self._renew(lease)
             except Refusal as refusal:
                 await send(refusal.in_stream())

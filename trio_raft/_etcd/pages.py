@@ -30,11 +30,11 @@ class Pages:
         self._rest: Read = attrs.evolve(read, limit=16)
         self._limit, self._sent = read.limit, 0
 
-    async def send(self, header: str, send: Send) -> None:
+    async def send(self, header: str, page_seconds: float, send: Send) -> None:
         """Raises Refusal, which leaves the JSON incomplete."""
         await send(f"{{{header}".encode())
         while self._rest.key != self._rest.end and self._sent != self._limit:
-            with in_time():
+            with in_time(page_seconds):
                 async with self._place():
                     page = await self._next_text()
             if page:

@@ -97,7 +97,6 @@ def unsupported(what: str) -> Refusal:
 FAILURES = Refusal, RaftError, ValueError, trio.ClosedResourceError
 """What the gateway and the store raise.  A ValueError names a limit of a member."""
 
-REQUEST_SECONDS = 7.0
 TIMED_OUT, STOPPED = "etcdserver: request timed out", "etcdserver: server stopped"
 
 _ERRORS: list[tuple[type[Exception], Code, str]] = [
@@ -110,11 +109,16 @@ _ERRORS: list[tuple[type[Exception], Code, str]] = [
 ]
 
 
+def request_seconds(election_timeout: float) -> float:
+    """The time of one request.  It outlasts a failover, which takes up to two election timeouts."""
+    return 5 + 2 * max(election_timeout, 1)
+
+
 @contextmanager
-def in_time() -> Generator[None]:
+def in_time(seconds: float) -> Generator[None]:
     """Give a request its time.  Raises Refusal if that has passed, and for all ``FAILURES``."""
     try:
-        with trio.move_on_after(REQUEST_SECONDS):
+        with trio.move_on_after(seconds):
             yield
             return
     except FAILURES as error:
