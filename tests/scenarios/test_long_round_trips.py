@@ -8,6 +8,7 @@ import trio
 from tests.support.scenario import running_scenario
 from tests.support.status import problem, problems, until_status
 from trio_raft import NetworkSlow, NoLeader, Timeouts
+from trio_raft._client.listing import list_clients
 
 ADVICE = "raise timeouts.heartbeat_timeout, timeouts.election_timeout, timeouts.dial_timeout to"
 
@@ -86,3 +87,13 @@ async def test_a_pause_or_a_partition_is_no_slow_network(autojump_clock):
         cluster.heal()
         await trio.sleep(10)
         assert not any(cluster.seen(name, NetworkSlow) for name in cluster.ids)
+
+
+async def test_the_clients_of_distant_members_are_listed(autojump_clock):
+    timeouts = Timeouts(heartbeat_timeout=6, election_timeout=6, dial_timeout=6)
+    async with running_scenario(timeouts=timeouts, max_clients=10) as cluster:
+        set_round_trip(cluster, 1.2)
+        await cluster.restart(*cluster.ids)
+        await trio.sleep(60)
+        async with cluster.open_client() as client:
+            assert (await list_clients(client)).missing == {}

@@ -39,7 +39,8 @@ async def _ask_each(members: Members) -> ClientList | None:
     old_member = ""
     async with aclosing(members.dial_each()) as channels:
         async for channel in channels:
-            with suppress(ChannelBroken, ProtocolError), members.clock.move_on_after(2 * GATHER_SECONDS):
+            seconds = 2 * GATHER_SECONDS + channel.greeting_seconds
+            with suppress(ChannelBroken, ProtocolError), members.clock.move_on_after(seconds):
                 if (clients := await request_list(channel)) is not None:
                     return clients
                 old_member = channel.peer

@@ -3,7 +3,7 @@
 The usual connections cannot tell a slow network from a dead member, because they give up first.  So this task dials
 with more patience, and times the greeting.
 
-House rule: what it finds only goes into texts.
+House rule: what it finds only goes into texts, and into the wait for a report (``status/gathering.py``).
 """
 
 import math

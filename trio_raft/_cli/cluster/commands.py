@@ -43,7 +43,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _status(options: argparse.Namespace) -> int:
-    # The node's own round takes at most 1.5 s.
+    # The node's own round takes at most 2.8 s.
     status = _ask(options, "status", {}, silence=options.timeout, limit=options.timeout + SILENCE)
     _show(options, status, status_lines(status), ok=status["health"] == "healthy")
     return {"healthy": 0, "degraded": DEGRADED}.get(status["health"], UNAVAILABLE)

@@ -35,6 +35,8 @@ class SlowLinks:
         self.longest = min(timeouts.leader_lease_timeout / LEASE_ROUND_TRIPS, timeouts.dial_timeout / dial_round_trips)
         """Seconds of the longest round trip that the timeouts allow."""
         self.slow: dict[ServerId, NetworkSlow] = {}
+        self.dial_seconds: dict[ServerId, float] = {}
+        """How long the last dial has taken, for each peer that it has reached."""
         self._measured: set[ServerId] = set()
         """The suspected and the slow ones."""
         self.start_measuring: Callable[[ServerId], None] | None = None
@@ -42,7 +44,11 @@ class SlowLinks:
 
     def note_dial(self, peer: ServerId, seconds: float) -> None:
         """A dial has ended, in any way."""
-        if seconds > self.longest and peer not in self._measured and self.start_measuring is not None:
+        if seconds > self.longest:
+            self.suspect(peer)
+
+    def suspect(self, peer: ServerId) -> None:
+        if peer not in self._measured and self.start_measuring is not None:
             self._measured.add(peer)
             self.start_measuring(peer)
 

@@ -2,8 +2,9 @@
 
 Each round dials anew, so it shows who can be reached now.  It needs no leader and no quorum.
 
-House rule: one round at a time, since a member keeps only two such connections of each peer.  It ends within
-``ROUND_SECONDS``, whatever the timeouts are.
+A round waits longer for a member whose dials are slow.  So a distant member is heard, and a dead one delays no probe.
+
+House rule: a gatherer has one round at a time, since a member keeps only two such connections of each peer.
 """
 
 import math
@@ -22,10 +23,48 @@ from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefus
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Purpose, ServerId, StatusReply, StatusRequest
 
-ASK_SECONDS, ROUND_SECONDS = 0.9, 1.2
+ASK_SECONDS = 0.9
+"""For a near member's report."""
+
+LONGEST_STATUS_SECONDS = 2.5
+"""The status waits no longer for a distant member's report, because probes allow 3 s."""
+
+DIAL_MARGIN = 1.25
+"""A dial may take so many times as long as the last one."""
+
+EXTRA_SECONDS = 0.3
+"""A round ends so long after the last report was due."""
 
 CATCH_UP_SECONDS = 0.5
 """A member lags if after this time it still lacks what the leader had committed."""
+
+
+@attrs.frozen(kw_only=True)
+class Patience:
+    """Says for how many seconds a round waits for a member's report."""
+
+    usual: float
+    longest: float
+    """For a member whose dials are slow."""
+
+    @classmethod
+    def for_status(cls, timeouts: Timeouts) -> "Patience":
+        longest = ASK_SECONDS * _stretch(timeouts.dial_timeout)
+        return cls(usual=ASK_SECONDS, longest=min(longest, LONGEST_STATUS_SECONDS))
+
+    @classmethod
+    def for_comparison(cls, timeouts: Timeouts) -> "Patience":
+        """A dead member delays each fence by ``usual``, so a generous ``dial_timeout`` alone does not raise that."""
+        usual = ASK_SECONDS * _stretch(min(timeouts.dial_timeout, timeouts.heartbeat_timeout))
+        return cls(usual=usual, longest=max(usual, 2 * timeouts.dial_timeout))
+
+    def within_bounds(self, seconds: float) -> float:
+        return min(max(seconds, self.usual), self.longest)
+
+
+def _stretch(timeout: float) -> float:
+    """The factor by which a timeout was raised from its default of one second."""
+    return max(timeout, 1.0)
 
 
 @attrs.define
@@ -67,10 +106,11 @@ class Answers:
 class Gatherer:
     """Asks all members for their reports, in rounds that concurrent callers share."""
 
-    def __init__(self, reporter: Reporter) -> None:
+    def __init__(self, reporter: Reporter, patience: Patience | None = None) -> None:
         self.reporter = reporter
         self._server = reporter.server
         self._clock = reporter.server.environment.clock
+        self._patience = patience or Patience.for_status(self._server.config.timeouts)
         self._turn = trio.Lock()
         self._last, self._ended_at = Answers(self._server.state.configuration, {}), -math.inf
 
@@ -84,7 +124,8 @@ class Gatherer:
             return self._last
 
     async def _round(self) -> Answers:
-        server, ends = self._server, self._clock.now() + ROUND_SECONDS
+        server = self._server
+        began = self._clock.now()
         answers = Answers(server.state.configuration, members_of(server))
         channels: dict[ServerId, Channel] = {}
         async with AsyncExitStack() as stack:
@@ -94,7 +135,7 @@ class Gatherer:
                         nursery.start_soon(self._ask_first, member, answers, channels, stack)
                 answers.reports[server.node_id] = await self.reporter.report()
             # Under load, every member is a moment behind.
-            with self._clock.move_on_at(min(ends, self._clock.now() + CATCH_UP_SECONDS)):
+            with self._clock.move_on_at(self._end_of_round(answers, began)):
                 async with trio.open_nursery() as nursery:
                     if answers.failures and (leader := answers.leader) and leader not in answers.behind():
                         # By now it can tell whether it still hears the silent ones.
@@ -107,18 +148,35 @@ class Gatherer:
             answers.configuration, answers.members = current, members_of(server)
         return answers
 
+    def _end_of_round(self, answers: Answers, began: float) -> float:
+        """Each member has answered or failed.  A distant one needs time for a further request."""
+        now = self._clock.now()
+        slowest = max(map(self._dial_seconds, answers.reports))
+        due = max(now, began + self._patience.within_bounds(2 * slowest))
+        return min(due + EXTRA_SECONDS, now + max(CATCH_UP_SECONDS, slowest))
+
+    def _dial_seconds(self, member: ServerId) -> float:
+        return self._server.slow_links.dial_seconds.get(member, 0.0)
+
     async def _ask_first(
         self, member: ServerId, answers: Answers, channels: dict[ServerId, Channel], stack: AsyncExitStack
     ) -> None:
         server, began = self._server, self._clock.now()
+        patience = self._patience
+        seconds = patience.within_bounds(DIAL_MARGIN * self._dial_seconds(member))
         try:
-            with self._clock.move_on_after(ASK_SECONDS):
+            with self._clock.move_on_after(seconds) as waiting:
                 channel = channels[member] = await dial_for_status(server, member)
                 stack.push_async_callback(channel.drop)
                 server.standing.note_accepted(began)
+                # The request takes fewer round trips than the dial has.
+                seconds = patience.within_bounds(2 * self._dial_seconds(member))
+                self._clock.set_deadline(waiting, began + seconds)
                 answers.reports[member] = await channel.request(StatusRequest(), StatusReply)
                 return
-            raise ChannelBroken(member, f"no answer within {ASK_SECONDS} s")
+            if member not in channels and _stretch(server.config.timeouts.dial_timeout) > 1:
+                server.slow_links.suspect(member)  # If it is only distant, a later round knows that.
+            raise ChannelBroken(member, f"no answer within {seconds:.1f} s")
         except (ChannelBroken, ProtocolError) as error:
             answers.failures[member] = error
 
@@ -146,7 +204,9 @@ async def dial_for_status(server: Server, member: ServerId, timeouts: Timeouts |
     """Not ``dial_peer``: what an operator's question finds must not change what this server does."""
     if (address := server.addresses.of(member)) is None:
         raise ChannelBroken(member, "no address is known for it")
-    return await dial(
+    clock = server.environment.clock
+    began = clock.now()
+    channel = await dial(
         server.transport,
         address,
         server.handshake,
@@ -155,3 +215,5 @@ async def dial_for_status(server: Server, member: ServerId, timeouts: Timeouts |
         environment=server.environment,
         timeouts=timeouts or server.config.timeouts,
     )
+    server.slow_links.dial_seconds[member] = clock.now() - began
+    return channel

@@ -9,11 +9,14 @@ import trio
 
 from trio_raft._errors import PermissionDenied, ProtocolError
 from trio_raft._server.raft.core.server import Server
-from trio_raft._server.status.gathering import dial_for_status
+from trio_raft._server.status.gathering import Patience, dial_for_status
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._transport.client_list import GATHER_SECONDS, request_list
 from trio_raft._types.clients import ClientConnection, ClientList
 from trio_raft._types.messages import ServerId
+
+_PATIENCE = Patience(usual=GATHER_SECONDS, longest=GATHER_SECONDS + 2)
+"""Clients of every release wait for twice ``GATHER_SECONDS``."""
 
 
 class Lister:
@@ -56,7 +59,8 @@ class Lister:
         return ClientList(connections, dict(sorted(missing.items())))
 
     async def _clients_of(self, member: ServerId) -> list[ClientConnection]:
-        with self._clock.move_on_after(GATHER_SECONDS):
+        seconds = _PATIENCE.within_bounds(2 * self._server.slow_links.dial_seconds.get(member, 0.0))
+        with self._clock.move_on_after(seconds):
             channel = await dial_for_status(self._server, member)
             try:
                 clients = await request_list(channel)
@@ -65,4 +69,4 @@ class Lister:
             if clients is None:
                 raise ChannelBroken(member, "its version of trio_raft lists no clients")
             return [*clients.connections]
-        raise ChannelBroken(member, f"no answer within {GATHER_SECONDS:g} s")
+        raise ChannelBroken(member, f"no answer within {seconds:.2g} s")

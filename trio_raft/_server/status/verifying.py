@@ -27,7 +27,7 @@ from trio_raft._server.status.comparing import (
     scheme_of,
     verdicts,
 )
-from trio_raft._server.status.gathering import Answers, Gatherer
+from trio_raft._server.status.gathering import Answers, Gatherer, Patience
 from trio_raft._server.trust.advice import trust_of
 from trio_raft._server.trust.digests import indexes_in, report_key
 from trio_raft._types.entry import LogIndex
@@ -44,6 +44,12 @@ PERIODIC_SHARE = 0.01
 FENCING_TIMEOUTS = 3
 """Heartbeat timeouts for which ``verify`` waits until the members have drawn their conclusions."""
 
+RETRY_TIMEOUTS = 3
+"""Heartbeat timeouts after which a member asks again, if silent members have left it without a verdict."""
+
+_VERDICTS = (Finding.MAJORITY, Finding.MINORITY)
+"""No further digest changes these."""
+
 
 class Verifier:
     """Hashes this server's state at each mark, compares the members' digests, and lets its trust follow the result."""
@@ -52,6 +58,8 @@ class Verifier:
         self._gatherer = gatherer
         self._server = server = gatherer.reporter.server
         self._clock = server.environment.clock
+        self._patient_gatherer = Gatherer(gatherer.reporter, Patience.for_comparison(server.config.timeouts))
+        """Has its own rounds, so that the status never waits for them."""
         self._unjudged = LogIndex(0)
         """The newest mark at which this server has a digest, until it has compared that."""
         self._unjudged_lot = trio.lowlevel.ParkingLot()
@@ -111,8 +119,8 @@ class Verifier:
         while True:
             await self._clock.sleep(pause)
             self._server.check_open()
+            waited = self._clock.now() - began  # Before the round, whose reports age while a member is silent.
             answers = await self._gather_patiently()
-            waited = self._clock.now() - began
             if waited < LONGEST_SECONDS:
                 index = _surviving_mark(answers, index)
             if not any(self._is_due(answers, member, index, waited) for member in answers.reports):
@@ -120,11 +128,11 @@ class Verifier:
             pause = min(2 * pause, self._server.config.timeouts.heartbeat_timeout)
 
     async def _gather_patiently(self) -> Answers:
-        """A silent member gets a second round.  Or one short pause would hide a difference until the next mark."""
+        """A silent member gets a second, longer round.  Or a pause or a slow link would hide a difference."""
         answers = await self._gatherer.gather()
         if all(map(answers.is_gone, answers.failures)):
             return answers
-        return await self._gatherer.gather()
+        return await self._patient_gatherer.gather()
 
     def _is_due(self, answers: Answers, member: ServerId, index: LogIndex, waited: float) -> bool:
         """Will this member have a digest soon?"""
@@ -160,13 +168,15 @@ class Verifier:
             elif len(server.state.configuration.members) > 1:
                 # ValueError: an earlier version has taken over meanwhile.
                 with suppress(RaftError, ValueError, trio.ClosedResourceError):
-                    # An idle cluster writes no marks, unless a member has built its state anew.
                     is_idle = server.state.commit_index == last.index
-                    if not is_idle or await self._has_new_state(last):
+                    if not is_idle or await self._needs_new_mark(last):
                         last = await self.verify()
 
-    async def _has_new_state(self, last: Verification) -> bool:
-        answers = await self._gatherer.gather()
+    async def _needs_new_mark(self, last: Verification) -> bool:
+        """An idle cluster writes none, unless a member has missed its verdict, or has built its state anew."""
+        answers = await self._gather_patiently()
+        if any(self._is_about_to_conclude(answers, member, last.index) for member in answers.reports):
+            return True
         # By any rules: a member of another release is no reason for a new mark.
         return any(
             report.has_digests and all(key.partition("/")[0] != str(last.index) for key in report.digests)
@@ -200,6 +210,27 @@ class Verifier:
             found = self._finding(answers, server.node_id, index)
             if await server.trust.conclude(found, index) and found is Finding.LIKE_CHOSEN:
                 server.mismatches.ask_for_comparison()  # This member counts now, and may complete a majority.
+            if answers.failures and found not in _VERDICTS:
+                await self._await_silent_members(index)
+
+    async def _await_silent_members(self, index: LogIndex) -> None:
+        """Ask for a new mark once the missing digests would change this member's trust.  Ends at its next digest.
+
+        The old mark will not do: others may have replaced their states since, and a mark changes the trust only once.
+        """
+        server = self._server
+        while not self._unjudged:
+            with self._clock.move_on_after(RETRY_TIMEOUTS * server.config.timeouts.heartbeat_timeout):
+                await self._unjudged_lot.park()
+            if self._unjudged or not server.trust.may.apply:
+                return
+            answers = await self._gather_patiently()
+            if self._unjudged or server.digests.is_busy:
+                return
+            if self._is_about_to_conclude(answers, server.node_id, index):
+                server.mismatches.ask_for_comparison()
+            elif not answers.failures or self._finding(answers, server.node_id, index) in _VERDICTS:
+                return
 
     def _finding(self, answers: Answers, member: ServerId, index: LogIndex) -> Finding:
         return finding_at(answers, index, member, any_version=self._server.host.has_digest_of_all_versions)

@@ -130,9 +130,12 @@ async def _dial(server: Server, peer: ServerId, purpose: Purpose, handshake: Han
         raise ChannelBroken(peer, error.reason) from error
     except ChannelBroken:
         server.addresses.note_failed(peer, address)
+        server.slow_links.dial_seconds.pop(peer, None)
         raise
     finally:
-        server.slow_links.note_dial(peer, server.environment.clock.now() - began)
+        seconds = server.environment.clock.now() - began
+        server.slow_links.note_dial(peer, seconds)
+    server.slow_links.dial_seconds[peer] = seconds
     server.standing.note_accepted(began)
     server.standing.bootstrap.meet(channel.peer, channel.peer_boot_id)
     server.features.note(channel.peer, channel.peer_features)
