@@ -11,14 +11,16 @@ House rule: a constant replaces only its equal, so no global can change what a s
 
 import copy
 import threading
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from itertools import chain, islice, repeat
 from operator import length_hint
-from typing import Any
+from typing import Any, NamedTuple
 
 from trio_raft._state.graph import LONG_TEXT, PLAIN, Graph
 from trio_raft._state.layouts import Layout
+from trio_raft._state.modules import lazy_imports
 from trio_raft._values import classes
 from trio_raft._values.classes import type_of
 
@@ -33,6 +35,18 @@ class _NoConstant(Exception):
     """The value may change, or is too large."""
 
 
+class Namespaces(NamedTuple):
+    """Lists where the constants of one class are."""
+
+    near: list[Mapping[str, Any]]
+    """Its classes, their modules, and the modules that those import whole."""
+    far: list[Mapping[str, Any]]
+    """The other modules that they import, as with ``from``.
+
+    Release 0.8.0 does not search these, and keeps the stored value.  A sentinel has none, so it does not count here.
+    """
+
+
 class Constants:
     """Finds the constants that one class can reach, names them for a snapshot, and looks them up for a restore.
 
@@ -40,20 +54,31 @@ class Constants:
     """
 
     def __init__(
-        self, namespaces: Callable[[], Iterable[Mapping[str, Any]]], layout_of: Callable[[type], Layout | None]
+        self,
+        namespaces: Callable[[], Namespaces],
+        layout_of: Callable[[type], Layout | None],
+        load: Callable[[str], None],
     ) -> None:
+        """``load``: takes the name of a global that its module may load at the first use."""
         self._namespaces = namespaces
         self._layout_of = layout_of
+        self._load = load
+        self._seek_once = lru_cache(1024)(self._seek)
+        """Each column may have the mark of a constant that is gone."""
         self._lock = threading.Lock()
-        self._watched: list[Mapping[str, Any]] = []
-        self._sizes: list[int] | None = None
-        """Of those namespaces, at the last search."""
+        self._near: _Watch | None = None
+        self._all = _Watch([])
+        """Both are of the last search."""
         self._by_id: dict[int, Any] = {}
         self._names: dict[int, str] = {}
         """By id."""
         self._by_value: dict[Hashable, dict[str, Any]] = {}
         """By description, and then by each name."""
+        self._far: set[int] = set()
+        """The ids of those that were found in far namespaces."""
         self._sentinels: dict[str, object] = {}
+        self._ambiguous: set[str] = set()
+        """Sentinels of one name that a restore has loaded together.  Nothing tells which of them the writer had."""
         self._texts: dict[Any, Any] = {}
         self._plain_values: set[Any] = set()
         self._plain_types: set[type] = set()
@@ -70,23 +95,37 @@ class Constants:
     def update(self) -> None:
         """Search again if there are new names, because a module may use its class before its last line."""
         with self._lock:
-            if self._sizes == list(map(len, self._watched)):
-                return
-            self._watched = list(self._namespaces())
-            self._sizes = list(map(len, self._watched))
-            found = [each for namespace in self._watched for each in list(namespace.items())]
-            named = [(name, value) for name, value in found if type_of(name) is str and not name.startswith("__")]
-            named = [(name, value) for name, value in named if self._may_be_saved(type_of(value))]
-            for name, value in named:
-                if type_of(value) is object:
-                    self._keep(self._sentinels, name, value)
-            for name, value in named:
-                if not self._add(name, value) and name.isupper():
-                    self.mutable[id(value)] = value
-                    self.classes.add(type_of(value))
-            for name, value in named:
-                with suppress(Exception):  # A global may be anything, and another thread may change it.
-                    self._add_parts(name, value)
+            if self._near is None or self._near.has_other_names():
+                self._search(with_sentinels=True)
+            elif self._all.has_other_names() or self._all.has_resolved_imports():
+                self._search(with_sentinels=False)  # Release 0.8.0 would not find them.
+
+    def _search(self, *, with_sentinels: bool) -> None:
+        near, far = self._namespaces()
+        self._near = _Watch(near)
+        self._all = _Watch(near + far)
+        named = self._named_in(near)
+        for name, value in named:
+            if with_sentinels and type_of(value) is object:
+                self._keep(self._sentinels, name, value)
+        self._add_all(named)
+        known = set(self._names)
+        self._add_all(self._named_in(far))
+        self._far |= self._names.keys() - known
+
+    def _named_in(self, namespaces: list[Mapping[str, Any]]) -> list[tuple[str, Any]]:
+        found = [each for namespace in namespaces for each in list(namespace.items())]
+        named = [(name, value) for name, value in found if type_of(name) is str and not name.startswith("__")]
+        return [(name, value) for name, value in named if self._may_be_saved(type_of(value))]
+
+    def _add_all(self, named: list[tuple[str, Any]]) -> None:
+        for name, value in named:
+            if not self._add(name, value) and name.isupper():
+                self.mutable[id(value)] = value
+                self.classes.add(type_of(value))
+        for name, value in named:
+            with suppress(Exception):  # A global may be anything, and another thread may change it.
+                self._add_parts(name, value)
 
     def _may_be_saved(self, kind: type) -> bool:
         with suppress(Exception):  # Not even every class has a hash.
@@ -185,15 +224,35 @@ class Constants:
     # ------------------------------------------------------------------------------------ reading
 
     def sentinel(self, name: str) -> object | None:
-        return self._sentinels.get(name)
+        if name not in self._sentinels:
+            self._seek_sentinel(_global_in(name))
+        return None if name in self._ambiguous else self._sentinels.get(name)
+
+    def _seek_sentinel(self, name: str) -> None:
+        known = set(self._sentinels)
+        self._load(name)
+        with self._lock:
+            self._search(with_sentinels=True)
+            namesakes = {each for each in self._sentinels.keys() - known if _global_in(each) == name}
+            if len(namesakes) > 1:
+                self._ambiguous |= namesakes
 
     def original_of(self, name: str, stored: object) -> Any:
         """The constant that a value with this mark stands for; or else that value."""
-        equals = dict(self._by_value.get(self._description(stored), {}))
+        description = self._description(stored)
+        if name not in self._by_value.get(description, {}):
+            self._seek_once(_global_in(name))
+        equals = dict(self._by_value.get(description, {}))
         if name in equals:
             return equals[name]
-        others = {id(each): each for each in equals.values()}
-        return others.popitem()[1] if len(others) == 1 else stored
+        ids = set(map(id, equals.values()))
+        nearest = (ids - self._far) or ids
+        return self._by_id[nearest.pop()] if len(nearest) == 1 else stored
+
+    def _seek(self, name: str) -> None:
+        """For a global that the writer had."""
+        self._load(name)
+        self.update()
 
     def put_texts_into(self, graph: Graph) -> None:
         """For a format without marks.  A text that equals a constant most likely was that one."""
@@ -217,11 +276,31 @@ def stored_constants(graph: Graph) -> Graph:
     return graph if missing else Graph(blocks, graph.count)
 
 
+class _Watch:
+    """Tells quickly whether some namespaces have changed since it was made."""
+
+    def __init__(self, namespaces: list[Mapping[str, Any]]) -> None:
+        self._namespaces = namespaces
+        self._sizes = list(map(len, namespaces))
+        self._placeholders = [(each, name, value) for each in namespaces for name, value in lazy_imports(each).items()]
+
+    def has_other_names(self) -> bool:
+        return self._sizes != list(map(len, self._namespaces))
+
+    def has_resolved_imports(self) -> bool:
+        return any(namespace.get(name) is not value for namespace, name, value in self._placeholders)
+
+
 class _FixedMemo(dict[int, Any]):
     """Keeps ``deepcopy`` from remembering what it has copied, so that each place gets a copy of its own."""
 
     def __setitem__(self, key: int, value: Any) -> None:
         pass
+
+
+def _global_in(mark: str) -> str:
+    """``PLANS`` for ``PLANS#2`` and ``PLANS, part 3``."""
+    return mark.partition(",")[0].partition("#")[0]
 
 
 def _is_unique(value: Any) -> bool:

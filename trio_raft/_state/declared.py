@@ -14,7 +14,7 @@ The types are *terms*, which refer to each other by position.  A term has an alt
 
 Term 0 has none, and stands for ``Any``.  Term 1 is that of the whole state.
 
-House rule: nothing is imported, and no function of the program is found by its name.
+House rule: only a restore loads anything (``lazy.py``), and a snapshot cannot name a function of the program.
 """
 
 import builtins
@@ -30,8 +30,8 @@ from typing import Any, Literal, cast, get_args
 
 import attrs
 
-from trio_raft._state import modules
-from trio_raft._state.constants import Constants
+from trio_raft._state import lazy, modules
+from trio_raft._state.constants import Constants, Namespaces
 from trio_raft._state.graph import PLAIN, ROOT, Form
 from trio_raft._state.layouts import Layout, layout_of
 from trio_raft._state.leaves import LEAVES, Leaf
@@ -102,7 +102,7 @@ class Declared:
             # All have one plain value, so that no digest depends on a name.
             object: Layout(object, Form.VALUE, Leaf(self._plain_sentinel, lambda _: object())),
         }
-        self.constants = Constants(self._namespaces, self.layout_of)
+        self.constants = Constants(self._namespaces, self.layout_of, self._load_name)
         self.doubtful: set[tuple[type, str]] = set()
         """Attributes that an instance could not save, and that its constructor makes."""
 
@@ -224,9 +224,7 @@ class Declared:
 
     def _imported_class(self, label: str) -> Any:
         imported = {each for module in modules.modules_of(self._own_classes()) for each in modules.imported_by(module)}
-        members = [modules.namespace_of(module).get(label.rpartition(".")[2]) for module in imported]
-        candidates: list[Any] = [each for each in members if issubclass(classes.type_of(each), type)]
-        found = {each for each in candidates if _full_name(each) == label and _is_value_class(each)}
+        found = _value_classes(label, imported)
         return found.pop() if len(found) == 1 else None
 
     def _own_classes(self) -> list[type]:
@@ -268,28 +266,66 @@ class Declared:
 
         def factory_of(name: str) -> Any:
             factory = of_defaults.get(name) or self.class_of(name)
+            if factory is None and self.load_class(name):
+                factory = self.class_of(name)
             if factory is None:
                 raise LookupError(name)
             return factory
 
         return attrs.evolve(Layout(type, Form.NAME), leaf=Leaf(name_of, factory_of, Form.NAME))
 
+    # ------------------------------------------------------------------------------------ lazy loading
+
+    def load_class(self, label: str) -> bool:
+        """Load a class that the program has not used yet.  Is the label known now?"""
+        if self.layout_named(label) is None:
+            self._load_name(label.rpartition(".")[2])
+        if self.layout_named(label) is None:
+            late_globals = lazy.load_used(self._own_classes())
+            if self.layout_named(label) is None:
+                self._adopt(label, late_globals)
+        self.constants.update()
+        return self.layout_named(label) is not None
+
+    def _adopt(self, label: str, late_globals: list[Any]) -> None:
+        """Know the class that would have this label, if the program had already bound these globals."""
+        by_name = [each for each in late_globals if issubclass(classes.type_of(each), type) and each.__name__ == label]
+        found = {*filter(_may_be_named, by_name), *_value_classes(label, modules.behind(late_globals))}
+        if len(found) == 1:
+            self._by_label[label] = found.pop()
+
+    def _load_name(self, name: str) -> None:
+        lazy.load_name(name, self._own_classes())
+
     # ------------------------------------------------------------------------------------ constants
 
-    def _namespaces(self) -> list[Mapping[str, Any]]:
+    def _namespaces(self) -> Namespaces:
         """The nearest first, so that a new import changes no name."""
         own = modules.modules_of(self._own_classes())
-        imported = [modules.namespace_of(each) for module in own for each in modules.imported_whole(module)]
-        return [
+        whole = [each for module in own for each in modules.imported_whole(module)]
+        others = [each for module in own for each in (*modules.imported_by(module), *modules.imported_from(module))]
+        near = [
             *map(modules.namespace_of, own),
             *(vars(each) for each in self._own_classes() if enum.Enum not in each.__mro__),
-            *(each for each in imported if modules.is_of_program(each.get("__name__"))),
+            *_namespaces_of_program(whole),
         ]
+        far = {str(each.get("__name__")): each for each in _namespaces_of_program(others)}
+        return Namespaces(near, [far[name] for name in sorted(far) if all(far[name] is not each for each in near)])
 
     def _plain_sentinel(self, value: object) -> bytes:
         if not self.constants.name_of(value):
             raise ValueError("it is no constant at the top of the class or its module")
         return SENTINEL.encode()
+
+
+def _namespaces_of_program(imported: Iterable[types.ModuleType]) -> list[Mapping[str, Any]]:
+    return [each for each in map(modules.namespace_of, imported) if modules.is_of_program(each.get("__name__"))]
+
+
+def _value_classes(label: str, imported: Iterable[types.ModuleType]) -> set[Any]:
+    members = [modules.namespace_of(module).get(label.rpartition(".")[2]) for module in imported]
+    candidates: list[Any] = [each for each in members if issubclass(classes.type_of(each), type)]
+    return {each for each in candidates if _full_name(each) == label and _is_value_class(each)}
 
 
 def _is_value_class(cls: Any) -> bool:

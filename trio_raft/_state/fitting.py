@@ -32,6 +32,7 @@ _NOTHING = object()
 def fitted(graph: Graph, declared: Declared) -> Graph:
     """The same graph, if the class can build it as it is.  Raises Unreadable and Damaged."""
     old = _checked(graph.terms)
+    _load_classes(graph, old, declared)
     layout_named = cache(declared.layout_named)
     are_whole = (_is_whole(each, layout_named(each.kind.label), declared) for each in _samples(graph))
     if not _has_changed(old, declared.terms) and all(are_whole):
@@ -53,6 +54,15 @@ def _checked(terms: Any) -> list[Term]:
     except (TypeError, ValueError, LookupError, AttributeError):
         pass
     raise Damaged("its types are malformed")
+
+
+def _load_classes(graph: Graph, old: list[Term], declared: Declared) -> None:
+    """Not those of annotations.  They were loaded with the class, so a missing one has been renamed or removed."""
+    positions = {each for term in old for _, places in term.values() for each in places.values()}
+    annotated = {label for position in positions for label in old[position]}
+    for label in dict.fromkeys(each.kind.label for each in graph.blocks):
+        if label not in annotated and not declared.load_class(label):
+            return  # All that the program uses is loaded now.
 
 
 def _samples(graph: Graph) -> Iterator[Block]:

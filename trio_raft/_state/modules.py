@@ -1,7 +1,7 @@
 """Finds the modules of a replicated class, and those that they import at their top.
 
 A snapshot may name what these hold.  All of them are loaded wherever the class is, so each member finds the same, also
-after a restart.
+after a restart.  ``lazy.py`` is for those that fill at their first use.
 
 House rule: nothing is imported.
 """
@@ -9,12 +9,17 @@ House rule: nothing is imported.
 import ast
 import inspect
 import sys
-from collections.abc import Iterable, Iterator
+import types
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import lru_cache
+from importlib.util import resolve_name
 from types import FunctionType, ModuleType
 from typing import Any
 
 from trio_raft._values.classes import type_of
+
+_LAZY_IMPORT = getattr(types, "LazyImportType", None)
 
 
 def is_of_program(module: object) -> bool:
@@ -42,10 +47,45 @@ def imported_whole(module: ModuleType) -> list[ModuleType]:
 def imported_by(module: ModuleType) -> list[ModuleType]:
     """Also those of ``import x.y``, and those that define what it has from ``from x import y``."""
     namespace = namespace_of(module)
-    members = list(namespace.values())
-    definitions = [each if issubclass(type_of(each), type | FunctionType) else type_of(each) for each in members]
-    submodules = [name for name in _dotted_imports(module) if name.partition(".")[0] in namespace]
-    return imported_whole(module) + _loaded([*submodules, *(each.__module__ for each in definitions)])
+    whole = [alias.name for each in _top_imports(module) if isinstance(each, ast.Import) for alias in each.names]
+    submodules = [name for name in whole if name.partition(".")[0] in namespace]
+    return behind(list(namespace.values())) + _loaded(submodules)
+
+
+def behind(values: list[Any]) -> list[ModuleType]:
+    """The modules among these values, and those that define the others."""
+    definitions = [each if issubclass(type_of(each), type | FunctionType) else type_of(each) for each in values]
+    return [each for each in values if issubclass(type_of(each), ModuleType)] + _loaded(map(_home_of, definitions))
+
+
+def imported_from(module: ModuleType) -> list[ModuleType]:
+    """Each ``x`` of ``from x import y``, which need not define ``y``."""
+    return _loaded(source_name(each, module) for each in _top_imports(module) if isinstance(each, ast.ImportFrom))
+
+
+def lazy_imports(namespace: Mapping[str, Any]) -> dict[str, object]:
+    """The placeholders of Python 3.15's ``lazy import``.  The first use replaces each."""
+    return {name: each for name, each in list(namespace.items()) if type_of(each) is _LAZY_IMPORT}
+
+
+def source_name(statement: ast.ImportFrom, module: ModuleType) -> str:
+    """The full name of ``x`` in this module's ``from .x import y``.  Empty if it has no such package."""
+    with suppress(ImportError):
+        return resolve_name("." * statement.level + (statement.module or ""), namespace_of(module).get("__package__"))
+    return ""
+
+
+def source_of(module: ModuleType) -> ast.Module:
+    """Empty if it cannot be read."""
+    with suppress(Exception):  # A loader may raise anything.
+        return ast.parse(inspect.getsource(module))
+    return ast.Module([], [])
+
+
+def _home_of(definition: object) -> str:
+    with suppress(Exception):  # The class of a proxy may have anything under this name, or nothing.
+        return str(definition.__module__)
+    return ""
 
 
 def _loaded(names: Iterable[str]) -> list[ModuleType]:
@@ -54,13 +94,10 @@ def _loaded(names: Iterable[str]) -> list[ModuleType]:
 
 
 @lru_cache(256)
-def _dotted_imports(module: ModuleType) -> list[str]:
+def _top_imports(module: ModuleType) -> list[ast.Import | ast.ImportFrom]:
     """Only the source tells.  The package ``x`` also has the submodules that anybody else has imported so far."""
-    try:
-        statements: list[ast.AST] = [ast.parse(inspect.getsource(module))]
-    except (OSError, TypeError, SyntaxError, ValueError):
-        return []
+    statements: list[ast.AST] = [source_of(module)]
     for each in statements:
         if isinstance(each, ast.Module | ast.If | ast.Try):
             statements += each.body
-    return [alias.name for each in statements if isinstance(each, ast.Import) for alias in each.names]
+    return [each for each in statements if isinstance(each, ast.Import | ast.ImportFrom)]

@@ -2,7 +2,7 @@
 
 Everything but a primitive is stored as a list that begins with the name of its type.
 
-House rule: decoding imports nothing, and calls no constructor of a record.
+House rule: a value names no module to import, and decoding calls no constructor of a record.
 """
 
 import datetime
@@ -198,6 +198,8 @@ def attribute_shape(owner: type, *, is_lenient: bool) -> Shape:
     """For a command's attributes.  It permits only classes that the owner's module names: all servers have those."""
 
     def find(_module: str, name: str) -> Any:
-        return getattr(sys.modules.get(owner.__module__), "__dict__", {}).get(name)
+        module = sys.modules.get(owner.__module__)
+        # For a ``lazy import``, the dict has only a placeholder.
+        return getattr(module, name) if name in getattr(module, "__dict__", {}) else None
 
     return untyped_shape(find, is_lenient=is_lenient)

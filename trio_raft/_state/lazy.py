@@ -1,0 +1,139 @@
+"""Loads what a program loads at its first use, because the writer of a snapshot may have used it, and the reader not.
+
+That is a name behind a module's ``__getattr__``, a module of ``importlib.util.LazyLoader``, a ``lazy import`` of
+Python 3.15, or an import inside a function.
+
+House rule: only the program's own code names a module to import.  A snapshot never does.
+"""
+
+import ast
+import logging
+import sys
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from importlib.machinery import PathFinder
+from types import FunctionType, ModuleType
+from typing import Any
+
+from trio_raft._log_text import foreign_log_text
+from trio_raft._state import modules
+from trio_raft._values.classes import type_of
+
+
+def load_name(name: str, classes: Iterable[type]) -> None:
+    """Ask the modules of these classes, and those that they import, for a name that comes from a snapshot."""
+    if not name.isidentifier() or name.startswith("__"):
+        return
+    for own in modules.modules_of(classes):
+        for each in modules.lazy_imports(modules.namespace_of(own)):
+            _member(own, each)
+        for module in own, *modules.imported_by(own):
+            with _loading():
+                if not _names_a_module(name, module):
+                    getattr(module, name)
+
+
+def _names_a_module(name: str, package: ModuleType) -> bool:
+    """Some packages import whatever they are asked for."""
+    folders = [*modules.namespace_of(package).get("__path__", ()), *sys.path]
+    return name in sys.stdlib_module_names or PathFinder.find_spec(name, folders) is not None
+
+
+# ---------------------------------------------------------------------------------------------- what the source uses
+
+
+def load_used(classes: Iterable[type]) -> list[object]:
+    """Load what the methods of these classes import or read from modules, and so on for the functions among that.
+
+    Returns what those with a ``global`` statement use, since they may keep it in their module.  Nothing is bound here.
+    """
+    kept: list[object] = []
+    pending: list[Any] = list(classes)
+    seen = set(pending)
+    while pending:
+        used: list[object] = []
+        for module in modules.modules_of(pending):
+            names = {each.__name__ for each in pending if sys.modules.get(each.__module__) is module}
+            for function in _functions_in(module, names):
+                values = _used_by(function, module)
+                used += values
+                if any(isinstance(each, ast.Global) for each in ast.walk(function)):
+                    kept += values
+        pending = [each for each in used if _is_function_of_program(each) and each not in seen]
+        seen.update(pending)
+    return kept
+
+
+def _is_function_of_program(value: object) -> bool:
+    return type_of(value) is FunctionType and modules.is_of_program(value.__module__)
+
+
+def _functions_in(module: ModuleType, names: set[str]) -> Iterator[ast.AST]:
+    """Those with these names, and the methods of the classes with these names."""
+    for parent in ast.walk(modules.source_of(module)):
+        for node in ast.iter_child_nodes(parent):
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                owner = parent if isinstance(parent, ast.ClassDef) else node
+                if owner.name in names:
+                    yield node
+
+
+def _used_by(function: ast.AST, module: ModuleType) -> list[object]:
+    """Runs its imports, and nothing else of it.  Returns what they bind, and the value of each ``a.b``."""
+    nodes = list(ast.walk(function))
+    imported: dict[str, object] = {}
+    for node in nodes:
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            with _loading():
+                imported |= _imported_by(node, module)
+
+    def value_of(node: ast.AST) -> object:
+        match node:
+            case ast.Name(name) if name in imported:
+                return imported[name]
+            case ast.Name(name) if name in modules.namespace_of(module):
+                return _member(module, name)
+            case ast.Attribute(owner, name):
+                return _member(value_of(owner), name)
+            case ast.Call(called, [ast.Constant(str(name)), *_]) if value_of(called) is import_module:
+                with _loading():
+                    return import_module(name, module.__package__)
+            case _:
+                pass
+        return None
+
+    return [*imported.values(), *map(value_of, nodes)]
+
+
+def _imported_by(statement: ast.Import | ast.ImportFrom, module: ModuleType) -> Iterator[tuple[str, object]]:
+    """The names that it would bind, with their values."""
+    for alias in statement.names:
+        if isinstance(statement, ast.ImportFrom):
+            source = import_module(modules.source_name(statement, module))
+            if not hasattr(source, alias.name):
+                import_module(f"{source.__name__}.{alias.name}")
+            yield alias.asname or alias.name, getattr(source, alias.name)
+        else:
+            loaded = import_module(alias.name)
+            package = alias.name.partition(".")[0]
+            yield (alias.asname, loaded) if alias.asname else (package, sys.modules[package])
+
+
+def _member(owner: object, name: str) -> object:
+    """None unless it is a module that has one.  The attributes of other objects may do anything."""
+    if issubclass(type_of(owner), ModuleType):
+        with _loading():
+            return getattr(owner, name)
+    return None
+
+
+@contextmanager
+def _loading() -> Generator[None, None, None]:
+    """A failure stops nothing, because the snapshot may not need that module."""
+    try:
+        yield
+    except AttributeError:
+        pass
+    except Exception as error:
+        logging.getLogger("trio_raft").info("a lazy import has failed during a restore: %s", foreign_log_text(error))
