@@ -38,7 +38,7 @@ def accept_any_index(*_):
 
 
 @replaces("outcomes-not-committed", "S8", Writer, "_store_outcomes")
-def store_nothing(_):
+def store_nothing(*_):
     """a commit lacks the outcomes that the notes lack"""
 
 

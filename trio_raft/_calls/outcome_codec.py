@@ -198,6 +198,11 @@ def is_result(outcome: bytes) -> bool:
     return outcome[0] == 0
 
 
+def is_rejection(outcome: bytes) -> bool:
+    """Does this outcome raise Rejected?"""
+    return outcome.startswith(_REJECTED)
+
+
 def _is_short(primitives: list[Any], longest: int) -> bool:
     """Do they fit, if their texts are ASCII?"""
     return _LONGEST_NUMBER * len(primitives) + sum(map(length_hint, primitives)) <= longest

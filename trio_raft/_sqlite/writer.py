@@ -43,6 +43,7 @@ from trio_raft._sqlite.connections.own_tables import (
     STORE_OUTCOMES,
     Label,
     add_columns,
+    has_column,
     longest_outcomes,
     time_of_state,
 )
@@ -115,7 +116,7 @@ class Writer:
 
     @property
     def carries_outcomes(self) -> bool:
-        """Does each commit store them?  Not before the first method, which makes sure of their column."""
+        """Does each commit store them?  Not while the file lacks their column, which the next method adds."""
         return self._columns_format >= THIRD_FORMAT
 
     @contextmanager
@@ -312,10 +313,10 @@ class Writer:
         self.label = label
         self.committed = label.applied
         self._applied = label.applied
-        self._columns_format = 0
         self.db.format = label.format
         self.db.note_schema_changed()
         with reporting_faults(self.db.path):
+            self._columns_format = min(label.format, THIRD_FORMAT) if has_column(self.db, "outcomes") else 0
             migrations.enforce_stored_setting(self.db)
 
     # ------------------------------------------------------------------------------------ one method
@@ -489,7 +490,7 @@ class Writer:
 
     def _commit(self, index: int) -> None:
         """Raises sqlite3.Error, too."""
-        self._store_outcomes()
+        self._store_outcomes(index)
         with nullcontext() if self.file is None else self.file.committing(index):
             self.db.run("commit")
         self._repeats = []
@@ -499,15 +500,15 @@ class Writer:
             with reporting_faults(self.db.path):
                 self.file.note_committed()
 
-    def _store_outcomes(self) -> None:
-        """Raises sqlite3.Error, too."""
+    def _store_outcomes(self, index: int) -> None:
+        """Also if there are none: a start prefers the column to the notes.  Raises sqlite3.Error, too."""
         if self.before_commit is None or not self.carries_outcomes:
             return
         longest = longest_outcomes(self.db)
         room = min(longest, OUTCOME_BYTES)
-        outcomes = self.before_commit(*self._returned, room)
-        if not outcomes:
-            return  # Each method has emptied the column.  Without one, the column still fits the state.
+        returned_at, result = self._returned
+        is_kept = returned_at == index  # A deferred key rolls a command back after it has returned.
+        outcomes = self.before_commit(index if is_kept else 0, result, room)
         if len(outcomes) > room and compaction.has_page_limit(self.db):
             longest = room  # Further pages could reach the limit on this member alone.
         self.db.run(STORE_OUTCOMES, [outcomes[:longest] or None])

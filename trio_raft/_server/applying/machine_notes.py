@@ -6,6 +6,10 @@ has stored.  So each outcome is noted right after ``apply``, and is durable befo
 That sync is saved if the machine's transactions *carry* the outcomes that the notes lack, so that one is lost only
 together with its command.  Only when they outgrow their room there do they move to the notes, before the commit.
 
+A command may have an outcome in both places, because its result is stored before the commit that a deferred foreign key
+can still refuse.  The carried one is the later, and counts.  But a noted rejection outranks a carried result, which
+release 0.8.0 may have left there after such a commit.
+
 **Expiries.**  ``expire`` may change the stored state without storing an index, and a rejected command stores none
 either.  Applied again to the state after the expiry, that command might succeed.  So each expiry is noted durably
 *before* the call, with the last command that changed ``next_expiry``.  If a machine has stored that command, and its
@@ -22,6 +26,7 @@ from contextlib import suppress
 
 import msgpack
 
+from trio_raft._calls.outcome_codec import is_rejection
 from trio_raft._calls.session_table import NO_RESULT
 from trio_raft._errors import StorageError, StorageFull, is_about_descriptors
 from trio_raft._server.applying.history import MOST_EXPIRIES, ExpiryArguments, ExpiryPlace, MachineHistory
@@ -46,6 +51,8 @@ class MachineNotes:
         """From before the start, by session and number, until the table of sessions is rebuilt."""
         self._carried: dict[tuple[int, int, int], bytes] = {}
         """The packed notes of the outcomes that each commit must keep."""
+        self._rejected: set[tuple[int, int, int]] = set()
+        """The commands whose rejection was in the notes at the start."""
         self._expiries: dict[ExpiryPlace, tuple[ExpiryArguments, LogIndex]] = {}
         """Each with the last command that had changed ``next_expiry``."""
         self._noted_through = LogIndex(0)
@@ -75,15 +82,23 @@ class MachineNotes:
                 history.expiries_after = max(history.expiries_after, key)
                 history.expiries_through = max(history.expiries_through, value)
         storage = self._server.host.storage
-        carried = b"" if storage is None else storage.carried_outcomes()
-        for _, key, outcome in _unpacked(carried):
-            self._outcomes[key] = outcome
-            self.carry_outcome(key, outcome)
+        if storage is not None:
+            self._load_carried(storage.carried_outcomes())
         self._noted_through = history.expiries_through
         self.applied_index = applied_index
         self.stored_through, affected_by = self._reached(applied_index, next_expiry)
         history.note_skipped(self.stored_through)
         return affected_by
+
+    def _load_carried(self, carried: bytes) -> None:
+        self._rejected = {key for key, outcome in self._outcomes.items() if is_rejection(outcome)}
+        for _, key, outcome in _unpacked(carried):
+            if not self._is_outranked(key, outcome):
+                self._outcomes[key] = outcome
+                self.carry_outcome(key, outcome)
+
+    def _is_outranked(self, key: tuple[int, int, int], carried: bytes) -> bool:
+        return key in self._rejected and not is_rejection(carried)
 
     def _reached(self, applied: LogIndex, next_expiry: float) -> tuple[LogIndex, LogIndex]:
         """The last entry that the state includes, and the last that has affected it, perhaps only by its time."""
@@ -133,15 +148,25 @@ class MachineNotes:
     def carry_outcome(self, key: tuple[int, int, int], outcome: bytes) -> None:
         """In place of ``note_outcome``, if the storage ``carries_outcomes``."""
         self._carried[key] = msgpack.packb((_OUTCOME, key, outcome))
+        if self._is_outranked(key, outcome):
+            self._is_synced = False  # Changed code accepts the command in a replay, so the notes must say so too.
 
     def before_commit(self, room: int) -> bytes:
         """What the transaction must carry.  More than ``room`` bytes only if the disk of the notes is full."""
         if self._carried_bytes() > room:
             self._carried = {key: note for key, note in self._carried.items() if self._is_needed(key)}
-        if self._carried_bytes() > room:
+        if self._carried_bytes() > room or not self._is_synced:
             with suppress(StorageFull):
                 self._write(sync=True)
         return b"".join(self._carried.values())
+
+    def before_early_commit(self, key: tuple[int, int, int], outcome: bytes, room: int) -> bytes:
+        """The same, with the outcome that the running command has if this commit succeeds.  No later one carries it."""
+        self.carry_outcome(key, outcome)
+        try:
+            return self.before_commit(room)
+        finally:
+            self._carried.pop(key, None)
 
     def _carried_bytes(self) -> int:
         return sum(map(len, self._carried.values()))

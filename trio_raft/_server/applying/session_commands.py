@@ -141,5 +141,5 @@ class SessionCommands(Generic[ResultT]):
         """A command may be committed before ``apply`` returns: for a deferred foreign key, or with an expiry."""
         running, key = self._running
         if 0 < running == index:
-            notes.carry_outcome(key, self._outcomes.encode(result))
+            return notes.before_early_commit(key, self._outcomes.encode(result), room)
         return notes.before_commit(room)

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from trio_raft._server.machine.stored_data import Claim
 
 BeforeCommit = Callable[[int, Any, int], bytes]
-"""Gets the index and the result of the last command that has returned, and the bytes of room for outcomes.  Returns
-those to be carried."""
+"""Gets the index and the result of the command with which the transaction ends, and the bytes of room for outcomes.
+The index is 0 if there is no such command.  Returns the outcomes to be carried."""
 
 
 class StorageUse(NamedTuple):
