@@ -74,6 +74,10 @@ class Members:
         """The name of the member that has started last."""
         return list(self.nodes)[-1]
 
+    def home_of(self, name):
+        """The directory with all its files."""
+        return self._directory / name
+
     async def restart(self, name, stop):
         await stop(name)
         await self.start(name)
@@ -88,14 +92,14 @@ class Members:
 
     async def kill(self, name):
         """Leave the files as they are now: what the node writes as it closes is dropped."""
-        home = self._directory / name
+        home = self.home_of(name)
         image = shutil.copytree(home, self._directory / "image")
         await self.close(name)
         shutil.rmtree(home)
         image.rename(home)
 
     async def _serve(self, name, task_status):
-        home = self._directory / name
+        home = self.home_of(name)
         home.mkdir(exist_ok=True)
         machine = new_machine(self.machine_class, home / "state.db")
         environment = Environment(

@@ -1,7 +1,7 @@
 """Make the directory of a replicated class or of a database (``programs.py``), with the imported version of trio_raft.
 
-    PYTHONPATH=CHECKOUT python tests/golden/busy_programs.py tests/golden/classes/NAME.tar.xz
-    PYTHONPATH=CHECKOUT python tests/golden/busy_programs.py tests/golden/databases/NAME.tar.xz
+    PYTHONPATH=RELEASE:. python tests/golden/busy_programs.py tests/golden/classes/NAME.tar.xz
+    PYTHONPATH=RELEASE:. python tests/golden/busy_programs.py tests/golden/databases/NAME.tar.xz
 
 The first class writes a part, and a snapshot.  The second one switches the version, and writes another part.
 If NAME ends in "_killed", the files are those of the running node, so a database has its -wal and -shm.
@@ -16,10 +16,10 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import trio
-from programs import FirstHamper, FirstShelf, Hamper, Shelf
-from sample import config_of, free_address, without_owner
 
 import trio_raft
+from tests.golden.programs import Crate, FirstCrate, FirstShelf, Rack
+from tests.golden.sample import config_of, free_address, without_owner
 
 
 @asynccontextmanager
@@ -32,7 +32,7 @@ async def running(config, machine):
 
 
 async def write_part(node, part):
-    """Returns the command keys, and the result of ``add``."""
+    """Returns the command keys, and the results of ``add`` and ``pad``."""
     program = type(node.machine)
     await node.propose(program.register(part))
     for value in ("é", b"\xff", 2.5, None):
@@ -47,12 +47,16 @@ async def write_part(node, part):
 
     async with node.session() as session:
         keys = {name: await session.new_key(lifetime=1 << 31) for name in ("add", "refuse", "misfit")}
+        padded = {}
+        for size in (1500, 3000):  # A database stores only the smaller result with its rows.
+            key = await session.new_key(lifetime=1 << 31)
+            padded[str(key)] = await session.propose(program.pad(part, size), key=key)
         result = await session.propose(program.add(part, "once"), key=keys["add"])
         with suppress(trio_raft.Rejected):
             await session.propose(program.refuse(part), key=keys["refuse"])
         with suppress(TypeError, trio_raft.MethodFailed):
             await session.propose(program.misfit(part), key=keys["misfit"])
-    return {"keys": {name: str(key) for name, key in keys.items()}, "result": result}
+    return {"keys": {name: str(key) for name, key in keys.items()}, "result": result, "padded": padded}
 
 
 async def fill(root, target):
@@ -61,9 +65,9 @@ async def fill(root, target):
     live.mkdir()
     config = config_of(live, "n1", members={"n1": free_address()})
     if target.parent.name == "databases":
-        first, second = FirstShelf(live / "n1.db"), Shelf(live / "n1.db")
+        first, second = FirstShelf(live / "n1.db"), Rack(live / "n1.db")
     else:
-        first, second = FirstHamper(), Hamper()
+        first, second = FirstCrate(), Crate()
     parts = {}
     async with running(config, first) as node:
         parts["snapshot"] = await write_part(node, "snapshot")
@@ -80,9 +84,9 @@ async def fill(root, target):
     return live
 
 
-def make_archive(fill):
+def make_archive(fill, run=trio.run):
     with tempfile.TemporaryDirectory() as directory:
-        stored = trio.run(fill, Path(directory), Path(sys.argv[1]))
+        stored = run(fill, Path(directory), Path(sys.argv[1]))
         with tarfile.open(sys.argv[1], "x:xz") as archive:
             for path in sorted(stored.iterdir()):
                 archive.add(path, path.name, filter=without_owner)

@@ -1,6 +1,6 @@
 """Make the directory and a backup of a store that is in full use, with the imported version of trio_raft.
 
-    PYTHONPATH=CHECKOUT python tests/golden/busy_store.py tests/golden/stores/NAME.tar.xz
+    PYTHONPATH=RELEASE:. python tests/golden/busy_store.py tests/golden/stores/NAME.tar.xz
 
 The backup has the part "snapshot".  The directory also has the part "log", in the entries after that snapshot.
 If NAME ends in "_own", the store has the machine ``OwnLedger`` beside it.
@@ -16,11 +16,13 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 import trio
-from sample import SMALL_FILES, OwnLedger, Pay, free_address, without_owner
 
 import trio_raft
+from tests.golden.sample import SMALL_FILES, OwnLedger, Pay, free_address, without_owner
 from trio_raft.store import LeaseLost, open_store, raw, use_store
+from trio_raft.store._client.schedules import list_schedules
 from trio_raft.store._format.commands_v3 import StoreWorkV3
+from trio_raft.store._format.schedules import OUTCOMES
 
 LONG = 1e9
 """Seconds; the longest ttl."""
@@ -111,7 +113,7 @@ async def write_format_3(whole, namespace, held):
 
     async def wait_for_state(value, state):
         while (await store.get_job(jobs[value])).state != state:  # noqa: ASYNC110
-            await trio.sleep(0.01)
+            await trio.sleep(0.05)
 
     await store.put("key", namespace)
     jobs = {value: await store.push("q", value) for value in ("failed", "requeued", "running")}
@@ -132,11 +134,16 @@ async def write_format_3(whole, namespace, held):
         if name == "running":
             await trio.sleep_forever()
 
+    async def outcomes():
+        pages = [page async for page in list_schedules(whole._calls, f"{namespace}/")]
+        return [OUTCOMES[each.schedule.last.outcome] for page in pages for each in page]
+
     began = []
     async with store.singleton("cron", run, cron="0 3 29 2 *", zone="UTC"):
         for name in ("done", "failed", "running"):
             await held.enter_async_context(store.singleton(name, run, every=LONG, ttl=LONG, grace=0))
-            await trio.sleep(0.5)
+            while name not in began or name not in await outcomes():  # noqa: ASYNC110
+                await trio.sleep(0.05)
     assert began == ["done", "failed", "running"]
     running = await store.get_job(jobs["running"])
     return {"jobs": jobs, "dead delivery": first_delivery, "holder": running.holder, "since": running.since}

@@ -1,7 +1,7 @@
 """Make the directories of three members, of which n3 is fenced, with the imported version of trio_raft.
 
-    PYTHONPATH=CHECKOUT python tests/golden/fenced_programs.py tests/golden/fenced/NAME_class.tar.xz
-    PYTHONPATH=CHECKOUT python tests/golden/fenced_programs.py tests/golden/fenced/NAME_database.tar.xz
+    PYTHONPATH=RELEASE:. python tests/golden/fenced_programs.py tests/golden/fenced/NAME_class.tar.xz
+    PYTHONPATH=RELEASE:. python tests/golden/fenced_programs.py tests/golden/fenced/NAME_database.tar.xz
 
 If the name ends in "_killed", the files are those of the running nodes.
 Add archives for each release.  Never make an existing one again: users have data like it.
@@ -11,11 +11,11 @@ import json
 from contextlib import AsyncExitStack
 
 import trio
-from busy_programs import make_archive
-from programs import Basket, OddBasket, OddShelf, Shelf
-from sample import config_of
 
 import trio_raft
+from tests.golden.busy_programs import make_archive
+from tests.golden.programs import Basket, OddBasket, OddShelf, Shelf
+from tests.golden.sample import config_of
 from trio_raft.testing._world.network import MemoryNetwork
 
 MEMBERS = {name: f"{name}:7000" for name in ("n1", "n2", "n3")}

@@ -1,6 +1,7 @@
 """The classes whose data ``busy_programs.py`` has stored.  Change them only as users may change a deployed class."""
 
-from collections import Counter, OrderedDict, deque
+import http
+from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
@@ -60,6 +61,11 @@ class FirstShelf(ReplicatedSQLite):
         self.add(owner, "misfit")
         return "no number"
 
+    @command
+    def pad(self, owner: str, size: int) -> str:
+        item, _ = self.add(owner, "padded")
+        return str(item).zfill(size)
+
     @query
     def waiting(self) -> int:
         return self.db.execute("select count(due) from items").fetchone()[0]
@@ -71,6 +77,15 @@ class FirstShelf(ReplicatedSQLite):
 
 class Shelf(FirstShelf):
     migrations = MIGRATIONS
+
+
+class Rack(Shelf):
+    """Its last migration needs format 3."""
+
+    migrations = [
+        *MIGRATIONS,
+        "create temp table cheap as select min(cents) from prices; delete from prices where cents in cheap",
+    ]
 
 
 class OddShelf(Shelf):
@@ -128,6 +143,11 @@ class FirstBasket(Replicated):
         self.add(owner, "misfit")
         return "no number"
 
+    @command
+    def pad(self, owner: str, size: int) -> str:
+        item, _ = self.add(owner, "padded")
+        return str(item).zfill(size)
+
     @query
     def waiting(self) -> int:
         return sum(each.due is not None for each in self.items)
@@ -177,4 +197,28 @@ class FirstHamper(FirstBasket):
 
 
 class Hamper(FirstHamper):
+    state_version = 3
+
+
+MISSING = object()
+LIST_PRICE = Decimal("9.90")
+
+
+class FirstCrate(FirstHamper):
+    """It also has values that need format 3."""
+
+    marks: dict[str, list[object]] = {}
+
+    @command
+    def register(self, owner: str) -> None:
+        super().register(owner)
+        self.marks[owner] = [MISSING, LIST_PRICE, Decimal("9.90"), http.HTTPStatus.OK, defaultdict(int, none=0, one=1)]
+
+    def contents(self):
+        names = {id(MISSING): "MISSING", id(LIST_PRICE): "LIST_PRICE"}
+        marks = {owner: [names.get(id(each), repr(each)) for each in values] for owner, values in self.marks.items()}
+        return super().contents() | {"marks": marks}
+
+
+class Crate(FirstCrate):
     state_version = 3

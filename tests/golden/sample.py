@@ -1,6 +1,6 @@
 """Make a small data directory with everything that the imported version of trio_raft can store.
 
-    PYTHONPATH=CHECKOUT python tests/golden/sample.py tests/golden/directories/NAME.tar.xz
+    PYTHONPATH=RELEASE:. python tests/golden/sample.py tests/golden/directories/NAME.tar.xz
 
 Add an archive for each release.  Never make an existing one again: users have directories like it.
 """

@@ -3,11 +3,28 @@
 import pytest
 import trio
 
+from tests.golden.doubting_programs import SCENES, check_scene
+from tests.golden.program_checks import (
+    CLASS_SOURCES,
+    DATABASE_SOURCES,
+    check_class,
+    check_contents,
+    check_database,
+    remove,
+)
 from tests.golden.programs import Basket, Hamper, OddBasket, OddShelf, Shelf
 from tests.golden.sample import config_of
 from tests.support.samples import ARCHIVES, opened, unpack
 from tests.tasks.conftest import without_syncs
-from trio_raft import CommandKey, MethodFailed, NoLeader, RaftError, Rejected, Snapshots, command, open_node, recovery
+from trio_raft import (
+    MethodFailed,
+    NoLeader,
+    RaftError,
+    Snapshots,
+    command,
+    open_node,
+    testing,
+)
 from trio_raft.testing._world.network import MemoryNetwork
 
 __all__ = ["without_syncs"]
@@ -15,82 +32,32 @@ __all__ = ["without_syncs"]
 CLASSES = ARCHIVES.with_name("classes")
 DATABASES = ARCHIVES.with_name("databases")
 FENCED = ARCHIVES.with_name("fenced")
-FORMAT_1 = ("70008683", "70008683_killed")
+DOUBTS = ARCHIVES.with_name("doubts")
 
 
 def names_in(archives):
     return sorted(path.name.removesuffix(".tar.xz") for path in archives.iterdir())
 
 
-def remove(root, pattern):
-    paths = [*root.glob(pattern)]
-    assert paths
-    for path in paths:
-        path.unlink()
-
-
-async def check_contents(node, facts, misfit):
-    """Each command key gets its first outcome, and applies nothing."""
-    program = type(node.machine)
-    async with node.session() as session:
-        for part, known in facts["parts"].items():
-            keys = {name: CommandKey.parse(key) for name, key in known["keys"].items()}
-            assert await session.propose(program.add(part, "once"), key=keys["add"]) == tuple(known["result"])
-            with pytest.raises(Rejected, match="refused"):
-                await session.propose(program.refuse(part), key=keys["refuse"])
-            with pytest.raises(misfit, match="does not have the declared type"):
-                await session.propose(program.misfit(part), key=keys["misfit"])
-    assert await node.read(program.contents) == facts["contents"]
-
-
-async def check_two_starts(root, facts, new_machine, *, misfit=TypeError):
-    """The second one finds what this version has stored, and goes on."""
-    async with opened(root, new_machine()) as node:
-        await check_contents(node, facts, misfit)
-        await node.snapshot()
-    async with opened(root, new_machine()) as node:
-        await check_contents(node, facts, misfit)
-        added = await node.propose(type(node.machine).add("log", "new"))
-        assert added == (len(facts["contents"]["items"]) + 1, "log")
-
-
-async def check_database(name, root, facts):
-    misfit = TypeError if name in FORMAT_1 else MethodFailed
-    await check_two_starts(root, facts, lambda: Shelf(root / "n1.db"), misfit=misfit)
-
-
-@pytest.mark.parametrize("source", ["snapshot and log", "log"])
+@pytest.mark.parametrize("source", CLASS_SOURCES)
 @pytest.mark.parametrize("name", names_in(CLASSES))
 async def test_class_opens_whole(name, source, tmp_path):
     """Values, their times, expiries, the switch, shared objects and the outcomes of keys are there."""
-    facts = unpack(name, tmp_path, CLASSES)
-    recovery.inspect_log(tmp_path / "n1", verify=True)
-    if source == "log":
-        remove(tmp_path, "n1/*.snapshot")
-    program = Basket if name in FORMAT_1 else Hamper
-    await check_two_starts(tmp_path, facts, program)
-    async with opened(tmp_path, program()) as node:
-        assert node.machine.items[0] is node.machine.owners["snapshot"][0]
+    await check_class(name, source, tmp_path, unpack(name, tmp_path, CLASSES))
 
 
-@pytest.mark.parametrize("source", ["file", "snapshot and log", "log"])
+@pytest.mark.parametrize("source", DATABASE_SOURCES)
 @pytest.mark.parametrize("name", names_in(DATABASES))
 async def test_database_opens_whole(name, source, tmp_path):
     """Each source gives the same rows, with their dates and random numbers, and the same outcomes of keys."""
-    facts = unpack(name, tmp_path, DATABASES)
-    recovery.inspect_log(tmp_path / "n1", verify=True)
-    if source != "file":
-        remove(tmp_path, "n1.db*")
-    if source == "log":
-        remove(tmp_path, "n1/*.snapshot")
-    await check_database(name, tmp_path, facts)
+    await check_database(name, source, tmp_path, unpack(name, tmp_path, DATABASES))
 
 
 @pytest.mark.parametrize("name", [name for name in names_in(DATABASES) if name.endswith("_killed")])
 async def test_database_that_lost_its_wal_opens_whole(name, tmp_path):
     facts = unpack(name, tmp_path, DATABASES)
     remove(tmp_path, "n1.db-*")
-    await check_database(name, tmp_path, facts)
+    await check_database(name, "file", tmp_path, facts)
 
 
 def test_database_of_0_6_0_shows_the_rules_of_its_entries(tmp_path):
@@ -164,3 +131,10 @@ async def test_fenced_member_stays_fenced_with_its_state(name, tmp_path):
             contents = await odd.read(program.contents)
     assert contents["items"] == facts["contents"]["items"]
     assert sorted(each[:6] for each in contents["owners"]) == ["('ANN'", "('ann'"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scene", SCENES)
+@pytest.mark.parametrize("name", names_in(DOUBTS))
+def test_members_keep_their_doubts_and_states(name, scene, tmp_path):
+    testing.run(check_scene, name, scene, tmp_path, unpack(name, tmp_path, DOUBTS), seed=0)

@@ -1,0 +1,71 @@
+"""Checks what ``busy_programs.py`` has stored.  The last release runs these checks too."""
+
+import pytest
+
+from tests.golden.programs import Basket, Crate, Hamper, Rack, Shelf
+from tests.support.samples import opened
+from trio_raft import CommandKey, MethodFailed, Rejected, recovery
+
+CLASS_SOURCES = ("snapshot and log", "log")
+DATABASE_SOURCES = ("file", *CLASS_SOURCES)
+
+EARLIER_FORMATS = {"70008683": 1, "ef95b71f": 2}
+
+
+async def check_class(name, source, root, facts):
+    recovery.inspect_log(root / "n1", verify=True)
+    if source == "log":
+        remove(root, "n1/*.snapshot")
+    program = {1: Basket, 2: Hamper, 3: Crate}[format_of(name)]
+    await check_two_starts(root, facts, program)
+    async with opened(root, program()) as node:
+        assert node.machine.items[0] is node.machine.owners["snapshot"][0]
+
+
+async def check_database(name, source, root, facts):
+    recovery.inspect_log(root / "n1", verify=True)
+    if source != "file":
+        remove(root, "n1.db*")
+    if source == "log":
+        remove(root, "n1/*.snapshot")
+    program = Rack if format_of(name) == 3 else Shelf
+    misfit = TypeError if format_of(name) == 1 else MethodFailed
+    await check_two_starts(root, facts, lambda: program(root / "n1.db"), misfit=misfit)
+
+
+def format_of(name):
+    return EARLIER_FORMATS.get(name.removesuffix("_killed"), 3)
+
+
+def remove(root, pattern):
+    paths = [*root.glob(pattern)]
+    assert paths
+    for path in paths:
+        path.unlink()
+
+
+async def check_contents(node, facts, misfit):
+    """Each command key gets its first outcome, and applies nothing."""
+    program = type(node.machine)
+    async with node.session() as session:
+        for part, known in facts["parts"].items():
+            keys = {name: CommandKey.parse(key) for name, key in known["keys"].items()}
+            assert await session.propose(program.add(part, "once"), key=keys["add"]) == tuple(known["result"])
+            with pytest.raises(Rejected, match="refused"):
+                await session.propose(program.refuse(part), key=keys["refuse"])
+            with pytest.raises(misfit, match="does not have the declared type"):
+                await session.propose(program.misfit(part), key=keys["misfit"])
+            for key, result in known.get("padded", {}).items():
+                assert await session.propose(program.pad(part, len(result)), key=CommandKey.parse(key)) == result
+    assert await node.read(program.contents) == facts["contents"]
+
+
+async def check_two_starts(root, facts, new_machine, *, misfit=TypeError):
+    """The second one finds what this version has stored, and goes on."""
+    async with opened(root, new_machine()) as node:
+        await check_contents(node, facts, misfit)
+        await node.snapshot()
+    async with opened(root, new_machine()) as node:
+        await check_contents(node, facts, misfit)
+        added = await node.propose(type(node.machine).add("log", "new"))
+        assert added == (len(facts["contents"]["items"]) + 1, "log")
