@@ -2,8 +2,9 @@
 
 import argparse
 import logging
+from contextlib import nullcontext
 
-from tests.corpus import on_nodes
+from tests.corpus import on_nodes, way_back
 from tests.corpus.comparisons import RUNS, compare
 from tests.corpus.program import NAMES, load, module_of
 from tests.corpus.releases import RELEASES, NotInRelease, Release
@@ -21,19 +22,22 @@ def main():
     if options.show:
         logging.basicConfig()
     releases = {each: Release(each, map(module_of, names)) for each in RELEASES if options.releases}
-    for name in names:
-        if options.show:
-            print(*on_nodes.undisturbed(load(name)), sep="\n")
-        report(name, releases)
+    with way_back.open_comparison() if releases else nullcontext() as go_back:
+        for name in names:
+            if options.show:
+                print(*on_nodes.undisturbed(load(name)), sep="\n")
+            report(name, releases, go_back)
 
 
-def report(name, releases):
+def report(name, releases, go_back):
     found = {comparison: compare(load(name), comparison) for comparison in RUNS}
     for comparison, release in releases.items():
         try:
             found[comparison] = release.compare(module_of(name))
         except NotInRelease as reason:
             print(f"{name}: {reason}")
+    if way_back.RELEASE in found:
+        found[way_back.COMPARISON] = go_back(module_of(name))
     for comparison, differences in found.items():
         if differences:
             print(f"{name}, {comparison}: {[each.number for each in differences]} differ, first {differences[0]}")

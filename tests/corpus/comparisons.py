@@ -12,7 +12,7 @@ from typing import NamedTuple
 from tests.corpus import on_nodes, plain
 
 RUNS = {
-    # The comparison: (the run that is expected, the run that is tested).  ``releases.py`` has two more.
+    # The comparison: (the run that is expected, the run that is tested).  See also ``releases.py``, ``way_back.py``.
     "plain": (plain.run, on_nodes.undisturbed),
     "close": (on_nodes.undisturbed, on_nodes.with_closes),
     "kill": (on_nodes.undisturbed, on_nodes.with_kills),

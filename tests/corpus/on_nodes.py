@@ -22,23 +22,26 @@ RUN_SECONDS = 300
 RECORDING_SECONDS = 3
 """By then, a node has stored what it needs to check a replay."""
 
+TROUBLE = ("the run ", "a node logs ")
+"""How the lines begin that ``recorded`` adds."""
+
 
 def recorded(scenario):
-    """Makes a run of ``async def scenario(program, record)``."""
+    """Makes a run of ``async def scenario(program, record, *arguments)``."""
 
-    async def bounded(program, record):
+    async def bounded(program, record, *arguments):
         with trio.move_on_after(RUN_SECONDS) as timeout:
-            await scenario(program, record)
+            await scenario(program, record, *arguments)
         if timeout.cancelled_caught:
             record.add("the run does not end")
 
     @functools.wraps(scenario)
-    def run(program):
+    def run(program, *arguments):
         record = Record()
         log = ErrorLog()
         try:
             with log.listening():
-                testing.run(bounded, program, record, seed=0)
+                testing.run(bounded, program, record, *arguments, seed=0)
         except* Exception as errors:
             error = errors
             while isinstance(error, ExceptionGroup):

@@ -34,13 +34,10 @@ class Release:
 
     def __init__(self, name, modules):
         self.name = name
-        output = subprocess.check_output(
-            [sys.executable, "-m", "tests.corpus.releases", *modules],
-            cwd=directory_of(RELEASES[name]),
-            env=os.environ | {"PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": ""},
-            timeout=PROCESS_SECONDS,
-        )
-        self._reports = json.loads(output)
+        command = [sys.executable, "-m", "tests.corpus.releases", *modules]
+        self._reports = json.loads(subprocess.check_output(command, timeout=PROCESS_SECONDS, **options_for(name)))
+        self.running = [module for module, report in self._reports.items() if "lines" in report]
+        """The programs that run on it."""
 
     def compare(self, module):
         """How this checkout differs.  Raises NotInRelease."""
@@ -48,6 +45,12 @@ class Release:
         if "lacks" in report:
             raise NotInRelease(f"it does not run on {self.name}: {report['lacks']}")
         return differences_between(report["lines"], on_nodes.in_both_versions(pkgutil.resolve_name(module)))
+
+
+def options_for(release):
+    """Of a process in which ``python -m`` imports that release."""
+    variables = {"PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": ""}
+    return {"cwd": directory_of(RELEASES[release]), "env": os.environ | variables}
 
 
 def report_of(module):

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.corpus import way_back
 from tests.corpus.comparisons import RUNS, compare, complaint, read_list
 from tests.corpus.program import NAMES, load
 from tests.corpus.releases import RELEASES
@@ -22,4 +23,4 @@ def test_each_entry_of_the_list_is_whole():
         assert keys_of[entry["kind"]] == set(entry), entry
         assert all(entry.values()), entry
         assert entry["program"] in NAMES
-        assert set(entry["comparisons"]) <= {*RUNS, *RELEASES}
+        assert set(entry["comparisons"]) <= {*RUNS, *RELEASES, way_back.COMPARISON}

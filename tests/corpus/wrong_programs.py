@@ -30,6 +30,10 @@ class Careless(trio_raft.Replicated):
         self.total = next(RUNS)
 
     @trio_raft.command
+    def store_package(self) -> None:
+        self.total = len(trio_raft.__file__)
+
+    @trio_raft.command
     def index(self) -> int:
         return self.entry.index
 
@@ -76,6 +80,7 @@ SeesItsConnection = repeating(Connected.is_plain, Connected)
 KeepsStateAside = repeating(Careless.add_unsaved)
 DivergesUnseen = repeating(Careless.store_unseen)
 SeesItsPackage = repeating(Careless.package)
+StoresItsPackage = repeating(Careless.store_package)
 DrawsUuids = repeating(Careless.uuid)
 
 

@@ -1,9 +1,11 @@
 """The programs of ``tests/corpus/`` observe on this checkout what they observe on the last releases."""
 
+import functools
 import os
 
 import pytest
 
+from tests.corpus import way_back
 from tests.corpus.comparisons import complaint, read_list
 from tests.corpus.program import NAMES, module_of
 from tests.corpus.releases import RELEASES, NotInRelease, Release
@@ -13,14 +15,27 @@ from tests.support.releases import NoHistory
 pytestmark = pytest.mark.xdist_group("corpus")
 
 SEES_ITS_PACKAGE = "tests.corpus.wrong_programs:SeesItsPackage"
+STORES_ITS_PACKAGE = "tests.corpus.wrong_programs:StoresItsPackage"
+
+
+@functools.cache
+def release_named(name):
+    try:
+        return Release(name, [*map(module_of, NAMES), SEES_ITS_PACKAGE])
+    except NoHistory as error:
+        (pytest.fail if os.environ.get("CI") else pytest.skip)(str(error))
 
 
 @pytest.fixture(scope="module", params=RELEASES)
 def release(request):
-    try:
-        return Release(request.param, [*map(module_of, NAMES), SEES_ITS_PACKAGE])
-    except NoHistory as error:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(str(error))
+    return release_named(request.param)
+
+
+@pytest.fixture(scope="module")
+def go_back():
+    release_named(way_back.RELEASE)  # It skips the test if the history is missing.
+    with way_back.open_comparison() as compare:
+        yield compare
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -36,3 +51,16 @@ def test_a_program_observes_what_it_did_on_the_release(release, name):
 def test_a_program_that_sees_the_release_differs(release):
     first, *_ = release.compare(SEES_ITS_PACKAGE)
     assert RELEASES[release.name] in first.expected
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_program_observes_the_same_after_going_back(go_back, name):
+    if module_of(name) not in release_named(way_back.RELEASE).running:
+        assert not complaint(name, way_back.COMPARISON, [], read_list())
+        pytest.skip(f"it does not run on {way_back.RELEASE}")
+    assert not (found := complaint(name, way_back.COMPARISON, go_back(module_of(name)), read_list())), found
+
+
+def test_the_release_refuses_files_that_it_replays_differently(go_back):
+    """So it does open the files of this checkout, and not its own."""
+    assert any("accept_replay" in each.actual for each in go_back(STORES_ITS_PACKAGE))
