@@ -111,7 +111,7 @@ def steps_of(seed, *, short):
         "plain-threads": Program(f"tests.processes.plain_threads --seed {seed} {threads}"),
         "histories": Program(f"tests.processes.histories --seed {seed} --seconds {size(600, 0)}"),
         "mixed-histories": Program(
-            f"tests.processes.histories --seed {seed} --seconds {size(600, 0)} --release ef95b71f"
+            f"tests.processes.histories --seed {seed} --seconds {size(600, 0)} --release 9445ab2f"
         ),
         "web-servers": long_test("tests/processes/test_web_servers.py -k quorum", outage),
         "fastapi": long_test("tests/processes/test_fastapi_faults.py", outage),

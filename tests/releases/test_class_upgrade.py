@@ -34,17 +34,21 @@ async def return_by_snapshot(cluster, name, release, *, leader):
     assert await cluster.call(name, "restores") == 1
 
 
-async def upgrade_all_but_n3(cluster, machine, old):
-    """Each version leads, and installs a snapshot of the other.  n1 goes back once, with its files."""
-    has_first_format = FORMATS[old] == 1
-    keeps_misfits = has_first_format or machine == "Class"
+async def start_founders(cluster, machine, release):
     cluster.program = "tests.releases.class_member"
     cluster.machine = machine
     cluster.has_outages = True
     async with trio.open_nursery() as nursery:
         for name in FOUNDERS:
-            nursery.start_soon(cluster.start, name, old)
+            nursery.start_soon(cluster.start, name, release)
     await cluster.call_all("wait_writes")
+
+
+async def upgrade_all_but_n3(cluster, machine, old):
+    """Each version leads, and installs a snapshot of the other.  n1 goes back once, with its files."""
+    has_first_format = FORMATS[old] == 1
+    keeps_misfits = has_first_format or machine == "Class"
+    await start_founders(cluster, machine, old)
 
     await return_by_snapshot(cluster, "n1", NEW, leader="n3")
     assert await cluster.call("n1", "keeps_misfit", "under the old leader") == keeps_misfits
@@ -112,4 +116,24 @@ async def test_class_is_upgraded(cluster, old):
     await cluster.start("n3", NEW)
     await return_by_snapshot(cluster, "n3", NEW, leader="n2")
     await check_equal(cluster, compares_all=True)
+    await cluster.check_nothing_is_lost()
+
+
+@pytest.mark.parametrize("machine", ["Class", "LaterDatabase"])
+@pytest.mark.parametrize("old", ["9445ab2f"])
+async def test_whole_cluster_rolls_forward_and_back(cluster, old, machine):
+    """In each direction, one member is closed, one is killed, and one installs a snapshot of the other version."""
+    await start_founders(cluster, machine, old)
+    for release in NEW, old:
+        await return_by_snapshot(cluster, "n1", release, leader="n3")
+        await check_equal(cluster, compares_all=True)
+
+        await cluster.call("n1", "lead")
+        await cluster.close("n2")
+        await cluster.start("n2", release)
+        await cluster.call_all("wait_writes")
+        await check_equal(cluster, compares_all=True)
+
+        await cluster.restart("n3", release)
+        await check_equal(cluster, compares_all=True)
     await cluster.check_nothing_is_lost()

@@ -1,4 +1,4 @@
-"""``-d`` works between this checkout and a release, whose node does not tell its cluster's origin."""
+"""``-d`` works between this checkout and a release.  A node of 0.7.0 does not tell its cluster's origin."""
 
 import subprocess
 import sys
@@ -10,11 +10,11 @@ from tests.support.ports import held_ports
 
 pytestmark = pytest.mark.processes
 
-OLD, NEW = "ef95b71f", None
+OLD, LAST, NEW = "ef95b71f", "9445ab2f", None
 PROGRAM = [sys.executable, "-m", "trio_raft"]
 
 
-@pytest.mark.parametrize(("node", "command"), [(OLD, NEW), (NEW, OLD)])
+@pytest.mark.parametrize(("node", "command"), [(OLD, NEW), (NEW, OLD), (LAST, NEW), (NEW, LAST)])
 def test_command_reaches_the_node_of_the_other_version(tmp_path, python_of, node, command):
     def run(*words):
         arguments = [*PROGRAM, *words, "-d", tmp_path / "n1"]

@@ -1,4 +1,4 @@
-"""Real processes of release 0.7.0 and of this checkout agree on which states are in doubt (V4 to V6)."""
+"""Real processes of a release and of this checkout agree on which states are in doubt (V4 to V6)."""
 
 import shutil
 
@@ -9,7 +9,7 @@ from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, cluster, ports
 
 __all__ = ["cluster", "ports"]
 
-pytestmark = [pytest.mark.processes, pytest.mark.parametrize("old", ["ef95b71f"])]
+pytestmark = pytest.mark.processes
 
 
 async def start(cluster, *releases):
@@ -32,6 +32,7 @@ async def income_after_start(cluster, name, release):
     return await cluster.call(name, "income")
 
 
+@pytest.mark.parametrize("old", ["ef95b71f", "9445ab2f"])
 async def test_a_fence_outlasts_the_upgrade_and_the_way_back(cluster, old):
     await start(cluster, old, old, old)
     assert await cluster.call("n1", "differ", {"n1": 10, "n2": 10, "n3": 11}) == ["n3"]
@@ -51,6 +52,7 @@ async def test_a_fence_outlasts_the_upgrade_and_the_way_back(cluster, old):
     assert (cluster.root / "n3" / "fenced-state.notes").read_bytes() == kept
 
 
+@pytest.mark.parametrize("old", ["ef95b71f"])
 async def test_a_disputed_leader_gives_no_empty_member_its_state_beside_the_old_release(cluster, old):
     """That release would count the copy.  It accepts heartbeats, snapshots and reports that tell of the doubt."""
     await start(cluster, NEW, old, old)

@@ -61,6 +61,14 @@ class Cluster:
         async with process.stdio:
             await process.wait()
 
+    async def close(self, name):
+        """A member closes its node at the end of its input."""
+        process = self.processes[name]
+        await process.stdin.aclose()
+        with trio.fail_after(60):
+            assert await process.wait() == 0
+        await self.processes.pop(name).stdout.aclose()
+
     async def restart(self, name, release):
         await self.kill(name)
         await self.start(name, release)
@@ -137,7 +145,7 @@ async def test_rolling_upgrade_loses_nothing(cluster, old):
     await cluster.check_nothing_is_lost()
 
 
-@pytest.mark.parametrize("old", extent(["8f1b4dd2"], ["8f1b4dd2", "3f7d2314", "70008683", "ef95b71f"]))
+@pytest.mark.parametrize("old", extent(["8f1b4dd2"], ["8f1b4dd2", "3f7d2314", "70008683", "ef95b71f", "9445ab2f"]))
 async def test_elections_finish_membership_changes_during_an_upgrade(cluster, old):
     """A leader of each version dies in the middle of a change.  The next one needs a vote of the other version."""
     addresses = cluster.addresses

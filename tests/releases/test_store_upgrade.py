@@ -377,3 +377,29 @@ async def test_format_4_works_throughout_an_upgrade_and_back(cluster, old):
     await cluster.end_applications(tokens)
     for name in list(cluster.processes):
         await cluster.kill(name)
+
+
+@pytest.mark.parametrize("old", ["9445ab2f"])
+async def test_whole_store_rolls_forward_and_back(cluster, old):
+    """In each direction, one member is closed, one is killed, and one installs a snapshot of the other version."""
+    async with trio.open_nursery() as nursery:
+        for name in (*FOUNDERS, *APPLICATIONS):
+            nursery.start_soon(cluster.start, name, NEW if name == "new client" else old)
+    tokens = {name: [await cluster.call(name, "begin", name)] for name in APPLICATIONS}
+    await cluster.check_that_workers_share(*APPLICATIONS, store_format=4)
+    for release in NEW, old:
+        await cluster.call("n3", "lead")
+        await cluster.return_by_snapshot("n1", release, leader="n3")
+        await cluster.call("n1", "lead")
+        await cluster.close("n2")
+        await cluster.start("n2", release)
+        await cluster.check_working()
+        assert await cluster.call("n1", "verify") == [list(FOUNDERS), [], []]
+
+        await cluster.restart("n3", release)
+        await cluster.check_that_workers_share(store_format=4)
+        assert await cluster.call("n1", "verify") == [list(FOUNDERS), [], []]
+
+    await cluster.end_applications(tokens)
+    for name in list(cluster.processes):
+        await cluster.kill(name)
