@@ -48,6 +48,7 @@ class ClassHost(MachineHost):
     """This host checks a ``Replicated`` at the start, survives exceptions of its hooks, and tries its switches."""
 
     has_formats = True
+    knows_own_data = True
     _has_state_in_attributes = True
     """Otherwise a copy of the attributes says nothing about what a snapshot can hold."""
 

@@ -5,16 +5,23 @@ exception, not a group.
 
 House rule: a start that fails leaves the data on disk as it was.  Recovery removes only a torn last write and
 unfinished files, and publishes an event about each.
+
+A directory from ``snapshot restore``, ``recover`` or ``import`` does not name its state machine, and its only member
+leads at once.  So the wrong machine must be refused before the first write:
+
+    a database                by ``check_before_claim``, because the claim creates its file
+    a class, or the store     by its host's ``prepare``
+    any other machine         by ``try_restored_data``, because only its own ``restore`` knows its snapshots
 """
 
 import logging
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
+from trio_raft._errors import ConfigurationError, LogCorrupt, Removed, StateMachineError
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.log import Log
 from trio_raft._rules.state import RaftState
@@ -23,6 +30,7 @@ from trio_raft._runtime.event_hub import EventHub
 from trio_raft._server.applying.history import MachineHistory
 from trio_raft._server.applying.machine_notes import MachineNotes
 from trio_raft._server.machine.command_check import CommandCheck
+from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import MachineInfo, ask_next_expiry
 from trio_raft._server.machine.stored_data import StoredData
 from trio_raft._server.members.quarantine import load_quarantine
@@ -80,7 +88,7 @@ async def recover(
     _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
     configurations = _configurations(stores, bootstrap, found.newest, recovered)
     _check_no_new_members(config, bootstrap, configurations[-1])
-    await host.prepare(_stored_data(config, stores, opened, machine, environment, codec))
+    await host.prepare(stored_data(config, stores, opened, machine, environment, codec))
     await run_blocking(Worker.SNAPSHOT, stores.snapshots.tidy)
     events = _new_event_hub(config, environment)
     _publish_findings(events, config, found, recovered, configurations[-1])
@@ -152,7 +160,31 @@ async def _resume(server: Server, opened: Opened, codec: CommandCodec[Any], newe
     await _recover_standing(server)
 
 
-def _stored_data(
+async def check_before_claim(host: MachineHost, stored: StoredData) -> None:
+    """Raise ConfigurationError if the host would claim its storage for the restored data of another machine."""
+    if stored.is_newly_restored and host.storage is not None:
+        await host.require_fit(stored)
+
+
+async def try_restored_data(
+    server: Server, stored: StoredData, notes: MachineNotes | None, restore: Callable[[], Awaitable[None]]
+) -> None:
+    """Decode the log and restore the snapshot now, if the host could not tell whether they are its machine's.
+
+    Raises ConfigurationError, and what ``restore`` raises.
+    """
+    if not stored.is_newly_restored or server.host.knows_own_data:
+        return
+    replays_after = max(server.snapshots.restore_index, 0 if notes is None else notes.stored_through)
+    await server.host.require_fit(stored, after=replays_after)
+    try:
+        await restore()
+    except StateMachineError as error:
+        error.add_note("The restored data was left as it is. Perhaps another state machine has written it")
+        raise
+
+
+def stored_data(
     config: Config,
     stores: Stores,
     opened: Opened,

@@ -22,7 +22,7 @@ from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import HostReport
-from trio_raft._sqlite.storage import MIGRATIONS, DatabaseStorage, migration_hash
+from trio_raft._sqlite.storage import MIGRATIONS, DatabaseStorage, hashes_after_replay, migration_hash
 from trio_raft._types.entry import LogIndex, Term, no_op_data_in
 from trio_raft._types.messages import Feature
 from trio_raft._values.method_calls import OperatorCommand
@@ -96,6 +96,15 @@ class DatabaseHost(ClassHost):
         from trio_raft._sqlite.database import contents_of
 
         contents_of(pieces, type(self._machine).__name__, self._machine.migrations)
+
+    def require_replayable(self, data: bytes) -> None:
+        if not data.startswith(MIGRATIONS):
+            return
+        _, version, recorded = data.decode().split()
+        self.code().require_version(int(version))
+        if recorded not in hashes_after_replay(self._machine, int(version)):
+            problem = f"one of its first {int(version) - FIRST_VERSION} migrations was edited"
+            raise ValueError(f"{problem}, or the log is that of another database")
 
     def attach(self, server: "Server") -> None:
         from trio_raft._sqlite.file.runtimes import error_of

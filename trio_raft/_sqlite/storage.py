@@ -2,7 +2,7 @@
 
 import hashlib
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -120,6 +120,13 @@ class DatabaseStorage:
 def migration_hash(machine: "ReplicatedSQLite", version: int) -> str:
     """Of the migrations that its class has, up to this version."""
     return _hash_of([normalized(each) for each in machine.migrations[: version - FIRST_VERSION]])
+
+
+def hashes_after_replay(machine: "ReplicatedSQLite", version: int) -> Iterator[str]:
+    """Those that its migrations up to this version can get.  The first format runs a script with its own line ends."""
+    scripts = machine.migrations[: version - FIRST_VERSION]
+    for count in range(len(scripts) + 1):
+        yield _hash_of([*scripts[:count], *map(normalized, scripts[count:])])
 
 
 def _hash_of(scripts: Sequence[str]) -> str:

@@ -32,7 +32,7 @@ def import_file(options: argparse.Namespace) -> int:
     if origin:
         say(f"It is the database of {origin.node_id} in the cluster {origin.cluster_id}, up to entry {origin.index}.")
         say(f"You have accepted: {NOT_IN_FILE}.")
-    say(*settings_lines(created))
+    say(*settings_lines(created, options.machine))
     say(f"The node builds its database at its first start, in a new file. Do not give it {options.file.name}.")
     say("To keep that path, first move the file away, together with its -wal and -shm.")
     say(f"Start the others with empty directories and the setting join, then run {program()} member add.")

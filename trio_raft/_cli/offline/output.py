@@ -233,8 +233,8 @@ def created_lines(created: NewCluster, steps: Sequence[str] = WHAT_FOLLOWS) -> I
     yield from steps
 
 
-def settings_lines(created: NewCluster) -> Iterator[str]:
-    """The settings to start a node on a new directory.
+def settings_lines(created: NewCluster, machine: str = "") -> Iterator[str]:
+    """The settings to start a node on a new directory.  ``machine``: as in ``--machine``, if it is known.
 
     They contain ``join``, although no other server exists yet, because a server with ``join`` never creates a cluster.
     So if it loses this directory later, it rejoins the cluster that has grown from it (O1).
@@ -247,6 +247,10 @@ def settings_lines(created: NewCluster) -> Iterator[str]:
     yield f"  data_directory = {_toml_string(created.directory)}"
     yield f"  address = {_toml_string(address)}"
     yield f"  join = [{_toml_string(address)}]    # add the addresses of the servers that will join"
+    if machine:
+        yield f"  machine = {_toml_string(machine)}    # only for {program()} serve"
+    else:
+        yield f'  # machine = "MODULE:CLASS"    # {program()} serve needs this, unless the node runs the store'
     yield (
         "If the node loses its data after others have joined, start it with an empty directory. Do not repeat this "
         "command."

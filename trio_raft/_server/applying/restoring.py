@@ -44,8 +44,11 @@ class Restorer:
         self._closing = closing
         """The snapshot from the last orderly close, until it is restored."""
 
-    async def restore(self) -> None:
-        """Restore the newest snapshot.  If a newer one is installed meanwhile, the task restores that next."""
+    async def restore(self, *, is_starting: bool = False) -> None:
+        """Restore the newest snapshot.  If a newer one is installed meanwhile, the task restores that next.
+
+        ``is_starting``: the program does not have the node yet, so the event must wait for its first subscriber.
+        """
         server = self._server
         closing = self._closing
         self._closing = None
@@ -87,4 +90,5 @@ class Restorer:
             thread.reached = index  # Whatever became of the last batch.
         server.note_restored(index)
         if index > self._stored_through:
-            server.events.publish(StateRestored(index, server.environment.clock.now() - began))
+            publish = server.events.publish_finding if is_starting else server.events.publish
+            publish(StateRestored(index, server.environment.clock.now() - began))

@@ -37,6 +37,7 @@ from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.machine_types import latest_state_version
 from trio_raft._calls.versions import FIRST_VERSION, Code
 from trio_raft._errors import ConfigurationError
+from trio_raft._log_text import log_text, with_log_text
 from trio_raft._server.machine.copier import Copier, Steps
 from trio_raft._server.machine.hooks import defines_both, expire_of, hooks_of
 from trio_raft._types.entry import LogIndex, Term
@@ -97,6 +98,9 @@ class MachineHost:
     command_after_restore: object = None
     """The first command of a restored or recovered cluster, if any.  It is applied before anything expires there."""
 
+    knows_own_data = False
+    """Does ``prepare`` refuse another machine's restored data?  Otherwise only ``restore`` can judge a snapshot."""
+
     @property
     def machines(self) -> list[StateMachine[Any, Any]]:
         """The machine, and each that it runs inside itself."""
@@ -116,8 +120,26 @@ class MachineHost:
         Raises ConfigurationError if the machine does not fit that data, and the errors of reading.
         """
 
+    async def require_fit(self, restored: "StoredData", *, after: int = 0) -> None:
+        """Raises ConfigurationError if the machine cannot read the snapshot, or the entries beyond ``after``."""
+        check_no_op = self.require_replayable if restored.snapshot is None else None
+        try:
+            await restored.read_snapshot(self.require_restorable)
+            await restored.decode_log(after=after, check_no_op=check_no_op)
+        except ValueError as error:
+            problem = (
+                f"{self.code().name} does not fit the restored data, which was left as it is. Start the node with the "
+                f"state machine that has written it; for trio-raft serve, that is --machine. The cause"
+            )
+            raise with_log_text(
+                ConfigurationError("", f"{problem}: {error}"), f"{problem}: {log_text(error)}"
+            ) from None
+
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
         """Raises ValueError if ``restore`` would fail on this state, as far as that is known.  Runs in a thread."""
+
+    def require_replayable(self, data: bytes) -> None:
+        """Raises ValueError if a replay of the whole log would stop at a no-op with this data.  Runs in a thread."""
 
     def attach(self, server: "Server") -> None:
         """The server is made, and none of its tasks runs yet."""

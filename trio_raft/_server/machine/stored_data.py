@@ -7,6 +7,7 @@ from typing import Any, NamedTuple, cast
 import attrs
 
 from trio_raft._calls.session_table import take_sessions
+from trio_raft._log_text import log_text, with_log_text
 from trio_raft._runtime.environment import RunBlocking, Worker
 from trio_raft._server.machine.rejected_entries import RejectedEntries
 from trio_raft._server.notes import Notes
@@ -59,18 +60,36 @@ class StoredData:
     def notes(self, name: str) -> Notes:
         return Notes(self.log, name, self.recovered.incarnation)
 
-    async def decode_log(self) -> bool:
-        """Decode each command after the snapshot.  True if there is one.  Raises ValueError."""
+    @property
+    def is_newly_restored(self) -> bool:
+        """Has ``snapshot restore``, ``recover`` or ``import`` made this cluster, and has it had no election yet?
+
+        Only then has a founder who was always alone a term without a vote.
+        """
+        log = self.recovered
+        is_only_founder = log.bootstrap is not None and [*log.bootstrap.incarnations.values()] == [log.incarnation]
+        has_grown = log.configurations or (self.snapshot is not None and self.snapshot.meta.configuration.index)
+        return is_only_founder and not has_grown and log.term > 0 and log.voted_for is None
+
+    async def decode_log(self, *, after: int = 0, check_no_op: Callable[[bytes], None] | None = None) -> bool:
+        """Decode each command after the snapshot and ``after``.  True if there is one.  Raises ValueError."""
         has_commands = False
-        last = self.recovered.last_index
-        index = max(self.recovered.base.index, self.snapshot.position.index if self.snapshot else 0)
+        last = self._last_to_read()
+        index = max(after, self.recovered.base.index, self.snapshot.position.index if self.snapshot else 0)
         while index < last:
             plan = self.log.plan_read(LogIndex(index + 1), last, max_bytes=READ_BYTES)
             entries = await self.run_blocking(Worker.READ, self.log.execute_read, plan)
             wanted = [entry for entry in entries if not self.rejected.has(entry.index, entry.term)]
-            has_commands |= await self.run_blocking(Worker.READ, _decode_all, wanted, self.decode)
+            has_commands |= await self.run_blocking(Worker.READ, _decode_all, wanted, self.decode, check_no_op)
             index = entries[-1].index
         return has_commands
+
+    def _last_to_read(self) -> LogIndex:
+        """The first term of a recovered cluster has many placeholders, and none of the old cluster's entries."""
+        log = self.recovered
+        if not self.is_newly_restored:
+            return log.last_index
+        return next((LogIndex(first - 1) for first, term in log.term_runs if term == log.term), log.last_index)
 
     async def read_snapshot(self, read: Callable[[Iterable[bytes]], object]) -> None:
         """Call the function in a thread, with the machine's part of the snapshot, if there is one."""
@@ -87,10 +106,14 @@ class StoredData:
                 read(part)
 
 
-def _decode_all(entries: Iterable[Entry], decode: Callable[[bytes], object]) -> bool:
+def _decode_all(
+    entries: Iterable[Entry], decode: Callable[[bytes], object], check_no_op: Callable[[bytes], None] | None
+) -> bool:
     """True if one of them is a command.  Raises ValueError."""
     has_commands = False
     for entry in entries:
+        if entry.kind is EntryKind.NO_OP and check_no_op is not None:
+            check_no_op(entry.data)
         if entry.kind is EntryKind.COMMAND:
             data = entry.data
         elif entry.kind is EntryKind.SESSION_COMMAND and sequence_of(entry.data):
@@ -101,5 +124,6 @@ def _decode_all(entries: Iterable[Entry], decode: Callable[[bytes], object]) -> 
         try:
             decode(data)
         except ValueError as error:
-            raise ValueError(f"in entry {entry.index} of the log, {error}") from None
+            place = f"in entry {entry.index} of the log"
+            raise with_log_text(ValueError(f"{place}, {error}"), f"{place}, {log_text(error)}") from None
     return has_commands

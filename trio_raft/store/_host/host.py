@@ -48,6 +48,7 @@ class StoreHost(MachineHost):
     """
 
     command_after_restore = v4.StoreRestoredV4()
+    knows_own_data = True
     uncounted_figures = frozenset({"store_schedules", _OVERDUE, "store_failed_schedules", "store_blocked_namespaces"})
     """So a machine beside the store keeps the room that it had in 0.4.0."""
 
@@ -56,6 +57,10 @@ class StoreHost(MachineHost):
         super().__init__(store)
         self._store = store
         self._has_own_code = has_own_code
+
+    async def prepare(self, stored: "StoredData") -> None:
+        if stored.is_newly_restored:
+            await self.require_fit(stored)
 
     def attach(self, server: "Server") -> None:
         if not self._has_own_code:
@@ -122,6 +127,7 @@ class StoreWithOwnHost(StoreHost):
         self._own = store._guest.host
         # Without snapshots of the own machine, the store still restores those from before it had that machine.
         self.restores_only = not store._guest.has_snapshots
+        self.knows_own_data = self._own.knows_own_data
         self.has_formats = self._own.has_formats
         self.has_digest_of_all_versions = self._own.has_digest_of_all_versions
         self.copier = self._own.copier
