@@ -31,6 +31,8 @@ from tests.support.disk import allocate_segments
 from tests.support.extent import SOAK, extent
 from tests.support.ports import held_ports
 
+pytest.register_assert_rewrite("tests.golden.program_checks", "tests.golden.store_checks")
+
 ROOT = Path(__file__).parent.parent
 
 
