@@ -239,6 +239,31 @@ async def test_other_machines_are_silent(open_site):
     """The first write outwaits the look for rivals."""
     async with open_site() as site:
         await site.make("import", "n1")
-        site.network.cut("n1", "n2")
+        site.network.cut("n1", "n2:1")  # No node has ever had this address.
         await site.start("n1", timeouts=trio_raft.Timeouts(dial_timeout=5))
+        began = trio.current_time()
         assert await site.serving() == ["n1"]
+        assert trio.current_time() - began == pytest.approx(5, abs=0.5)
+
+
+async def test_join_has_other_names_for_the_members(open_site, monkeypatch):
+    """A founder that finds itself there warns of nothing, and stops asking once its cluster has grown."""
+    async with open_site() as site:
+        dial = site.network.dial
+        dialled = []
+
+        async def dial_by_name(source, address):
+            dialled.append(address)
+            return await dial(source, address.replace(".example", ""))
+
+        monkeypatch.setattr(site.network, "dial", dial_by_name)
+        await site.make("init", "n1")
+        await site.start("n1", "n2")
+        await site.nodes["n1"].add_member("n2", "n2:1")
+        await site.stop("n1")
+        await site.start("n1", join=["n1.example", "n2.example"])
+        await trio.sleep(4)
+        assert not [each for _, each in site.nodes["n1"].recent_events() if isinstance(each, trio_raft.PeerRefused)]
+        dialled.clear()
+        await trio.sleep(2)
+        assert not [each for each in dialled if ".example" in each]

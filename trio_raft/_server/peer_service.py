@@ -224,7 +224,8 @@ class PeerService:
             reason = error.reason
             if error.code == "clients" and (largest := server.roster.largest_user()):
                 reason += f". But {largest}"
-            server.events.publish_refusal(PeerRefused(error.peer, error.code, reason), host=host)
+            if error.code != "itself":
+                server.events.publish_refusal(PeerRefused(error.peer, error.code, reason), host=host)
         except (ChannelBroken, OtherProtocol):
             # A health check, for example.
             pass

@@ -18,9 +18,9 @@ Then the dialling side checks the reply.  The checks, in this order, by the ``re
 ``quarantined``, ``disowned``
     The listening server is not quarantined (``_server/members/quarantine.py``).  ``disowned``: it is a founder of the
     other's cluster, and has given way to a rival.
-``receiver``
+``receiver``, ``itself``
     The listening server has the id that the dialling one expects, because addresses are reused; and it is another one
-    than the dialling server.
+    than the dialling server.  ``itself``: ``join`` has another name for the server's own address, which is no mistake.
 ``members``
     Both servers are configured with the same member ids.  This is checked only until both have finished the first
     start; afterwards the log says who the members are.  A server that joins an existing cluster has no such list.
@@ -335,6 +335,7 @@ class Handshake:
             "receiver": "its version of trio_raft needs its id beside the address. Name it, or upgrade the server"
             if own == CLIENT and not receiver
             else f"the server at this address is not {receiver or own}",
+            "itself": "this address leads to the server itself",
             "members": "it was configured with other members",
             "incarnation": f"it knows {own} with another data directory",
             "removed": f"{own} is no member of the cluster any more",
@@ -371,7 +372,8 @@ class Handshake:
                 f"{config.node_id!r}"
             )
         if hello.sender == config.node_id:
-            return "receiver", f"{hello.sender} connected to a server with its own id"
+            code = "itself" if joins and hello.boot_id == self.boot_id else "receiver"
+            return code, f"{hello.sender} connected to a server with its own id"
         if CLIENT in (hello.sender, hello.purpose):
             return self._client_objection(hello, names)
         return (

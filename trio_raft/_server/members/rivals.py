@@ -93,6 +93,8 @@ async def _look_at(server: Server, address: str) -> None:
     code = await _refusal_at(server, address)
     if code == "undecided" and standing.is_new_founder:
         code = await _wait_for_decision(server, address)
+    if code == "itself" and not standing.is_lone_founder:
+        standing.aliases.add(address)  # A lone founder asks on, since a shared name may lead to a rival next.
     if code not in ("rival", "namesake"):
         standing.rivals.discard(address)
     elif standing.is_new_founder or (code == "rival" and standing.is_lone_founder):
