@@ -8,6 +8,8 @@ import pytest
 from tests.replicated.graphs import digest, restored
 from tests.replicated.node_snapshots import node_snapshot
 from tests.replicated.test_hostile_graphs import leaf, snapshot_of
+from trio_raft._classes.snapshots import to_the_end
+from trio_raft._server.machine.host import host_of
 from trio_raft._state.graph import ROOT, TYPES, Form
 
 FILES = {
@@ -22,6 +24,7 @@ def __getattr__(name):
 """,
     "depot/__main__.py": "",
     "depot/wipe.py": "",
+    "depot/script.py": "raise SystemExit('usage: script FILE')",
     "depot/shapes.py": "from depot_parts import Circle",
     "depot/uncached.py": """
 def __getattr__(name):
@@ -60,6 +63,7 @@ import decimal, functools
 TEXT, NUMBER, PRICE, PAIR, LONG = "(cancelled)", 10**6, decimal.Decimal("1.5"), (1, "a b"), "long " * 100
 BARE = object()
 WRAPPED = (BARE,)
+TAGS = ["new"]
 
 def get(name):
     return globals()[name]
@@ -130,7 +134,8 @@ CONSTANTS = [
     ("from depot.front import get", "return get('TEXT')"),
     ("import depot.helpers", "return depot.helpers.TEXT"),
     ("from depot.helpers import BARE, get", "return get('WRAPPED')"),
-    ("from depot.helpers import get; TEXT = '(cancelled)'", "return get('TEXT')"),
+    ("from depot.helpers import get; default = '(cancelled)'", "return get('TEXT')"),
+    ("from depot.helpers import TEXT as OTHER, get; TEXT = '(cancelled)'", "return get('TEXT')"),
     ("from depot.helpers import get; TEXT = '(cancelled)'", "return TEXT"),
 ]
 UNSAVABLE = [
@@ -223,6 +228,32 @@ def test_a_renamed_constant_is_found_although_an_imported_module_has_its_equal(s
     assert second.make() is second.value
 
 
+@pytest.mark.parametrize("own", ["OWN = '(cancelled)'", "TEXT = '(cancelled)'", "OWN = ['(cancelled)']"])
+@pytest.mark.parametrize("is_below", [False, True])
+def test_an_imported_constant_that_is_gone_is_not_mistaken_for_an_equal_one(start, own, is_below):
+    above, below = ("", own) if is_below else (own, "")
+    snapshot = used_and_saved(start(f"from depot.helpers import get; {above}", f"return get('TEXT')\nApp(); {below}"))
+    second = restored(start(own, "return '(cancelled)'"), snapshot)
+    assert second.make() == second.value
+    assert second.make() is not second.value
+
+
+def test_a_constant_below_the_class_is_not_mistaken_for_an_imported_namesake(start):
+    body = "return TEXT\nApp(); TEXT = '(cancelled)'"
+    snapshot = used_and_saved(start("", body))
+    second = restored(start("from depot.helpers import get", body), snapshot)
+    assert second.make() is second.value
+
+
+@pytest.mark.parametrize(("names", "is_reported"), [("get", False), ("TAGS, get", True)])
+def test_a_mutable_global_of_another_module_is_reported_only_if_imported(start, names, is_reported):
+    app = start(f"from depot.helpers import {names}", "return get('TAGS')")
+    app.value = app.make()
+    copier = host_of(app).copier
+    to_the_end(copier.in_steps(app.snapshot))
+    assert bool(copier.inexact_values()) == is_reported
+
+
 def test_a_lazy_sentinel_is_not_mistaken_for_its_namesake(start):
     program = "one = lazily('depot_parts'); other = lazily('depot.other')", "return other.MISSING"
     snapshot = used_and_saved(start(*program))
@@ -238,9 +269,10 @@ def test_a_renamed_class_loads_nothing(start):
     assert {"depot", "depot.app", "depot.base"} == loaded()
 
 
-def test_an_import_that_fails_does_not_hide_the_next(start):
+@pytest.mark.parametrize("module", ["depot.absent", "depot.script"])
+def test_an_import_that_fails_does_not_hide_the_next(start, module):
     snapshot = used_and_saved(start("", "return late_circle()"))
-    assert restored(start("", "import depot.absent; return late_circle()"), snapshot).value.size == 1
+    assert restored(start("", f"import {module}; return late_circle()"), snapshot).value.size == 1
 
 
 @pytest.mark.parametrize("name", ["wipe", "depot.wipe", "depot.wipe.Thing", "depot.__main__", "depot_parts.Other"])

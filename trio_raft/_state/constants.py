@@ -44,6 +44,7 @@ class Namespaces(NamedTuple):
     """The other modules that they import, as with ``from``.
 
     Release 0.8.0 does not search these, and keeps the stored value.  A sentinel has none, so it does not count here.
+    Nor does the equal of a near constant with an upper-case name, because that release would take it for that one.
     """
 
 
@@ -75,7 +76,9 @@ class Constants:
         self._by_value: dict[Hashable, dict[str, Any]] = {}
         """By description, and then by each name."""
         self._far: set[int] = set()
-        """The ids of those that were found in far namespaces."""
+        """The ids of those that only far namespaces have."""
+        self._reserved: set[Hashable] = set()
+        """The descriptions that no far constant may have."""
         self._sentinels: dict[str, object] = {}
         self._ambiguous: set[str] = set()
         """Sentinels of one name that a restore has loaded together.  Nothing tells which of them the writer had."""
@@ -86,7 +89,7 @@ class Constants:
         """By id, for those that stand in place: the position of the name in ``_coded_names``."""
         self._coded_names = [""]
         self.mutable: dict[int, object] = {}
-        """By id, the globals that are named like constants, but may change."""
+        """By id, the near globals that are named like constants, but may change."""
         self.classes: set[type] = set()
         """Of those, and of the constants that are objects."""
 
@@ -108,46 +111,71 @@ class Constants:
         for name, value in named:
             if with_sentinels and type_of(value) is object:
                 self._keep(self._sentinels, name, value)
-        self._add_all(named)
-        known = set(self._names)
-        self._add_all(self._named_in(far))
-        self._far |= self._names.keys() - known
+        for name, value in named:
+            if not self._add_near(name, value) and name.isupper():
+                self.mutable[id(value)] = value
+                self.classes.add(type_of(value))
+        for name, part in self._parts_in(named):
+            self._add_near(name, part)
+        named = self._named_in(far)
+        for name, value in chain(named, self._parts_in(named)):
+            self._add_far(name, value)
 
     def _named_in(self, namespaces: list[Mapping[str, Any]]) -> list[tuple[str, Any]]:
         found = [each for namespace in namespaces for each in list(namespace.items())]
         named = [(name, value) for name, value in found if type_of(name) is str and not name.startswith("__")]
         return [(name, value) for name, value in named if self._may_be_saved(type_of(value))]
 
-    def _add_all(self, named: list[tuple[str, Any]]) -> None:
-        for name, value in named:
-            if not self._add(name, value) and name.isupper():
-                self.mutable[id(value)] = value
-                self.classes.add(type_of(value))
-        for name, value in named:
-            with suppress(Exception):  # A global may be anything, and another thread may change it.
-                self._add_parts(name, value)
-
     def _may_be_saved(self, kind: type) -> bool:
         with suppress(Exception):  # Not even every class has a hash.
             return kind in PLAIN or self._layout_of(kind) is not None
         return False
 
-    def _add(self, name: str, value: object) -> bool:
+    def _add_near(self, name: str, value: object) -> bool:
         """Is it a constant?"""
         description = self._description(value)
         if description is not None and not _is_unique(value):
+            self._far.discard(id(value))
+            if _global_in(name).isupper() and description not in self._reserved:
+                self._reserve(description)
             self._keep(self._by_value.setdefault(description, {}), name, value)
         return description is not None
 
-    def _add_parts(self, name: str, whole: object) -> None:
+    def _add_far(self, name: str, value: object) -> None:
+        description = self._description(value)
+        if description is None or description in self._reserved or _is_unique(value):
+            return
+        if id(value) not in self._names:
+            self._far.add(id(value))
+        self._keep(self._by_value.setdefault(description, {}), name, value)
+
+    def _reserve(self, description: Hashable) -> None:
+        """An earlier search may have found far constants with it, which must give way."""
+        self._reserved.add(description)
+        equals = self._by_value.get(description, {})
+        for name in [name for name, each in equals.items() if id(each) in self._far]:
+            value = equals.pop(name)
+            self._names.pop(id(value), None)
+            self._codes.pop(id(value), None)
+            if type_of(value) in (str, bytes) and self._texts.get(value) is value:
+                del self._texts[value]
+
+    def _parts_in(self, named: list[tuple[str, Any]]) -> Iterator[tuple[str, Any]]:
+        """Those that have no near name yet."""
+        for name, whole in named:
+            with suppress(Exception):  # A global may be anything, and another thread may change it.
+                for position, part in enumerate(self._parts_of(whole)):
+                    if id(part) not in self._names or id(part) in self._far:
+                        yield f"{name}, part {position}", part
+
+    def _parts_of(self, whole: object) -> Iterator[object]:
         values = [whole]
-        for position, value in enumerate(values):
+        for value in values:
             layout = None if type_of(value) in PLAIN else self._layout_of(type_of(value))
             if layout is not None:
                 columns = [column(value) for column in layout.content.columns] if layout.content else []
                 values += islice(chain(layout.attributes(value).values(), *columns), MOST_PARTS + 1 - len(values))
-            if id(value) not in self._names:
-                self._add(f"{name}, part {position}", value)
+            yield value
 
     def _keep(self, namesakes: dict[str, Any], name: str, value: Any) -> None:
         if namesakes.get(name, value) is not value:

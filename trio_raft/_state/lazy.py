@@ -135,5 +135,5 @@ def _loading() -> Generator[None, None, None]:
         yield
     except AttributeError:
         pass
-    except Exception as error:
+    except (Exception, SystemExit) as error:  # A script exits if it dislikes its host or the arguments.
         logging.getLogger("trio_raft").info("a lazy import has failed during a restore: %s", foreign_log_text(error))
