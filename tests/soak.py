@@ -113,6 +113,7 @@ def steps_of(seed, *, short):
         "mixed-histories": Program(
             f"tests.processes.histories --seed {seed} --seconds {size(600, 0)} --release 9445ab2f"
         ),
+        "growth": Program(f"tests.processes.growth --rounds {size(800, 20)}"),
         "web-servers": long_test("tests/processes/test_web_servers.py -k quorum", outage),
         "fastapi": long_test("tests/processes/test_fastapi_faults.py", outage),
         "queues": long_test(
