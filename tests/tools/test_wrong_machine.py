@@ -240,12 +240,29 @@ def test_restore_and_refusal_name_the_setting(config, tmp_path, capsys):
 
 
 async def test_first_subscriber_hears_of_the_restore(config):
-    """Although it has happened before the block."""
     await rebuild(RIGHT["hand-written"], config, "snapshot")
     async with trio_raft.open_node(config, Sum()) as node:
         with node.events() as events, trio.fail_after(30):
             while not isinstance(await anext(events), StateRestored):
                 pass
+
+
+async def test_restore_may_need_the_block(config):
+    """As at any other start.  The election and a write wait for it."""
+    is_set_up = threading.Event()
+
+    class Late(Sum):
+        def restore(self, state):
+            assert is_set_up.wait(30)
+            super().restore(state)
+
+    await rebuild(RIGHT["hand-written"], config, "snapshot")
+    async with trio_raft.open_node(config, Late()) as node:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(node.propose, Add(1))
+            assert (await node.status()).health == "unavailable"
+            is_set_up.set()
+        assert await node.read(Sum.total) == 3
 
 
 async def test_start_can_be_cancelled_while_restore_hangs(config):
@@ -261,8 +278,9 @@ async def test_start_can_be_cancelled_while_restore_hangs(config):
     await rebuild(RIGHT["hand-written"], config, "snapshot")
     try:
         with trio.CancelScope() as scope:
-            async with trio_raft.open_node(config, Hanging()):
-                pytest.fail("it has started")
+            async with trio_raft.open_node(config, Hanging()) as node:
+                await node.wait_leader()
+                pytest.fail("it was elected")
     finally:
         released.set()
     with pytest.raises(ConnectionRefusedError):

@@ -201,6 +201,7 @@ class Services:
                 async with trio.open_nursery() as nursery:
                     server.slow_links.start_measuring = partial(start_measuring, nursery, server)
                     nursery.start_soon(self._apply, name="apply")
+                    await self._wait_for_first_restore()
                     nursery.start_soon(self._take_snapshots, name="snapshots")
                     nursery.start_soon(snapshot_installer.run, name="snapshot installer")
                     nursery.start_soon(server.journal.upkeep, server, name="upkeep")
@@ -250,6 +251,17 @@ class Services:
         if not failures:
             await self._keep_state(since, server.config.timeouts.close_timeout)
 
+    async def _wait_for_first_restore(self) -> None:
+        """No checkpoint unless it waits.  Cancelled: closes the listeners, which no task owns yet."""
+        try:
+            while self._server.standing.awaits_first_restore:
+                await self._server.change_lot.park()
+        except BaseException:
+            with trio.CancelScope(shield=True):
+                for listener in self._listeners:
+                    await trio.aclose_forcefully(listener)
+            raise
+
     async def _keep_state(self, since: float, seconds: float) -> None:
         """Ends so many seconds after ``since``.  Once is enough."""
         if self.keep_state is not None:
@@ -258,9 +270,13 @@ class Services:
             await self._wait_for_workers(until=since + seconds)
 
     async def _run_journal(self) -> None:
+        server = self._server
         with self._journal_scope:
-            await self._server.journal.run(self._server)
-            await self._server.snapshots.io.remove_abandoned()
+            while server.standing.awaits_first_restore and not server.closed:
+                await server.change_lot.park()
+            if not server.standing.awaits_first_restore:  # Otherwise what the start has queued stays unwritten.
+                await server.journal.run(server)
+            await server.snapshots.io.remove_abandoned()
             await self._wait_for_workers()
 
     async def _wait_for_workers(self, until: float = math.inf) -> None:

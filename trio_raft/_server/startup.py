@@ -11,17 +11,17 @@ leads at once.  So the wrong machine must be refused before the first write:
 
     a database                by ``check_before_claim``, because the claim creates its file
     a class, or the store     by its host's ``prepare``
-    any other machine         by ``try_restored_data``, because only its own ``restore`` knows its snapshots
+    any other machine         by ``check_restored_log``, and by its own ``restore``, for which all other tasks wait
 """
 
 import logging
 import shlex
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._errors import ConfigurationError, LogCorrupt, Removed, StateMachineError
+from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.log import Log
 from trio_raft._rules.state import RaftState
@@ -166,22 +166,11 @@ async def check_before_claim(host: MachineHost, stored: StoredData) -> None:
         await host.require_fit(stored)
 
 
-async def try_restored_data(
-    server: Server, stored: StoredData, notes: MachineNotes | None, restore: Callable[[], Awaitable[None]]
-) -> None:
-    """Decode the log and restore the snapshot now, if the host could not tell whether they are its machine's.
-
-    Raises ConfigurationError, and what ``restore`` raises.
-    """
-    if not stored.is_newly_restored or server.host.knows_own_data:
-        return
-    replays_after = max(server.snapshots.restore_index, 0 if notes is None else notes.stored_through)
-    await server.host.require_fit(stored, after=replays_after)
-    try:
-        await restore()
-    except StateMachineError as error:
-        error.add_note("The restored data was left as it is. Perhaps another state machine has written it")
-        raise
+async def check_restored_log(server: Server, stored: StoredData, notes: MachineNotes | None) -> None:
+    """Raise ConfigurationError if a hand-written machine cannot decode the commands of a restored directory."""
+    if stored.is_newly_restored and not server.host.knows_own_data:
+        replays_after = max(server.snapshots.restore_index, 0 if notes is None else notes.stored_through)
+        await server.host.require_fit(stored, after=replays_after)
 
 
 def stored_data(

@@ -126,16 +126,6 @@ class Applier(Generic[CommandT, ResultT]):
         if watchdog is not None:
             watchdog.defers_ctrl_c.append(self._on_loop.apply_batch)
 
-    async def restore_at_start(self) -> None:
-        """Take the first step of ``run`` before any task of the node runs.  Raises what that raises for a snapshot."""
-        if not self._server.snapshots.restore_due:
-            return
-        token = applying.set(self._server.waiters.notify)
-        try:
-            await self._restorer.restore(is_starting=True)
-        finally:
-            applying.reset(token)
-
     async def run(self) -> None:
         """Apply entries until cancelled.
 

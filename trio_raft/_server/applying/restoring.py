@@ -6,7 +6,7 @@ That happens after a start, and after the leader has sent a snapshot.  A restore
 
 from functools import partial
 
-from trio_raft._errors import RaftInternalError, SnapshotCorrupt, StorageError
+from trio_raft._errors import RaftInternalError, SnapshotCorrupt, StateMachineError, StorageError
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.applying.batches import Batches
 from trio_raft._server.applying.machine_time import MachineTime
@@ -44,11 +44,8 @@ class Restorer:
         self._closing = closing
         """The snapshot from the last orderly close, until it is restored."""
 
-    async def restore(self, *, is_starting: bool = False) -> None:
-        """Restore the newest snapshot.  If a newer one is installed meanwhile, the task restores that next.
-
-        ``is_starting``: the program does not have the node yet, so the event must wait for its first subscriber.
-        """
+    async def restore(self) -> None:
+        """Restore the newest snapshot.  If a newer one is installed meanwhile, the task restores that next."""
         server = self._server
         closing = self._closing
         self._closing = None
@@ -76,6 +73,10 @@ class Restorer:
                 with server.machine_calls.waiting_for("restore"):
                     worker = Worker.RESTORE if thread is None else Worker.MACHINE
                     server.sessions = await work.run(worker, self._tenancy.call, restore)
+            except StateMachineError as error:
+                if server.standing.awaits_first_restore:
+                    error.add_note("The restored data was left as it is. Perhaps another state machine has written it")
+                raise
             except (StorageError, SnapshotCorrupt):
                 # If there is a newer one, this one may have been removed, and is no longer needed.
                 if is_from_close or server.snapshots.newest is snapshot:
@@ -90,5 +91,4 @@ class Restorer:
             thread.reached = index  # Whatever became of the last batch.
         server.note_restored(index)
         if index > self._stored_through:
-            publish = server.events.publish_finding if is_starting else server.events.publish
-            publish(StateRestored(index, server.environment.clock.now() - began))
+            server.events.publish(StateRestored(index, server.environment.clock.now() - began))

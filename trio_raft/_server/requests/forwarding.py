@@ -90,6 +90,9 @@ async def find_leader(server: Server) -> None:
     """
     if server.has_leader():
         return
+    while server.standing.awaits_first_restore:
+        server.check_open()
+        await server.change_lot.park()
     clock, began = server.environment.clock, server.environment.clock.now()
     ends = max(began, server.election_timer.silent_until) + 2 * server.config.timeouts.election_timeout
     if server.standing.is_new_founder and server.config.join:
