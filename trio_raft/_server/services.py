@@ -254,7 +254,7 @@ class Services:
     async def _wait_for_first_restore(self) -> None:
         """No checkpoint unless it waits.  Cancelled: closes the listeners, which no task owns yet."""
         try:
-            while self._server.standing.awaits_first_restore:
+            while self._server.awaits_first_restore:
                 await self._server.change_lot.park()
         except BaseException:
             with trio.CancelScope(shield=True):
@@ -272,9 +272,9 @@ class Services:
     async def _run_journal(self) -> None:
         server = self._server
         with self._journal_scope:
-            while server.standing.awaits_first_restore and not server.closed:
+            while server.awaits_first_restore and not server.closed:
                 await server.change_lot.park()
-            if not server.standing.awaits_first_restore:  # Otherwise what the start has queued stays unwritten.
+            if not server.awaits_first_restore:  # Otherwise what the start has queued stays unwritten.
                 await server.journal.run(server)
             await server.snapshots.io.remove_abandoned()
             await self._wait_for_workers()

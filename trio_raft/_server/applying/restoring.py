@@ -74,7 +74,7 @@ class Restorer:
                     worker = Worker.RESTORE if thread is None else Worker.MACHINE
                     server.sessions = await work.run(worker, self._tenancy.call, restore)
             except StateMachineError as error:
-                if server.standing.awaits_first_restore:
+                if server.awaits_first_restore:
                     error.add_note("The restored data was left as it is. Perhaps another state machine has written it")
                 raise
             except (StorageError, SnapshotCorrupt):

@@ -90,7 +90,7 @@ async def find_leader(server: Server) -> None:
     """
     if server.has_leader():
         return
-    while server.standing.awaits_first_restore:
+    while server.awaits_first_restore:
         server.check_open()
         await server.change_lot.park()
     clock, began = server.environment.clock, server.environment.clock.now()

@@ -819,6 +819,11 @@ class Server:
         )
 
     @property
+    def awaits_first_restore(self) -> bool:
+        """May ``restore`` yet fail on another machine's snapshot?  Then no task may change the new directory."""
+        return self.standing.is_new_founder and self.snapshots.restore_due and not self.host.knows_own_data
+
+    @property
     def is_alone(self) -> bool:
         """Is this server a majority by itself?  Then it need not wait for any other."""
         return self.state.configuration.is_quorum([self.node_id])

@@ -143,12 +143,6 @@ class Standing:
         return self.is_lone_founder and self._server.state.voted_for is None
 
     @property
-    def awaits_first_restore(self) -> bool:
-        """May ``restore`` yet fail on another machine's snapshot?  Then no task may change the new directory."""
-        server = self._server
-        return self.is_new_founder and server.snapshots.restore_due and not server.host.knows_own_data
-
-    @property
     def may_vote(self) -> bool:
         """Does the standing let this server vote and acknowledge?"""
         return self.ready and not self.lost_data
