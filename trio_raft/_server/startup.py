@@ -467,9 +467,9 @@ def _check_no_new_members(config: Config, bootstrap: Bootstrap, stored: Configur
             "members",
             f"the list names {', '.join(new)}, but {config.data_directory} belongs to a cluster of {own}. To add "
             f"members to this cluster, name only {own}, start each new member with an empty data directory and the "
-            f"setting join, and run trio-raft member add, or call add_member. To begin a new cluster of all members on "
-            f"the list, give each of them an empty data directory; what this cluster has stored is then not part "
-            f"of it",
+            f"setting join, and run trio-raft member add, or call add_member. If several nodes report this, keep the "
+            f"directory of only one. To begin a new cluster of all members on the list, give each of them an empty "
+            f"data directory; what this cluster has stored is then not part of it",
         )
 
 

@@ -253,7 +253,7 @@ def settings_lines(created: NewCluster, machine: str = "") -> Iterator[str]:
         yield f'  # machine = "MODULE:CLASS"    # {program()} serve needs this, unless the node runs the store'
     yield (
         "If the node loses its data after others have joined, start it with an empty directory. Do not repeat this "
-        "command."
+        "command, here or on another member: each run makes a cluster of its own."
     )
     yield f"To be reached from other machines, the node needs a certificate: see {program()} certificates --help"
 
