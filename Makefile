@@ -16,7 +16,7 @@ ifneq ($(shell $(RUN) -c 'print(open("$(READY)").read())' 2>/dev/null),$(CURDIR)
 .PHONY: $(READY)
 endif
 
-.PHONY: uv test-real-clock test-versions test-lowest test-newest
+.PHONY: uv test-real-clock test-versions test-lowest test-newest mutate
 .PHONY: help install demo torture test test-slow soak compatibility lint docs format bench bench-snapshots bench-store compare coverage clean
 # All targets install into one environment.
 .NOTPARALLEL:
@@ -29,6 +29,7 @@ help:
 	@echo 'make test-real-clock  run the tests that use the real clock, as the earlier runs have found them'
 	@echo 'make test-versions    run the tests that depend on versions with the lowest dependencies, and on the newest Python'
 	@echo 'make soak             run the long tests with fresh seeds, for hours; takes SEED=n, SHORT=1 and STEPS="core store"'
+	@echo 'make mutate           draw faults in FILES, and run the tests that reach them; takes SAMPLE=n, MINUTES=n and SEED=n'
 	@echo 'make compatibility    compare the public interface with the releases, and run mixed clusters (needs git history)'
 	@echo 'make lint             run ruff check, ruff format --check, import-linter, mypy and pyright'
 	@echo 'make docs             build the manual in build/docs'
@@ -88,6 +89,14 @@ soak: uv $(WITH)-dev $(WITH)-test-etcd
 	    for end in lowest newest; do SOAK=1 tests/versions.sh $$end || status=1; done; \
 	fi; \
 	exit $$status
+
+SAMPLE ?= 60
+
+# With the seeds of the gate, so that a fault counts as caught only if the gate would catch it.
+mutate: $(WITH)-test-mutate
+	$(if $(FILES),,$(error Name the files or folders, as in: make mutate FILES=trio_raft/_rules))
+	@SCHEDULE_SEED=0 PYTHONHASHSEED=0 $(RUN) -m tests.mutate $(FILES) --sample $(SAMPLE) --minutes $(MINUTES) \
+	    $(if $(SEED),--seed $(SEED)) $(if $(TESTS),--tests '$(TESTS)')
 
 docs: $(WITH)-docs
 	$(RUN) -m sphinx --quiet -W --keep-going docs build/docs
