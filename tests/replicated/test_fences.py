@@ -1,5 +1,7 @@
 """A wrong deploy to some members of a cluster, on real files and sockets (V2, V3, V4)."""
 
+import math
+from contextlib import nullcontext
 from functools import partial
 
 import attrs
@@ -9,6 +11,7 @@ import trio
 import trio_raft
 from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, make_past, three_members
 from trio_raft import recovery
+from trio_raft._runtime.environment import Worker
 from trio_raft._server.applying import record
 from trio_raft._server.status import verifying
 from trio_raft.monitoring._readiness import readiness
@@ -174,11 +177,7 @@ async def test_one_late_answer_leaves_no_member_out_of_a_comparison(raft_cluster
         cluster.block(late, 1.2)
 
     async with raft_cluster(OLD) as cluster:
-        cluster.expect_divergence()
-        await cluster.deploy(DEARER, "n3", orderly=True)
-        await (await cluster.wait_leader()).transfer_leadership("n1")
-        leader = await cluster.wait_leader()
-        await leader.propose(OLD.pay(10))
+        leader = await leader_beside_dearer_n3(cluster)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(pause_at_mark)
             verification = await leader.verify()
@@ -237,18 +236,50 @@ async def test_other_results_of_an_equal_state_are_only_a_notice(tmp_path):
         assert await members["n3"].query(OLD.show()) == PAST
 
 
-async def test_the_leader_keeps_its_log_for_a_fenced_member_that_is_away(tmp_path):
-    async with three_members(tmp_path, OLD, snapshots=trio_raft.Snapshots(trailing_entries=0)) as members:
-        await make_differ(members, "n3")
-        await members.lead("n1")
-        await members["n1"].verify()
-        await members.stop("n3")
-        await members.until("unreachable", "n3")
-        await members["n1"].propose(OLD.pay(1))
-        await members["n1"].snapshot()
-        await members.start("n3", OLD)
-        await members["n3"].wait_applied(members["n1"].last_applied)
-        await require_fenced(members, "n3")
+async def leader_beside_dearer_n3(cluster):
+    cluster.expect_divergence()
+    await cluster.deploy(DEARER, "n3", orderly=True)
+    await (await cluster.wait_leader()).transfer_leadership("n1")
+    leader = await cluster.wait_leader()
+    await leader.propose(OLD.pay(10))
+    return leader
+
+
+async def test_the_leader_keeps_its_log_for_a_fenced_member_that_is_away(raft_cluster):
+    """So no snapshot replaces its state."""
+    async with raft_cluster(OLD, ClusterSettings(snapshots=trio_raft.Snapshots(trailing_entries=0))) as cluster:
+        leader = await leader_beside_dearer_n3(cluster)
+        assert (await leader.verify()).diverged == ("n3",)
+        await trio.sleep(1)  # A heartbeat tells the leader of the fence.
+        await cluster.kill("n3")
+        await trio.sleep(3)
+        await leader.propose(OLD.pay(1))
+        await leader.snapshot()
+        await cluster.start("n3")
+        n3 = cluster.nodes["n3"]
+        await n3.wait_applied(leader.last_applied)
+        assert (leader.machine.income, n3.machine.income) == (11, 13)
+        with pytest.raises(trio_raft.NoLeader, match="n3 is fenced"):
+            await n3.query(OLD.show())
+
+
+@pytest.mark.parametrize("is_lifted", [False, True])
+async def test_a_close_saves_the_trust_that_has_waited_for_the_disk(raft_cluster, is_lifted):
+    """Otherwise the member would serve its wrong state again, although ``status`` has shown its fence (V4)."""
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
+        leader = await leader_beside_dearer_n3(cluster)
+        workers = cluster.workers["n3"]
+        n3 = cluster.nodes["n3"]
+        if is_lifted:
+            await leader.verify()
+        workers.stall(math.inf, Worker.PREPARE)
+        with trio.move_on_after(1):
+            await (n3.unfence() if is_lifted else leader.verify())
+        workers.mend()
+        workers.stall(0.5, Worker.PREPARE)
+        await cluster.deploy(DEARER, "n3", orderly=True)
+        with nullcontext() if is_lifted else pytest.raises(trio_raft.NoLeader, match="n3 is fenced"):
+            assert await cluster.nodes["n3"].query(OLD.show()) == ([], 11)
 
 
 async def test_with_snapshots_turned_off_an_empty_member_gets_the_log(tmp_path):

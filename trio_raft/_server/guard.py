@@ -4,7 +4,7 @@ A restart replays the log, perhaps with new code.  Without these steps, it could
 
 at the start      it loads its trust, the snapshot of its last close, and the record that a replay must reach
 while it runs     it keeps that record (``applying/record.py``), and compares outcomes and digests (``status/``)
-at the close      it completes the record, and takes a snapshot (``snapshots/closing.py``)
+at the close      it saves its trust, completes the record, and takes a snapshot (``snapshots/closing.py``)
 """
 
 import logging
@@ -82,6 +82,7 @@ class Guard:
         if server.journal.overdue(clock.now()):
             return
         with clock.move_on_at(until):
+            await server.trust.at_close()
             if server.machine_thread is not None:
                 await server.environment.run_blocking(Worker.MACHINE, no_work)
             index = state_index()

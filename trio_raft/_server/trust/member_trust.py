@@ -20,7 +20,7 @@ from typing import Any, NamedTuple, Protocol
 
 import trio
 
-from trio_raft._errors import CannotApply, MemberFenced, SnapshotUnavailable, StorageFull
+from trio_raft._errors import CannotApply, MemberFenced, SnapshotUnavailable, StorageError, StorageFull
 from trio_raft._rules import trust as rules
 from trio_raft._rules.trust import Condition, Finding, Trust
 from trio_raft._runtime.environment import Environment, Worker
@@ -100,6 +100,7 @@ class MemberTrust:
     def __init__(self, server: TrustOwner) -> None:
         self._server = server
         self._saved = Saved()
+        self._is_on_disk = True
         self.condition = Condition.ABLE
         self.may = rules.permissions(Trust.TRUSTED)
         self.refusal: Refusal | None = None
@@ -234,6 +235,7 @@ class MemberTrust:
     async def _change(self, saved: Saved, *, by_operator: bool = False) -> None:
         """Waits while the disk is full."""
         self._saved = saved
+        self._is_on_disk = False
         self._update()
         if self.may.serve:
             self._announce(by_operator=by_operator)
@@ -241,10 +243,21 @@ class MemberTrust:
         async with self._saving:
             while self._notes is not None:
                 with suppress(StorageFull):
-                    await environment.run_blocking(Worker.PREPARE, self._notes.replace, self._saved.notes())
+                    await self._write(self._notes)
                     break
                 await environment.clock.sleep(self._server.config.timeouts.retry_backoff_cap)
         self._announce()
+
+    async def at_close(self) -> None:
+        """Save a change whose task was cancelled while it waited for the disk.  No checkpoint if there is none."""
+        if self._notes is not None and not self._is_on_disk:
+            with suppress(StorageError, StorageFull):
+                await self._write(self._notes)
+
+    async def _write(self, notes: Notes) -> None:
+        saved = self._saved
+        await self._server.environment.run_blocking(Worker.PREPARE, notes.replace, saved.notes())
+        self._is_on_disk = saved is self._saved
 
     def _update(self) -> None:
         may = rules.permissions(self.value, self.condition)
