@@ -1,12 +1,14 @@
 from contextlib import asynccontextmanager
 
 import pytest
+import trio
 
 import trio_raft
 from tests.support.extent import extent
 from tests.support.ports import held_ports
 from tests.tasks.conftest import without_syncs
 from trio_raft._server.raft.membership import bootstrap
+from trio_raft._storage.open_files import has_unfinished_work
 from trio_raft.testing._machine_check import other_processes
 
 __all__ = ["without_syncs"]
@@ -64,5 +66,13 @@ def one_node(config):
         async with trio_raft.open_node(config, machine) as node:
             await node.wait_leader()
             yield node
+        await until_released(config)
 
     return opened
+
+
+async def until_released(config):
+    """On a busy machine, a close may leave a write behind.  That still changes the directory, and keeps it locked."""
+    with trio.fail_after(60):
+        while has_unfinished_work(config.data_directory):  # noqa: ASYNC110  # Threads tell nobody.
+            await trio.sleep(0.01)

@@ -7,7 +7,7 @@ import attrs
 import trio
 
 import trio_raft
-from tests.replicated.conftest import SMALL_LOG
+from tests.replicated.conftest import SMALL_LOG, until_released
 from tests.support.ports import held_ports
 from trio_raft.monitoring._readiness import readiness
 
@@ -82,6 +82,7 @@ class Members:
     async def stop(self, name):
         await self.nodes.pop(name).aclose()
         await self._ended[name].wait()
+        await until_released(self.configs[name])
 
     async def deploy(self, name, code, *, directory="same"):
         await self.stop(name)
