@@ -2,9 +2,11 @@
 
 import pytest
 import trio
+import trio.testing
 
 import trio_raft
 from tests.sqlite.machines import Sql, plain_rows, with_migrations
+from trio_raft._server.raft import leader
 from trio_raft._server.raft.core.server import Server
 from trio_raft._transport import handshake
 from trio_raft._types.messages import Feature
@@ -138,6 +140,23 @@ async def test_the_trial_warns_of_a_repeated_write(one_node, path, caplog, machi
     async with one_node(machine(path)) as node:
         assert await node.query(Sql.rows("select * from prices")) == [(50_000,)]
     assert caplog.text.count(f"switch_version repeats the write at {__file__}:") == count
+
+
+async def test_a_lone_nodes_first_query_waits_for_a_trial_that_begins_late(one_node, path, monkeypatch):
+    """On a quick disk, the leader's first entry commits before its task has begun the trial."""
+    watch_contact = leader._watch_contact
+
+    async def watch_late(server, leadership, switch):
+        while server.state.last_applied < leadership.no_op_index:
+            await server.change_lot.park()
+        await trio.testing.wait_all_tasks_blocked()
+        await watch_contact(server, leadership, switch)
+
+    async with one_node(Prices(path)) as node:
+        await node.propose(Sql.run("insert into prices values (5)"))
+    monkeypatch.setattr(leader, "_watch_contact", watch_late)
+    async with one_node(GuardedPrices(path)) as node:
+        assert await node.query(Sql.rows("select * from prices")) == [(50_000,)]
 
 
 @pytest.mark.slow
