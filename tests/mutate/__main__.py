@@ -70,15 +70,22 @@ class Campaign:
         print(f"Learning what {len(tests)} tests reach, once.", flush=True)
         files = [list(group) for _, group in itertools.groupby(tests, lambda test: test.path)]
         try:
-            for file, runs in in_forks(self._probe, files, processes=self._options.processes, config=config):
-                for test, run in itertools.zip_longest(file, runs):
-                    if run is None:
-                        print(f"Left out, because it does not pass without a fault: {test.nodeid}", flush=True)
-                        self._reach.runs.pop(test.nodeid, None)
-                    else:
-                        self._reach.runs[test.nodeid] = run
+            while files:
+                forks = in_forks(self._probe, files, processes=self._options.processes, config=config)
+                files = [rest for file, runs in forks if (rest := self._note_runs(file, runs))]
         finally:
             self._reach.save()
+
+    def _note_runs(self, tests, runs):
+        """Returns the tests that have not begun, because the one before them has ended the fork."""
+        begun = len(runs) + 1
+        for test, run in itertools.zip_longest(tests[:begun], runs):
+            if run is None:
+                print(f"Left out, because it does not pass without a fault: {test.nodeid}", flush=True)
+                self._reach.runs.pop(test.nodeid, None)
+            else:
+                self._reach.runs[test.nodeid] = run
+        return tests[begun:]
 
     def _probe(self, tests):
         """In a fork: yield each test's run, or None if it fails."""

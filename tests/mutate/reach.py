@@ -65,8 +65,9 @@ class Reach:
         reached = {}
         for test in tests:
             digits = self.runs[test.nodeid].reached
-            # A run from before the statement was written counts if it reached the function.
-            if ones(digits, [own] if own < len(digits) else in_function):
+            # A run from before the statement was written counts if it reached the function, or else the file.
+            nearest = next((numbers for numbers in ([own], in_function) if numbers[0] < len(digits)), in_file)
+            if ones(digits, nearest):
                 reached[test] = ones(digits, in_file)
         counts = Counter(number for numbers in reached.values() for number in numbers)
         promise = {
