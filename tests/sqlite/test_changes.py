@@ -10,7 +10,7 @@ from contextlib import closing
 import pytest
 
 import trio_raft
-from tests.sqlite.machines import with_migrations
+from tests.sqlite.machines import Sql, together, with_migrations
 from trio_raft._server.machine.host import host_of
 
 TABLES = """
@@ -174,3 +174,28 @@ def test_parameters_are_read_as_sqlite_reads_them():
     named = "update t set b = :items"
     assert of_statement(named, Attributes(items=5)) == of_statement(named, {"items": 5})
     assert of_statement(INSERT, Indexed()) == of_statement(INSERT, [5])
+
+
+class Counting(with_migrations(f"{TABLES} create table other (id, a, b)")):
+    @trio_raft.command
+    def count(self) -> tuple[int, int, int, int]:
+        cursor = self.db.execute("insert into t (a) values (3), (4)")
+        [(changed,)] = self.db.execute("select changes()")
+        return cursor.rowcount, cursor.lastrowid, changed, self.db.total_changes
+
+    def next_expiry(self):
+        return 0.0 if self.db.execute("select 1 from other").fetchone() else None
+
+    def expire(self, time):
+        self.db.execute("delete from other")
+
+
+async def test_bulk_statements_run_once_among_other_commands_and_in_expire(one_node, path):
+    async with one_node(Counting(path)) as node:
+        await node.barrier()
+        numbers = "with recursive n(i) as (select 10 union all select i + 1 from n limit 40)"
+        bulk = [f"{numbers} insert into {table} select i, i, 1 from n" for table in ("t", "other")]
+        outcomes = await together(node, Counting.count(), Sql.run(bulk[0]), Sql.careless(bulk), Sql.run("select 1"))
+        assert outcomes == [(2, 4, 2, 2), [], None, [(1,)]]
+        counts = "select (select count(*) from t), (select count(*) from other)"
+        assert await node.query(Sql.rows(counts)) == [(44, 0)]
