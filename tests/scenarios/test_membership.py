@@ -16,6 +16,7 @@ from tests.support.extent import extent
 from tests.support.scenario import Scenario, running_scenario
 from trio_raft import Node
 from trio_raft._runtime.environment import Worker
+from trio_raft._server.raft.membership import reconfiguration
 from trio_raft._types.entry import Term
 from trio_raft._types.messages import Heartbeat
 from trio_raft.abc import Append, SaveVote
@@ -464,6 +465,34 @@ async def test_member_moves(autojump_clock: object) -> None:
         assert leader.role == "leader"
         await cluster.write(leader, b"after")
         await cluster.converged()
+
+
+@pytest.mark.parametrize("leaving", extent(["mover"], ["mover", "leader", "other"]))
+async def test_member_moves_in_a_joint_configuration(autojump_clock, monkeypatch, leaving):
+    """The address changes no quorum, and the change of the voters ends afterwards (M5)."""
+    append_change = reconfiguration.append_change
+
+    async def append_after_the_move(server, leadership, plan):
+        if server.state.configuration.is_joint:
+            await cluster.until(lambda: server.state.configuration.addresses[mover] == f"{mover}:2")
+        return await append_change(server, leadership, plan)
+
+    monkeypatch.setattr(reconfiguration, "append_change", append_after_the_move)
+    async with running_scenario(4, start=False) as cluster:
+        leader = await start_three(cluster)
+        mover, other = (name for name in THREE if name != leader.node_id)
+        old = {"mover": mover, "leader": leader.node_id, "other": other}[leaving]
+        await join(cluster, "n4")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(leader.replace_member, old, "n4", "n4:1")
+            await cluster.until(lambda: cluster.configuration.is_joint)
+            await cluster.kill(mover)
+            cluster.members[mover].address = f"{mover}:2"
+            await cluster.start(mover, members=THREE)
+        await cluster.stopped(old)
+        leader = await cluster.elected()
+        await cluster.write(leader, b"after")
+        assert recorded(leader) == {name: cluster.address(name) for name in cluster.ids if name != old}
 
 
 async def test_all_members_move(autojump_clock: object) -> None:

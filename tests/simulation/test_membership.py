@@ -2,6 +2,7 @@
 
 from itertools import combinations
 
+import attrs
 import pytest
 import trio
 
@@ -263,6 +264,10 @@ JOINT = Configuration((N1, N4), old_voters=(N1, N2, N3), incarnations=THREE.inca
         (THREE, Configuration((N1, N2, N4), incarnations=THREE.incarnations), "it changes n3, n4 at once"),
         (THREE, Configuration((N1, N2, N3, N5), incarnations=THREE.incarnations), "n5 was no learner before"),
         (JOINT, Configuration((N1, N2, N3), incarnations=THREE.incarnations), "left in one way only"),
+        (JOINT, attrs.evolve(JOINT, addresses={N2: "n2:2"}), ""),
+        (JOINT, attrs.evolve(JOINT, old_voters=(N1, N2)), "left in one way only"),
+        (JOINT, attrs.evolve(JOINT, voters=(N1, N2, N4)), "left in one way only"),
+        (JOINT, attrs.evolve(JOINT, incarnations={**JOINT.incarnations, N3: Incarnation("b")}), "n3 has another"),
         (
             THREE,
             Configuration((N1, N2, N3), incarnations={**THREE.incarnations, N3: Incarnation("b")}),

@@ -144,13 +144,15 @@ def unsafe_step(before: Configuration, after: Configuration) -> str:
     old, new = set(before.voters), set(after.voters)
     moved = [
         member
-        for member in sorted(old & new)
+        for member in sorted({*old, *before.old_voters} & {*new, *after.old_voters})
         if before.incarnations.get(member, Incarnation("")) != after.incarnations.get(member, Incarnation(""))
     ]
     if moved:
         return f"{', '.join(moved)} has another data directory, and stays a voter"
     if before.old_voters:
-        return "" if old == new and not after.old_voters else "a joint configuration is left in one way only"
+        # It may also stay joint, as when a member gets another address.  Then all quorums are the same.
+        is_safe = old == new and after.old_voters in ((), before.old_voters)
+        return "" if is_safe else "a joint configuration is left in one way only"
     if after.old_voters and set(after.old_voters) != old:
         return f"the old voters are {', '.join(before.voters)}"
     if len(old ^ new) > 1 and not after.old_voters:
