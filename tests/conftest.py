@@ -30,6 +30,7 @@ from tests.support.codecs import share_store_codecs
 from tests.support.disk import allocate_segments
 from tests.support.extent import SOAK, extent
 from tests.support.ports import held_ports
+from tests.support.shortcuts import skip_stable_term
 
 pytest.register_assert_rewrite("tests.golden.program_checks", "tests.golden.store_checks")
 
@@ -77,6 +78,13 @@ QUICK = (
     *files("tests/processes", "clients"),
     *files("tests/scenarios", "figures"),
     *files("tests/simulation", "history invariants stories"),
+)
+ABOUT_MACHINES = ("tests/replicated", "tests/sqlite", "tests/subscriptions")
+# Their random runs, their tests of the simulator itself, and those in which a verdict may depose a leader.
+WHOLE_FINAL_CHECK = (
+    *files("tests/replicated", "checks_of_graphs faults fences ties"),
+    *files("tests/sqlite", "faults testing"),
+    *files("tests/subscriptions", "faults"),
 )
 
 
@@ -258,6 +266,13 @@ def held_address():
     """A loopback address whose port nobody else is given during the test."""
     with held_ports() as [port]:
         yield f"127.0.0.1:{port}"
+
+
+@pytest.fixture(autouse=True)
+def final_check_of_machines(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Most tests of machines need not show again that an idle cluster keeps its leader."""
+    if is_among(request.path, ABOUT_MACHINES) and not is_among(request.path, WHOLE_FINAL_CHECK):
+        skip_stable_term(monkeypatch)
 
 
 @pytest.fixture(autouse=True)

@@ -15,6 +15,12 @@ def shorten_final_check(monkeypatch):
     """
     if not SOAK:
         monkeypatch.setattr(_final_check, "SETTLE_HEARTBEAT_TIMEOUTS", 0.0)
+    skip_stable_term(monkeypatch)
+
+
+def skip_stable_term(monkeypatch):
+    """Leave only the wait for further elections to ``make soak``.  Members still get time to compare their digests."""
+    if not SOAK:
         monkeypatch.setattr(_final_check, "STABLE_ELECTION_TIMEOUTS", 0.0)
 
 
