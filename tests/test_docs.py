@@ -43,9 +43,8 @@ async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster)
     called: set[tuple[str, str]] = set()
 
     def note_call(frame: FrameType, event: str, _: object) -> None:
-        if event == "call" and frame.f_code.co_filename.startswith(str(PACKAGE)):
-            file = Path(frame.f_code.co_filename).relative_to(PACKAGE)
-            called.add((str(file), frame.f_code.co_qualname))
+        if event == "call":
+            called.add((frame.f_code.co_filename, frame.f_code.co_qualname))
 
     settings = trio_raft.testing.ClusterSettings(max_clients=1)
     async with raft_cluster(Counter, settings) as cluster, cluster.open_client() as client:
@@ -71,16 +70,18 @@ async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster)
         finally:
             sys.setprofile(None)
     assert len(route) > 10
-    assert [step for step in route if step not in called] == []
+    assert [(file, name) for file, name in route if (str(PACKAGE / file), name) not in called] == []
 
 
 @pytest.mark.slow
+@pytest.mark.xdist_group("architecture")  # Each worker would parse the package again.
 def test_architecture_names_exist() -> None:
     """Every file and every name on the page exists; in "`file`: `name`" the file defines the name."""
     assert list(unknown_names(ARCHITECTURE.read_text(encoding="utf-8"))) == []
 
 
 @pytest.mark.slow
+@pytest.mark.xdist_group("architecture")
 @pytest.mark.parametrize(
     ("page", "complaint"),
     [

@@ -5,6 +5,7 @@ The checks read the source.  They follow import aliases but not variables, so th
 
 import ast
 import functools
+import gc
 import importlib.util
 import re
 from pathlib import Path
@@ -92,12 +93,22 @@ HOSTS = ("_classes/", "_sqlite/", "store/", "_guest.py")
 LONGEST_BODY = 70
 
 
+@pytest.fixture(scope="module", autouse=True)
+def without_garbage_collection():
+    """The collector would scan the syntax trees again and again, also during later tests."""
+    gc.disable()
+    yield
+    modules.cache_clear()
+    gc.enable()
+
+
 @functools.cache
 def modules():
-    """The syntax nodes of each file, and the full name of each name that it imports."""
+    """The syntax nodes of each file that have a line, and the full name of each name that it imports."""
     found = {}
     for path in sorted(PACKAGE.rglob("*.py")):
-        nodes, origins = list(ast.walk(ast.parse(path.read_bytes()))), {}
+        nodes = [node for node in ast.walk(ast.parse(path.read_bytes())) if hasattr(node, "lineno")]
+        origins = {}
         for node in nodes:
             if isinstance(node, ast.Import):
                 origins |= {alias.asname: alias.name for alias in node.names if alias.asname}
@@ -134,7 +145,7 @@ def full_name(node, file):
 
 
 def uses(pattern):
-    matches = re.compile(rf"(builtins\.)?({pattern})(\..*)?").fullmatch
+    matches = functools.cache(re.compile(rf"(builtins\.)?({pattern})(\..*)?").fullmatch)
     return lambda node, file: (name := full_name(node, file)) and matches(name)
 
 

@@ -33,6 +33,8 @@ else
         --deselect=tests/sqlite/test_commands.py::test_expire_is_a_transaction
         --deselect=tests/store/test_subclass_values.py::test_the_limits
         --deselect=tests/store/test_typed_calls.py::test_durations
+        # Rewriting the assertions of tests and plugins takes seconds. To see the values of a failed one, name its test.
+        --assert=plain
     )
 fi
 home=$PWD/build/versions/$end
