@@ -5,6 +5,7 @@ import zlib
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 import trio
@@ -28,7 +29,7 @@ from trio_raft._calls.leader_calls import (
 )
 from trio_raft._calls.leader_outcomes import OutcomePart, decode_outcome, encode_result
 from trio_raft._errors import MemberFenced, ProposalDropped, StorageFull
-from trio_raft._server.requests import leader_service
+from trio_raft._server.requests import forwarding, leader_service
 from trio_raft._server.requests.bounds import Share
 from trio_raft._server.requests.forwarding import (
     ask_for_reads,
@@ -44,7 +45,7 @@ from trio_raft._server.requests.leader_link import MOST_CALLS
 from trio_raft._server.requests.leader_service import LONGEST_ERROR, carry_out
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._transport.frames import FrameDecoder
-from trio_raft._types.entry import CommandId, in_session
+from trio_raft._types.entry import CommandId, EntryKind, in_session
 from trio_raft._types.messages import (
     CommandsReply,
     Feature,
@@ -280,6 +281,83 @@ async def test_the_wait_for_a_leader_begins_when_members_may_vote_again(autojump
     assert await call.settled() == WAITING
     close(server)
     assert await call.settled() is trio.ClosedResourceError
+
+
+async def test_a_fenced_member_does_not_wait_for_a_leader(autojump_clock, nursery):
+    server = await make_server()
+    early = Call(nursery, write, server)
+    assert await early.settled() == WAITING
+    fence(server)
+    assert await Call(nursery, write, server).settled() is MemberFenced
+    lead_term(server, 1)
+    assert await early.settled() is MemberFenced
+
+
+@pytest.mark.parametrize(("joins", "seconds"), [([], 2), (["n2:1"], 3)])
+async def test_a_founder_has_time_to_ask_the_servers_that_it_may_join(autojump_clock, nursery, joins, seconds):
+    server = await make_server()
+    server.config = SimpleNamespace(timeouts=server.config.timeouts, join=joins)
+    server.standing = SimpleNamespace(is_new_founder=True, check_not_refused=lambda: None)
+    with mock.patch.object(forwarding, "why_no_leader", return_value="nobody answers"):
+        assert await ends_after(seconds, Call(nursery, find_leader, server)) is NoLeader
+
+
+async def test_a_member_dials_once_for_a_caller_that_does_not_wait(autojump_clock, nursery):
+    server, peer = await make_follower(nursery)
+    await trio.sleep(1)
+    assert peer.dials == []
+    server.links.seek()
+    await trio.sleep(MOMENT)
+    assert server.has_leader()
+    await (await peer.channel(Purpose.FORWARD)).drop()
+    await trio.sleep(1)
+    assert (len(peer.dials), server.has_leader()) == (1, False)
+
+
+@pytest.mark.parametrize("event", [follow_another, lambda server: server.links.stop()])
+async def test_a_connection_that_comes_too_late_is_dropped(autojump_clock, nursery, monkeypatch, event):
+    async def connect_late(*arguments):
+        channel = await connect_in_time(*arguments)
+        event(server)
+        return channel
+
+    connect_in_time = forwarding._connect
+    monkeypatch.setattr(forwarding, "_connect", connect_late)
+    server, peer = await make_follower(nursery)
+    server.links.seek()
+    leader = Leader(nursery, server, await peer.channel(Purpose.FORWARD))
+    assert (await ends_after(0, leader.connection), server.has_leader()) == (ChannelBroken, False)
+
+
+@pytest.mark.parametrize("has_entries", [False, True])
+async def test_a_new_member_holds_back_commands_that_its_first_snapshot_may_cover(autojump_clock, has_entries):
+    server = await make_server(terms=[1] if has_entries else [], term=1)
+    server.host.machine.guards_state = True
+    link = forwarding._new_link(server, N2, SimpleNamespace(max_frame_body=0, peer_features=0))
+    autojump_clock.jump(2 * forwarding.FRESH_SECONDS - 1)
+    assert has_entries == bool(link.submit_if_possible(b"x", EntryKind.COMMAND))
+    autojump_clock.jump(2)
+    assert link.submit_if_possible(b"x", EntryKind.COMMAND)
+
+
+async def test_a_command_does_not_wait_again_for_a_leader_that_was_silent(autojump_clock, leader, nursery):
+    call = Call(nursery, (await write(leader.follower)).wait)
+    await trio.sleep(1.1)
+    follow_another(leader.follower)
+    assert await ends_after(leader.follower.config.timeouts.heartbeat_interval, call) is OutcomeUnknown
+
+
+async def test_keys_name_the_origin_once_all_members_know_such_keys(autojump_clock, nursery):
+    server = await make_server()
+    bootstrap = SimpleNamespace(origin="abc", done=True)
+    server.standing = SimpleNamespace(bootstrap=bootstrap, is_new_founder=False, check_not_refused=lambda: None)
+    origin = forwarding.OwnOrigin(server)
+    for name, expected in [(N2, ""), (N3, "abc")]:
+        server.features.told[name] = Feature.EXACT_VALUES
+        assert expected == origin.origin_for_keys()
+    assert [await origin.has_origin(prefix) for prefix in ("ab", "b")] == [True, False]
+    bootstrap.done = False
+    assert await Call(nursery, origin.has_origin, "b").settled() == WAITING
 
 
 # ---------------------------------------------------------------------------------------------- the leader's end

@@ -125,6 +125,15 @@ async def test_a_round_goes_to_the_nearest_voter_that_can_take_it(autojump_clock
     assert (state.for_all, len(far.asked)) == (state.wanted, 0)
 
 
+async def test_a_round_waits_a_moment_for_the_answer_to_the_last(autojump_clock):
+    server = await leader_of()
+    voter = Voter(server, N2)
+    for asked in ([1], [1], [1, 2], [1, 2]):
+        begin_read(server)
+        assert asked == list(voter.asked)
+        autojump_clock.jump(0.6 * READ_GAP)
+
+
 async def test_all_are_asked_if_a_voter_stays_silent(autojump_clock, nursery):
     server = await leader_of()
     state = server.leadership.confirmations
