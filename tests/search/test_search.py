@@ -71,6 +71,7 @@ def test_campaign_that_depends_on_the_commit_index(monkeypatch):
     assert [line.partition(". ")[2] for line in story[-4:-2]] == ["n2 removes n2", "n2 restarts"]
 
 
+@pytest.mark.soak
 def test_change_before_the_leader_has_committed():
     """Two leaders each remove a voter, and their majorities share no server: the error found in 2015 (M1)."""
     with MUTANTS["change-before-own-commit"].applied():
@@ -90,7 +91,9 @@ def test_member_that_is_known_by_its_id_alone(monkeypatch):
     ("mutant", "name", "problem"),
     [
         ("freshness-by-length", "three-terms", "could win, but lacks a committed entry"),
-        ("commits-old-terms", "three-terms", "could win, but lacks a committed entry"),
+        pytest.param(
+            "commits-old-terms", "three-terms", "could win, but lacks a committed entry", marks=pytest.mark.soak
+        ),
         ("vote-cleared", "elections", "two servers lead one term"),
         ("joint-quorum-of-one-set", "fourth-voter", "could win, but lacks a committed entry"),
         ("configuration-survives-truncation", "fourth-voter", "the last configuration in the log is in force"),
@@ -107,7 +110,7 @@ def test_mutant_is_found(mutant, name, problem):
     [
         ("learner-confirms-own-read", Bounds(voters=3, learners=1, terms=2, entries=1)),
         ("two-of-five-confirm-read", Bounds(voters=5, learners=0, terms=2, entries=1)),
-        ("new-voters-confirm-read", QUICK["fourth-voter"]),
+        pytest.param("new-voters-confirm-read", QUICK["fourth-voter"], marks=pytest.mark.soak),
         ("any-term-confirms-read", QUICK["late-read"]),
     ],
 )

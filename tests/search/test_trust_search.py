@@ -7,6 +7,7 @@ import pytest
 from tests.search.trust.properties import Broken
 from tests.search.trust.search import THREE, Bounds, Counterexample, search
 from tests.search.trust.status import check_status
+from tests.support.extent import extent
 from trio_raft._rules import trust as rules
 from trio_raft._rules.trust import TABLE, Condition, Finding, Permissions, Trust
 from trio_raft._server.trust.advice import Advisor
@@ -104,11 +105,13 @@ TRANSITIONS = [
 
 @pytest.mark.parametrize(("function", "trust", "cause"), TRANSITIONS, ids=label)
 def test_wrong_transition(function, trust, cause):
-    """Each of the five other results breaks a promise (V4, V5)."""
+    """Each of the five other results breaks a promise.  The gate tries one for each transition (V4, V5)."""
     # Of three voters, a chosen one and its equal are a majority.
     bounds = Bounds(voters=4, states="AB") if cause is Finding.LIKE_CHOSEN else THREE
     right = getattr(rules, function)(trust, cause)
-    for wrong in (each for each in Trust if each is not right):
+    others = [each for each in Trust if each is not right]
+    turn = TRANSITIONS.index((function, trust, cause)) % len(others)
+    for wrong in extent([others[turn]], others):
         with pytest.MonkeyPatch.context() as patch:
             mistake(patch, function, (trust, cause), wrong)
             counterexample(bounds)

@@ -30,6 +30,7 @@ from trio_raft.testing._world.errors import NodeFailed
 
 SHORT = ("--seconds", "1")
 SMALL = (*SHORT, "--size", "3")
+ALONE = (*SHORT, "--size", "1")
 CAUGHT = ("half-is-a-majority", "2")
 """A mutant, and a seed that finds it, also in a short run."""
 
@@ -71,7 +72,7 @@ def test_run_minutes(capfd: pytest.CaptureFixture[str]) -> None:
 
 def test_run_in_no_time(capfd: pytest.CaptureFixture[str]) -> None:
     """At least one seed is run, however short the time."""
-    assert main(["run", "--minutes", "0.0000001", *SHORT, "--processes", "2"]) == 0
+    assert main(["run", "--minutes", "0.0000001", *ALONE, "--processes", "2"]) == 0
     assert capfd.readouterr().out.endswith("passed: 0 of 1 seeds failed\n")
 
 
@@ -111,7 +112,7 @@ def test_run_of_options_that_one_seed_cannot_meet(capfd: pytest.CaptureFixture[s
 
 def test_replay(capsys: pytest.CaptureFixture[str]) -> None:
     """``replay`` runs a seed again and prints its trace."""
-    assert main(["replay", "3", *SHORT]) == 0
+    assert main(["replay", "3", *ALONE]) == 0
     text = capsys.readouterr().out
     assert "plan seed 3: " in text.splitlines()[0]
     assert "trace hash" in text
@@ -120,7 +121,7 @@ def test_replay(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_replay_last(capsys: pytest.CaptureFixture[str]) -> None:
     """With ``--last`` only the last lines are printed."""
-    assert main(["replay", "3", *SHORT, "--last", "2"]) == 0
+    assert main(["replay", "3", *ALONE, "--last", "2"]) == 0
     assert len(capsys.readouterr().out.splitlines()) == 5
 
 
@@ -385,7 +386,7 @@ def test_options_that_do_not(overrides: Overrides) -> None:
 
 def test_faults_may_be_written_with_hyphens(capsys: pytest.CaptureFixture[str]) -> None:
     """Names of faults can be written with hyphens, as the help and the error say."""
-    assert main(["replay", "0", "--seconds", "0.1", "--faults", "old-copy,crash-many", "--last", "0"]) == 0
+    assert main(["replay", "0", *ALONE, "--faults", "old-copy,crash-many", "--last", "0"]) == 0
     assert main(["run", "--faults", "oldcopy"]) == 2
     assert "write hyphens instead of spaces: old-copy" in capsys.readouterr().err
     with pytest.raises(SystemExit):
@@ -495,7 +496,7 @@ async def open_instead(opened: Callable[..., Awaitable[trio.Process]], _: object
 
 def test_work_answers_line_by_line() -> None:
     """A worker process answers each line of input with one line, until the input ends."""
-    job = {"seed": 3, "overrides": {"seconds": 2.0, "faults": ["crash"]}, "mutant": None}
+    job = {"seed": 3, "overrides": {"seconds": 2.0, "size": 1, "faults": ["crash"]}, "mutant": None}
     answers = io.StringIO()
     work(io.StringIO(f"{json.dumps(job)}\n" * 2), answers)
     first, second = (json.loads(line)["report"] for line in answers.getvalue().splitlines())

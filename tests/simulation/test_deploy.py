@@ -6,7 +6,7 @@ import trio
 
 import trio_raft
 from tests.scenarios.test_versions import Cents, Euros
-from tests.simulation.deploys import KINDS, AsksItsClass, run_seed
+from tests.simulation.deploys import AsksItsClass, run_seed
 from tests.support.extent import extent, seeds
 from trio_raft import IncompatibleVersion, Snapshots
 from trio_raft.store import StoreMachine, use_store
@@ -19,7 +19,7 @@ def test_under_random_faults(seed):
     run_seed(seed)
 
 
-@pytest.mark.parametrize("seed", seeds(len(KINDS), 30))
+@pytest.mark.parametrize("seed", seeds(1, 30))
 def test_a_machine_that_asks_its_class_for_the_version_fails(seed):
     with pytest.raises(InvariantViolation):
         run_seed(seed, AsksItsClass)

@@ -134,7 +134,9 @@ async def follower_of(cluster):
 
 
 @pytest.mark.parametrize(
-    ("machine", "found"), [(Tally, faults()), (TallyTable, extent(faults()[::5], faults()))], ids=["class", "database"]
+    ("machine", "found"),
+    [(Tally, extent(faults()[: len(ERRNOS) + 3], faults())), (TallyTable, extent(faults()[::5], faults()))],
+    ids=["class", "database"],
 )
 async def test_a_fault_of_one_host_stops_only_that_member(raft_cluster, monkeypatch, machine, found):
     """Once its host is well again, it applies the entry."""

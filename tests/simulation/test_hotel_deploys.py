@@ -13,13 +13,13 @@ from trio_raft.testing._running_cluster import checked_cluster
 VERIFY_SECONDS = 30
 
 
-@pytest.mark.parametrize("seed", extent([2, 3, 6], range(3 * len(WRONG))))
+@pytest.mark.parametrize("seed", extent([2, 6], range(3 * len(WRONG))))
 def test_a_wrong_deploy_is_contained(seed):
     """It changes no past in silence, and a member that differs is fenced (V2, V4)."""
     assert wrong_deploys.run_seed(seed)["acknowledged"] > 0
 
 
-@pytest.mark.parametrize("seed", extent([1, 7, 10], range(2 * len(RIGHT))))
+@pytest.mark.parametrize("seed", extent([1, 7], range(2 * len(RIGHT))))
 def test_a_right_deploy_fences_nobody(seed):
     assert right_deploys.run_seed(seed)["acknowledged"] > 0
 
@@ -64,7 +64,7 @@ def test_a_rewrite_of_sql_fences_nobody(kind):
     ("name", "failure", "likely_seed"),
     [
         ("no-closing-snapshot", "fails after an orderly close", 2),
-        ("no-fresh-snapshot", "has got a changed past", 10),
+        pytest.param("no-fresh-snapshot", "has got a changed past", 10, marks=pytest.mark.soak),
         ("unchecked-replay", "has got a changed past", 3),
         ("no-fence", "are the majority, but set() are fenced", 2),
         pytest.param("fenced-never-campaigns", "virtual seconds: a leader", 2, marks=pytest.mark.soak),

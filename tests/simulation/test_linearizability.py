@@ -13,6 +13,7 @@ from typing import Any
 import attrs
 import pytest
 
+from tests.support.extent import extent
 from trio_raft.testing._linearizability import search
 from trio_raft.testing._linearizability.history import UNKNOWN, Call, History, Operation
 from trio_raft.testing._linearizability.models import (
@@ -344,7 +345,7 @@ def test_order_of_the_search_decides_speed_alone(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(search, "_UNKNOWN_COSTS", cost)
     for story, (model, operations) in {**GOOD, **BAD}.items():
         assert bool(check_linearizable(operations, model)) is (story in GOOD), story
-    for number, (model, operations) in enumerate(small_histories(1000)):
+    for number, (model, operations) in enumerate(small_histories(extent(200, 1000))):
         expected = some_order_explains(operations, model)
         assert bool(check_linearizable(operations, model)) is expected, f"history {number}: {operations}"
 
@@ -386,7 +387,7 @@ def test_counter_agrees_with_brute_force() -> None:
 def test_true_objects_are_accepted(number: int) -> None:
     """Random histories of correct objects are linearizable."""
     model, draw_action, _ = SMALL[number]
-    for seed in range(20):
+    for seed in range(extent(4, 20)):
         objects = Objects(Random(seed), model, draw_action, unknown_share=0.02)
         history = objects.history(clients=5, keys=3, operations=150)
         assert check_linearizable(history, model).outcome == "linearizable", f"seed {seed}"
@@ -429,7 +430,7 @@ def large_history(model: AnyModel, *, seed: int) -> History:
 
 @pytest.mark.parametrize(
     "model",
-    [REGISTER, KEY_VALUE, pytest.param(LIST, marks=pytest.mark.soak), ListWithoutHints()],
+    [REGISTER, *(pytest.param(each, marks=pytest.mark.soak) for each in (KEY_VALUE, LIST)), ListWithoutHints()],
     ids=["register", "key-value", "list", "list without hints"],
 )
 def test_ten_thousand_operations_are_decided(model: AnyModel) -> None:
@@ -442,7 +443,9 @@ def test_ten_thousand_operations_are_decided(model: AnyModel) -> None:
 
 
 @pytest.mark.parametrize(
-    "model", [REGISTER, KEY_VALUE, pytest.param(LIST, marks=pytest.mark.soak)], ids=["register", "key-value", "list"]
+    "model",
+    [pytest.param(REGISTER, marks=pytest.mark.soak), KEY_VALUE, pytest.param(LIST, marks=pytest.mark.soak)],
+    ids=["register", "key-value", "list"],
 )
 def test_one_stale_read_in_ten_thousand_is_found(model: AnyModel) -> None:
     """One stale read among 10,000 operations is found, with its key."""

@@ -205,10 +205,14 @@ def power_cuts(disk: SimDisk, *, at_most: int = 256) -> Iterator[SimDisk]:
             return id(unit) in kept
 
         after = disk.after_power_cut(keep)
-        image = tuple((path, after.contents(path)) for path in after.paths())
+        image = files_on(after)
         if image not in seen:
             seen.add(image)
             yield after
+
+
+def files_on(disk: SimDisk) -> tuple[tuple[Path, bytes], ...]:
+    return tuple((path, disk.contents(path)) for path in disk.paths())
 
 
 def _some_choices(count: int, at_most: int) -> Iterator[tuple[bool, ...]]:

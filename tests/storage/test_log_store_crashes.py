@@ -4,6 +4,7 @@ power cut that loses everything that the recovery did not sync.
 """
 
 import errno
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 import attrs
@@ -19,6 +20,7 @@ from tests.storage.support import (
     bootstrap,
     commands,
     entry,
+    files_on,
     identity,
     keep_up,
     lose_everything,
@@ -193,6 +195,18 @@ def lives(script: Script) -> Iterator[tuple[SimDisk, Life]]:
         yield disk, life
 
 
+def crashes(script: Script, *, at_most: int = 256) -> Iterator[tuple[SimDisk, Life]]:
+    """What a power cut anywhere may leave.  Many cuts leave the same files with the same promises; those come once."""
+    seen: dict[object, list[Life]] = defaultdict(list)
+    for disk, life in lives(script):
+        for after in power_cuts(disk, at_most=at_most):
+            earlier = seen[files_on(after)]
+            # Without files, the directory may or may not exist.
+            if life not in earlier or not after.paths():
+                earlier.append(life)
+                yield after, life
+
+
 def check_recovery(disk: SimDisk, allowed: Sequence[Image], *, snapshot: LogPosition | None = None) -> Image:
     """Open twice, cut the power, and open again: the result is always the same, and is one of the allowed ones."""
     once = recover(disk, snapshot=snapshot)
@@ -214,9 +228,8 @@ def test_power_cut_anywhere_keeps_what_was_synced(script: Script) -> None:
     """After a power cut at any point of append, truncation, preparation and rotation, everything synced is recovered
     (S1, S6).
     """
-    for disk, life in lives(script):
-        for after in power_cuts(disk, at_most=512):
-            check_recovery(after, [life.promised, life.attempted])
+    for after, life in crashes(script, at_most=512):
+        check_recovery(after, [life.promised, life.attempted])
 
 
 WITH_SNAPSHOTS = {
@@ -233,9 +246,8 @@ def test_power_cut_anywhere_beside_a_snapshot(script: Script) -> None:
     """After a power cut at any point of a marker, a removal of segments, or a rotation with both, everything synced is
     recovered that the newest snapshot does not replace (S6, N1, N8).
     """
-    for disk, life in lives(script):
-        for after in power_cuts(disk, at_most=64):
-            check_recovery(after, [life.promised, life.attempted], snapshot=life.snapshot)
+    for after, life in crashes(script, at_most=64):
+        check_recovery(after, [life.promised, life.attempted], snapshot=life.snapshot)
 
 
 @pytest.mark.parametrize("name", extent(["compact-all", "markers", "conflict"], [*WITH_SNAPSHOTS]))
@@ -243,34 +255,32 @@ def test_power_cut_anywhere_beside_a_snapshot_lets_the_log_go_on(name: str) -> N
     """After any crash the log continues above the snapshot or the remaining entries, and the next start finds the new
     entries (S6, N1).
     """
-    for disk, life in lives(WITH_SNAPSHOTS[name]):
-        for after in power_cuts(disk, at_most=4):
-            store = make_store(after, segment_bytes=SEGMENT_BYTES)
-            found = store.open(identity(), memory_bytes=ENOUGH_MEMORY, snapshot=life.snapshot)
-            image = Image.of(found)
-            last = found.last_index
-            marker = [SaveSnapshot(found.base, keep=False)] if found.superseded else []
-            batches: list[list[JournalItem]] = [
-                [*marker, vote(9, N1), commands(last + 1, last + 1, term=9, data=b"\x11" * 1900)],
-                [commands(last + 2, last + 3, term=9, data=b"\x12" * 900)],
-                [Compact(found.base.index)],
-            ]
-            for batch in batches:
-                save(store, *batch)
-                image = image.after(batch)
-            keep_up(store)
-            check_recovery(after.after_power_cut(lose_everything), [image], snapshot=life.snapshot)
+    for after, life in crashes(WITH_SNAPSHOTS[name], at_most=4):
+        store = make_store(after, segment_bytes=SEGMENT_BYTES)
+        found = store.open(identity(), memory_bytes=ENOUGH_MEMORY, snapshot=life.snapshot)
+        image = Image.of(found)
+        last = found.last_index
+        marker = [SaveSnapshot(found.base, keep=False)] if found.superseded else []
+        batches: list[list[JournalItem]] = [
+            [*marker, vote(9, N1), commands(last + 1, last + 1, term=9, data=b"\x11" * 1900)],
+            [commands(last + 2, last + 3, term=9, data=b"\x12" * 900)],
+            [Compact(found.base.index)],
+        ]
+        for batch in batches:
+            save(store, *batch)
+            image = image.after(batch)
+        keep_up(store)
+        check_recovery(after.after_power_cut(lose_everything), [image], snapshot=life.snapshot)
 
 
 def test_power_cut_anywhere_leaves_no_gap() -> None:
     """Segments are removed from the oldest on, each durably before the next, so that no crash leaves a gap (S6)."""
     removed = 0
     for script in WITH_SNAPSHOTS.values():
-        for disk, _ in lives(script):
-            for after in power_cuts(disk, at_most=64):
-                numbers = segment_numbers(after, DIRECTORY)
-                assert numbers == list(range(numbers[0], numbers[-1] + 1)) if numbers else True
-                removed = max(removed, numbers[0] - 1 if numbers else 0)
+        for after, _ in crashes(script, at_most=64):
+            numbers = segment_numbers(after, DIRECTORY)
+            assert numbers == list(range(numbers[0], numbers[-1] + 1)) if numbers else True
+            removed = max(removed, numbers[0] - 1 if numbers else 0)
     assert removed == 3
 
 
@@ -278,17 +288,16 @@ def test_power_cut_anywhere_lets_the_log_go_on() -> None:
     """After any crash new entries can be written where a torn write was removed, and the next start finds them
     (S4, S6).
     """
-    for disk, _ in lives(ROTATE):
-        for after in power_cuts(disk, at_most=32):
-            store = make_store(after, segment_bytes=SEGMENT_BYTES)
-            found = Image.of(store.open(identity(), memory_bytes=ENOUGH_MEMORY))
-            batch: Sequence[JournalItem] = [
-                vote(9, N1),
-                commands(len(found.entries) + 1, len(found.entries) + 2, term=9),
-            ]
-            save(store, *batch)
-            expected = found.after(batch)
-            check_recovery(after.after_power_cut(lose_everything), [expected])
+    for after, _ in crashes(ROTATE, at_most=32):
+        store = make_store(after, segment_bytes=SEGMENT_BYTES)
+        found = Image.of(store.open(identity(), memory_bytes=ENOUGH_MEMORY))
+        batch: Sequence[JournalItem] = [
+            vote(9, N1),
+            commands(len(found.entries) + 1, len(found.entries) + 2, term=9),
+        ]
+        save(store, *batch)
+        expected = found.after(batch)
+        check_recovery(after.after_power_cut(lose_everything), [expected])
 
 
 def test_power_cut_during_recovery() -> None:
@@ -319,10 +328,9 @@ def test_vote_is_there_whole_or_not_at_all() -> None:
     """After a crash, term and vote are either both the old ones or both the new ones (E1)."""
     script: Script = [[vote(1, N1)], [vote(2)], [vote(2, N2)], [vote(3, N1)]]
     pairs: set[tuple[int, str | None]] = set()
-    for disk, life in lives(script):
-        for after in power_cuts(disk):
-            found = check_recovery(after, [life.promised, life.attempted])
-            pairs.add((found.term, found.voted_for))
+    for after, life in crashes(script):
+        found = check_recovery(after, [life.promised, life.attempted])
+        pairs.add((found.term, found.voted_for))
     assert pairs == {(0, None), (1, "n1"), (2, None), (2, "n2"), (3, "n1")}
 
 

@@ -58,7 +58,9 @@ def daemon(zone, start, stop):
     return ticks
 
 
-@pytest.mark.parametrize("zone", [*extent([], [BERLIN, NEW_YORK]), LORD_HOWE, *AT_MIDNIGHT, BY_TWO_HOURS])
+@pytest.mark.parametrize(
+    "zone", [*extent([], [BERLIN, NEW_YORK]), LORD_HOWE, *extent(AT_MIDNIGHT[:2], AT_MIDNIGHT), BY_TWO_HOURS]
+)
 def test_instants_are_those_of_a_daemon_that_wakes_each_minute(zone):
     for day in changes(zone):
         ticks = daemon(zone, day - 2 * DAY, day + 3 * DAY)
@@ -96,7 +98,7 @@ def test_nightly_job_runs_once_in_each_night_of_a_year(zone, skipped, repeated):
     assert {(each.hour, each.minute) for each in local if each.timestamp() != at(skipped)} == {(2, 30)}
 
 
-@pytest.mark.parametrize("zone", [BERLIN, NEW_YORK, LORD_HOWE])
+@pytest.mark.parametrize("zone", [BERLIN, *extent([], [NEW_YORK]), LORD_HOWE])
 def test_quarter_hours_stay_a_quarter_of_an_hour_apart(zone):
     for span in extent([range(day - 3 * DAY, day + 4 * DAY) for day in changes(zone)], [YEAR]):
         assert runs(Cron("*/15 * * * *", zone), span.start, span.stop) == list(span[:: 15 * MINUTE])

@@ -37,7 +37,7 @@ async def test_renewals_share_rounds(raft_cluster, monkeypatch, is_crowd):
                 await trio.sleep(0.037)
             await trio.sleep(TTL)
             monkeypatch.setattr(Calls, "propose", noted)
-            await trio.sleep(4 * TTL)
+            await trio.sleep(extent(2, 4) * TTL)
             monkeypatch.undo()
     assert len(sent) == 2 * CLIENTS
     gaps = [later - earlier for times in sent.values() for earlier, later in pairwise(times)]

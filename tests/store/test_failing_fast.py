@@ -9,6 +9,7 @@ import trio
 
 from tests.store.driving import SETTINGS, client_store
 from tests.store.test_background import Runs, lines
+from tests.support.extent import extent
 from trio_raft import ConfigurationError, NoLeader, OutcomeUnknown
 from trio_raft._bridge.blocking import within
 from trio_raft.store import InvalidArgument, Put, StoreMachine, use_store
@@ -158,8 +159,15 @@ async def test_a_member_refuses_fail_fast(raft_cluster):
 # ---------------------------------------------------------------------------------------- mirrors
 
 
-@pytest.mark.parametrize("fail_fast", [False, True])
-@pytest.mark.parametrize(("wait", "seconds"), [(False, 0), (0.5, 0.5), ("1m", 1)])
+@pytest.mark.parametrize(
+    ("wait", "seconds", "fail_fast"),
+    [
+        (False, 0, False),
+        (0.5, 0.5, True),
+        ("1m", 1, False),
+        *extent([], [(False, 0, True), (0.5, 0.5, False), ("1m", 1, True)]),
+    ],
+)
 async def test_a_mirror_begins_in_an_outage_and_fills_later(raft_cluster, fail_fast, wait, seconds, caplog):
     async with stores(raft_cluster, fail_fast=fail_fast) as (cluster, store, _):
         await cluster.kill("n1")

@@ -100,13 +100,13 @@ async def test_counts_and_the_oldest_job(raft_cluster):
         with contextlib.suppress(KeyError):
             async with store.take("failing", attempts=1):
                 raise KeyError
-        await store.push("later", 1, delay=20)
-        await trio.sleep(10)
+        await store.push("later", 1, delay=8)
+        await trio.sleep(4)
         assert (await values(leader))["oldest_job_seconds"] == 0
-        await trio.sleep(40)
+        await trio.sleep(14)
         for node in cluster.nodes.values():
             [age] = [each.value for each in node.statistics().figures if each.name == "store_oldest_job_seconds"]
-            assert age == pytest.approx(30, abs=2)
+            assert age == pytest.approx(10, abs=2)
 
         async with trio.open_nursery() as nursery:
             for _ in range(3):

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from tests.store.driving import MEDIUM, in_turn
+from tests.store.driving import MEDIUM, SETTINGS, in_turn
 from trio_raft.store import (
     Add,
     ConfigurationError,
@@ -210,7 +210,7 @@ async def test_raw_calls(shared):
     "name", ["", " ", "a/b", "/shop", "shop/", "shop\n", "ü", "-a", "x" * 64, "trio_raft", b"shop", 0]
 )
 async def test_malformed_namespace_is_refused(raft_cluster, name):
-    async with raft_cluster(StoreMachine, MEDIUM, size=1) as cluster, cluster.open_client("app") as client:
+    async with raft_cluster(StoreMachine, SETTINGS, size=1) as cluster, cluster.open_client("app") as client:
         with pytest.raises(ConfigurationError, match="namespace"):
             async with use_store(client, namespace=name):
                 pass

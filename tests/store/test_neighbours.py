@@ -51,7 +51,7 @@ def admit_everything(patch):
     [
         (wait_for_own_disk, "slow disk"),
         pytest.param(wait_for_own_disk, "backlog", marks=pytest.mark.soak),
-        (admit_everything, "import"),
+        pytest.param(admit_everything, "import", marks=pytest.mark.soak),
     ],
 )
 def test_deliberate_fault_is_caught(plant, scene, monkeypatch):

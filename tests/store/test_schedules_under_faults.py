@@ -107,7 +107,7 @@ def leave_hung_call(patch):
         (keep_first_period, "starts in time", "shorter period"),
         (keep_first_period, "once", "longer period"),
         (give_nothing_back, "uses no period", "lost claim"),
-        (make_up_nothing, "starts in time", "long outage"),
+        pytest.param(make_up_nothing, "starts in time", "long outage", marks=pytest.mark.soak),
         (leave_hung_call, "no overlap", "hang"),
     ],
 )
@@ -163,7 +163,7 @@ def keep_lost_places(patch):
         (remember_no_run, "once", "same hours again", 0),
         (remember_only_latest_run, "true time", "wrong year", 0),
         (hold_nothing_back, "once", "restore", 0),
-        (tell_no_runs, "once", "restore", 0),
+        pytest.param(tell_no_runs, "once", "restore", 0, marks=pytest.mark.soak),
         (keep_lost_places, "no overlap", "silent group", 3),
     ],
 )

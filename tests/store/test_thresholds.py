@@ -5,6 +5,7 @@ import pytest
 import trio
 
 from tests.store.driving import MEDIUM, Driver, commit_v2, put
+from tests.support.extent import extent
 from trio_raft import Snapshots
 from trio_raft._server.raft.snapshots.taking import SPACING_BYTES_PER_SECOND
 from trio_raft.store import Put, StoreMachine, use_store
@@ -53,7 +54,7 @@ async def test_a_snapshot_follows_two_seconds_of_applying(raft_cluster, slow_sto
         async with use_store(node := await cluster.wait_leader()) as store:
             await write(store, 1)
             await node.snapshot()
-            for before in range(1, 4):
+            for before in range(1, extent(3, 4)):
                 await write(store, IN_TWO_SECONDS - 1)
                 await trio.sleep(10)
                 assert taken(node) == before

@@ -370,11 +370,11 @@ def grant_more_time(patch: pytest.MonkeyPatch) -> None:
     ("plant", "promise", "part"),
     [
         pytest.param(ignore_condition(expect={}), "linearizable", "keys", id="ignore_expect"),
-        (read_stale_values, "linearizable", "keys"),
-        (write_twice, "linearizable", "keys"),
-        (resume_behind_unread_batches, "watches", "watches"),
+        pytest.param(read_stale_values, "linearizable", "keys", marks=pytest.mark.soak),
+        pytest.param(write_twice, "linearizable", "keys", marks=pytest.mark.soak),
+        pytest.param(resume_behind_unread_batches, "watches", "watches", marks=pytest.mark.soak),
         (repeat_a_change, "watches", "watches"),
-        (hold_on_after_the_lease, "exclusion", "handover"),
+        pytest.param(hold_on_after_the_lease, "exclusion", "handover", marks=pytest.mark.soak),
         (admit_one_more, "exclusion", "locks"),
         (count_tokens_down, "tokens", "locks"),
         pytest.param(ignore_condition(holding=""), "fencing", "locks", id="ignore_holding"),
@@ -383,26 +383,26 @@ def grant_more_time(patch: pytest.MonkeyPatch) -> None:
         (count_offer_as_attempt, "attempts", "dead waiters"),
         (never_ask_waiters, "dead waiters", "dead waiters"),
         (deliver_before_due, "not early", "jobs"),
-        (only_pretend_to_end_locks, "fencing", "locks"),
+        pytest.param(only_pretend_to_end_locks, "fencing", "locks", marks=pytest.mark.soak),
         (hang_up_at_first_refusal, "calls end", "outage"),
-        (release_only_while_the_block_waits, "released", "outage"),
+        pytest.param(release_only_while_the_block_waits, "released", "outage", marks=pytest.mark.soak),
         (close_without_withdrawing, "released", "closing"),
-        (queue_renewals_behind_writes, "lease kept", "backlog"),
+        pytest.param(queue_renewals_behind_writes, "lease kept", "backlog", marks=pytest.mark.soak),
         (stay_with_member_without_leader, "lease kept", "leader cut off"),
         (enter_before_the_answer, "whole lease", "handover"),
         (claim_to_be_current, "is_current", "stranded"),
         (let_comparisons_hold, "linearizable", "raw keys"),
-        (read_stale_ranges, "linearizable", "raw keys"),
+        pytest.param(read_stale_ranges, "linearizable", "raw keys", marks=pytest.mark.soak),
         pytest.param(watch_from(1), "raw watches", "raw keys", id="skip_a_raw_change"),
-        pytest.param(watch_from(-1), "raw watches", "raw keys", id="repeat_a_raw_change"),
+        pytest.param(watch_from(-1), "raw watches", "raw keys", id="repeat_a_raw_change", marks=pytest.mark.soak),
         (hide_lost_revisions, "raw watches", "restores"),
-        (go_on_behind_the_first_revision, "raw watches", "restores"),
+        pytest.param(go_on_behind_the_first_revision, "raw watches", "restores", marks=pytest.mark.soak),
         pytest.param(count_on, "one change", "restores", id="repeat_lost_revisions"),
         pytest.param(count_on, "revisions grow", "restores", id="stay_below_lost_revisions"),
         pytest.param(add_whole_term, "14 digits", "restores", id="add_whole_term"),
         (answer_before_catching_up, "caught up", "wiped member"),
         (ignore_renewals, "lease lasts", "numbered leases"),
-        (ignore_outages, "lease lasts", "numbered leases"),
+        pytest.param(ignore_outages, "lease lasts", "numbered leases", marks=pytest.mark.soak),
         (grant_more_time, "lease ends", "numbered leases"),
     ],
 )
@@ -413,7 +413,7 @@ def test_deliberate_fault_is_caught(
     is_focused: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One of the first seeds finds it, by the check of the promise that it breaks."""
+    """One of the first seeds finds it, by the check of the promise that it breaks.  The gate breaks each promise."""
     plant(monkeypatch)
     play, _ = FOCUSED[part]
     run_whole = run_restores if getattr(play, "func", None) is restores else run_faults
