@@ -9,6 +9,7 @@ import trio
 
 import trio_raft
 from tests.processes.programs import CLUSTER, LOSING_CLUSTER, STEADY_SECONDS, run_program
+from tests.support.extent import extent
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
@@ -94,9 +95,10 @@ def test_option_wrong_number(
 # ------------------------------------------------------------------------------------------- the state
 
 
-def test_state_survives_pieces_cut_anywhere(demo: Any) -> None:
+def test_state_survives_pieces_cut_anywhere(demo: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A restored state is the state at the time of the snapshot, however its bytes are split into pieces."""
     module = demo("machine")
+    monkeypatch.setattr(module, "KEYS_PER_PART", extent(100, module.KEYS_PER_PART))
     machine, count = module.KeyValue(), 2 * module.KEYS_PER_PART + 1
     for index in range(1, count + 1):
         machine.apply(committed(module, index, f"key {index}"))

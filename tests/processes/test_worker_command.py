@@ -9,6 +9,7 @@ import pytest
 from tests.processes.programs import TIMEOUT_SECONDS
 from tests.processes.terminals import until
 from tests.processes.worker_fixtures import READY, name, start, store, terminals, wait_until_failed, wait_until_gone
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft.store import Push
 
@@ -222,8 +223,10 @@ ERRORS = [
 """
 
 
-@pytest.mark.parametrize("flags", ["", "--processes 1"])
-@pytest.mark.parametrize("style", STYLES)
+@pytest.mark.parametrize(
+    ("style", "flags"),
+    [(style, "") for style in STYLES] + [(style, "--processes 1") for style in extent(["asyncio"], STYLES)],
+)
 def test_an_odd_exception_fails_only_its_attempt_and_is_logged(store, start, name, style, flags):
     worker = start(ODD.format(STYLES[style][1]), f"--attempts 1 --run-in {style} {flags}")
     worker.wait_for(READY)

@@ -68,7 +68,7 @@ def states(store, jobs):
     return [job and (job.state, job.attempts) for job in map(store.get_job, jobs)]
 
 
-@pytest.mark.parametrize("style", extent(["threads", "asyncio"], STYLES))
+@pytest.mark.parametrize("style", extent(["asyncio"], STYLES))
 def test_a_job_beyond_the_grace_period_stores_nothing(store, start, name, style):
     flags = f"--run-in {style} --queue {name}b --processes 1 --concurrency 2 --attempts 1 --ttl 1h --grace 0"
     jobs = [store.push(name, HANGS), store.push(name, "spawns"), store.push(f"{name}b", "setsid sleep 1000")]

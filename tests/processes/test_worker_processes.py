@@ -125,7 +125,7 @@ def test_each_child_has_its_own_group_and_the_parent_imports_nothing(store, star
     assert_all_have_ended(worker)
 
 
-@pytest.mark.parametrize("style", STYLES)
+@pytest.mark.parametrize("style", extent(["threads", "asyncio"], STYLES))
 def test_a_job_beyond_its_limit_uses_an_attempt_when_its_programs_are_dead(store, start_in, name, style):
     """The lease is longer than the test.  The other child is ready for the retry."""
     worker = start_in(style, "--processes 2 --time-limit 300ms --attempts 2 --backoff 0 --ttl 1h --grace 1h")
@@ -189,7 +189,7 @@ def test_a_neighbour_beyond_the_grace_period_uses_no_attempt(terminals, store, s
     assert "time limit" in wait_until_failed(store, overdue).error
 
 
-@pytest.mark.parametrize("style", STYLES)
+@pytest.mark.parametrize("style", extent(["threads", "trio"], STYLES))
 def test_a_job_beyond_the_grace_period_is_ended_and_given_back(store, start_in, name, style):
     """One job raises when its program is killed, and one returns.  Neither result counts."""
     worker = start_in(style, "--processes 1 --concurrency 2 --attempts 1 --ttl 1h --grace 100ms")

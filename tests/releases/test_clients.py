@@ -61,7 +61,7 @@ def test_old_clients(tmp_path, python_of):
             written = check_calls(python_of(release), members, written=written)
 
 
-@pytest.mark.parametrize("release", extent([OLD, "4e4a419", "8f1b4dd2", "3f7d2314", RELEASES[-1]], RELEASES))
+@pytest.mark.parametrize("release", extent([OLD, RELEASES[-1]], RELEASES))
 def test_old_servers(tmp_path, python_of, release):
     with servers(tmp_path, python_of(release)) as members:
         check_calls(python_of(NEW), members)

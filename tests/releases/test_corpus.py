@@ -9,6 +9,7 @@ from tests.corpus import way_back
 from tests.corpus.comparisons import complaint, read_list
 from tests.corpus.program import NAMES, module_of
 from tests.corpus.releases import RELEASES, NotInRelease, Release
+from tests.support.extent import extent
 from tests.support.releases import NoHistory
 
 # One worker runs each program once on this checkout, and starts one process for each release.
@@ -26,7 +27,7 @@ def release_named(name):
         (pytest.fail if os.environ.get("CI") else pytest.skip)(str(error))
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module", params=extent([way_back.RELEASE], RELEASES))
 def release(request):
     return release_named(request.param)
 

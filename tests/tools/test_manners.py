@@ -95,6 +95,7 @@ def test_without_a_command_the_help_is_an_error(capsys, line):
         ("-d data status", "put -d after the command"),
     ],
 )
+@pytest.mark.usefixtures("shared_parser")
 def test_a_mistake_gets_advice(capsys, line, advice):
     assert run(line) == 2
     assert capsys.readouterr().err.endswith(f"{advice}\n")
@@ -168,6 +169,7 @@ class Terminal(io.StringIO):
     ],
 )
 @pytest.mark.parametrize("line", ["log inspect '\x1b[2J'", "status '\x1b[2J'", "serve '--lo=\x1b[2J'"])
+@pytest.mark.usefixtures("shared_parser")
 def test_only_our_own_colour_reaches_a_terminal(monkeypatch, line, flag, variables, has_colour):
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
@@ -187,6 +189,7 @@ def test_a_verdict_is_coloured_and_the_names_in_it_stay_text():
 # ------------------------------------------------------------------------------------ -d and --config
 
 
+@pytest.mark.usefixtures("shared_parser")
 def test_offline_commands_find_the_directory(capsys, monkeypatch, tmp_path):
     def inspected(flags):
         capsys.readouterr()
@@ -221,6 +224,7 @@ def test_save_tells_the_file_from_the_directory(tmp_path, line):
         ("= =", 2, "is not valid TOML"),
     ],
 )
+@pytest.mark.usefixtures("shared_parser")
 def test_cluster_commands_read_the_file(capsys, tmp_path, text, status, message):
     (tmp_path / "node.toml").write_text(text)
     assert run("status --config node.toml") == status
@@ -237,6 +241,7 @@ def error_of(capsys):
 
 
 @pytest.mark.parametrize("line", ["stauts --json", "get --json", "status --timeout x --js", "put a -----BEGIN --json"])
+@pytest.mark.usefixtures("shared_parser")
 def test_a_usage_error_is_json(capsys, line):
     assert (run(line), error_of(capsys)) == (2, "UsageError")
 
@@ -267,6 +272,7 @@ def test_a_bug_is_json_and_keeps_its_traceback(capsys, monkeypatch):
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "cp1252", "cp864", "shift_jis", "utf-16"])
+@pytest.mark.usefixtures("shared_parser")
 def test_json_is_valid_in_every_encoding(monkeypatch, encoding):
     """cp864 lacks the percent sign."""
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), encoding))

@@ -85,6 +85,7 @@ def directory(tmp_path, monkeypatch):
         ("--database blog.db", "is set without machine"),
     ],
 )
+@pytest.mark.usefixtures("shared_parser")
 def test_mistake_names_its_cause_and_leaves_nothing(directory, capsys, flags, cause):
     assert main(["serve", *flags.split()]) == 2
     assert cause in capsys.readouterr().err
