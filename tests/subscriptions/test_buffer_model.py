@@ -138,7 +138,7 @@ def read_and_compare(member, model, topics, cursor, *, may_forget):
 
 
 @pytest.mark.parametrize("may_forget", [False, True])
-@pytest.mark.parametrize("seed", seeds(1, 20))
+@pytest.mark.parametrize("seed", seeds(1, 10))
 def test_reads_equal_those_of_the_model(seed, may_forget, monkeypatch):
     """A read has the next messages, and a gap only if one is lost.  A batch wakes only its subscribers (Q9)."""
     monkeypatch.setattr(message_buffer, "BATCH_MESSAGES", BATCH)

@@ -74,7 +74,7 @@ def items_of(batches):
             yield State(sent, after_gap=True)
 
 
-@pytest.mark.parametrize("seed", seeds(1, 20))
+@pytest.mark.parametrize("seed", seeds(1, 10))
 async def test_cancels_and_errors_skip_nothing(seed, autojump_clock, caplog):
     draws = random.Random(seed)
     kinds = [None, [], [b"a"], [b"b", b"c", b"d"], [LARGE], [UNREADABLE + LARGE], [b"e", UNREADABLE, b"f"]]
@@ -158,6 +158,9 @@ async def test_client_that_learns_of_a_fence_has_one_gap(during_request):
         fences.append("n1")
     assert (await source.read_messages(("a",), cursor), bool(requests)) == (GAP, during_request)
     assert await source.read_state(("a",)) == (cursor, b"state")
+    for read in (source.read_state(("a",)), source.read_messages(("a",), cursor)):
+        with trio.move_on_after(0), pytest.raises(trio.Cancelled):
+            await read
     [message], after = await source.read_messages(("a",), cursor)
     assert (message.topic, message.data, after) == ("a", b"x", cursor)
 

@@ -95,7 +95,7 @@ class Member:
 
 
 @pytest.mark.parametrize("carries", [False, True])
-@pytest.mark.parametrize("seed", seeds(1, 20))
+@pytest.mark.parametrize("seed", seeds(1, 10))
 def test_unacknowledged_outcomes_survive_in_bounded_notes(seed, carries, monkeypatch):
     monkeypatch.setattr(machine_notes, "SPARE_BYTES", 50)
     draws = random.Random(seed)

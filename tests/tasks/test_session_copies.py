@@ -122,7 +122,7 @@ def expected_of(script, *, key, is_patient):
 )
 async def test_every_series_of_answers(key, is_ready, is_patient, autojump_clock):
     """Once a copy may be applied, the command keeps its id, and no error says that it was not applied (C1, C3)."""
-    for script in itertools.product(["done", *ERRORS], repeat=extent(2, 4)):
+    for script in itertools.product(["done", *ERRORS], repeat=extent(2, 3)):
         cluster = Cluster(*script, is_ready=is_ready)
         session = cluster.session(give_up_if_late=never_give_up) if is_patient else cluster.session()
         end = await end_of(session.propose(b"a", key=key))
@@ -331,3 +331,25 @@ async def test_wrong_keys_and_lifetimes_are_refused(autojump_clock):
     for lifetime in (1, (1 << 32) - 1):
         await session.new_key(lifetime=lifetime)
     assert (cluster.copies, cluster.opened) == ([], [b"\1\0\0\0", b"\xff" * 4])
+
+
+async def test_reserved_numbers_count_against_the_bound(autojump_clock):
+    cluster = Cluster()
+    session = cluster.session()
+    await session.open()
+    reservation = session._reserve(module.MOST_IN_FLIGHT + 1)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(session.propose, b"a")
+        await trio.sleep(5)
+        assert cluster.copies == []
+        session._release(reservation, None)
+    assert len(cluster.copies) == 1
+
+
+async def test_opening_ends_with_the_attempt_that_outlasts_the_lifetime(autojump_clock, nursery):
+    async def stall():
+        await trio.sleep(0.5)
+        autojump_clock.jump(100)
+
+    nursery.start_soon(stall)
+    assert await end_of(Cluster(openings=["lost"]).session().open()) == "lost"

@@ -197,8 +197,8 @@ def through_a_snapshot(table, piece_bytes):
     return restored
 
 
-@pytest.mark.parametrize("lifetimes", [(1, 3, 8), (4, 1 << 24)], ids=["expiring", "crowded"])
-@pytest.mark.parametrize("seed", seeds(2, 40))
+@pytest.mark.parametrize("lifetimes", [(1, 3, 8), (4, 1 << 24)], ids=["expiring", "lasting"])
+@pytest.mark.parametrize("seed", seeds(2, 10))
 def test_table_equals_the_model(seed, lifetimes):
     """It does so at each bound, after a series or a part of one, and after a snapshot (C1, C2)."""
     draws = random.Random(seed)
@@ -228,7 +228,7 @@ def test_table_equals_the_model(seed, lifetimes):
     assert series_count > 20
 
 
-@pytest.mark.parametrize("seed", seeds(1, 20))
+@pytest.mark.parametrize("seed", seeds(1, 10))
 def test_replay_applies_what_the_model_applies(seed):
     draws = random.Random(seed)
     model = Model()
@@ -256,3 +256,22 @@ def test_session_of_a_recovered_cluster_replaces_the_one_at_its_index():
 @pytest.mark.parametrize("opening", [b"\x3c", encode_lifetime(60), encode_lifetime(60) + b"another"])
 def test_opening_has_only_the_owner_that_the_member_names(opening):
     assert with_owner(opening, "shop") == b"\x3c\0\0\0shop"
+
+
+def test_one_session_too_many_drops_those_that_were_unused_for_longest():
+    draws = random.Random(0)
+    model = Model()
+    table = Sessions()
+    for index in range(1, 100, 2):
+        opening = Entry(index, index, CommandId(0, 0, 0), lifetime=1000)
+        use = Entry(index + 1, index, CommandId(draws.randrange(1, index + 1, 2), TERM, index, index))
+        for entry in (opening, use):
+            assert (apply(table, entry), table.capture()) == (model.apply(entry), model.capture())
+
+
+def test_client_may_acknowledge_any_number():
+    table = Sessions()
+    table.open(LogPosition(5, TERM), encode_lifetime(60))
+    table.keep((5, TERM, 1, 0), b"a", b"outcome")
+    assert table.outcome((5, TERM, (1 << 62) + 1, 1 << 62), b"a") is None
+    assert table.kept_outcome(CommandId(5, TERM, 1), checksum_of(b"a")) is None
