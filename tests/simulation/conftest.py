@@ -2,7 +2,9 @@
 
 import pytest
 
+from tests.support.extent import extent
 from tests.support.shortcuts import one_hash_seed, shorten_final_check
+from trio_raft.testing._machine_check import other_processes
 
 __all__ = ["one_hash_seed"]
 
@@ -11,6 +13,13 @@ WHOLE_CHECK = (
     *("cli", "deploy", "failover", "identity", "membership", "mutants", "progress_check", "swarm"),
 )
 """These files test the final check itself, or have random runs."""
+
+
+@pytest.fixture(autouse=True)
+def two_hash_seeds(monkeypatch):
+    """``check_machine`` starts an interpreter for each, and two can differ."""
+    every = other_processes.HASH_SEEDS
+    monkeypatch.setattr(other_processes, "HASH_SEEDS", extent(every[:2], every))
 
 
 @pytest.fixture(autouse=True)

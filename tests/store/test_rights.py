@@ -22,7 +22,7 @@ from tests.store.limited import (
     limited_client,
     state_outside,
 )
-from tests.support.extent import seeds
+from tests.support.extent import extent, seeds
 from trio_raft import PermissionDenied
 from trio_raft._calls.command_encoder import QUICK_BYTES
 from trio_raft.store import Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreMachine, use_store
@@ -274,8 +274,9 @@ async def test_class_without_a_rule_is_refused(shared, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", seeds(1, 10))
-def test_random_and_crafted_requests(seed):
+def test_random_and_crafted_requests(seed, monkeypatch):
     """The other namespace and its sessions stay as they are, and no answer tells of them (A7)."""
+    monkeypatch.setattr(limited, "REQUESTS", extent(300, limited.REQUESTS))
     counts = limited.run_seed(seed)
     assert min(counts[each] for each in ("served", "PermissionDenied", "SessionExpired", "Rejected")) > 10, counts
 
