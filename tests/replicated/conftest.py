@@ -9,6 +9,7 @@ from tests.support.ports import held_ports
 from tests.tasks.conftest import without_syncs
 from trio_raft._server.raft.membership import bootstrap
 from trio_raft._storage.open_files import has_unfinished_work
+from trio_raft._types import lost_indexes
 from trio_raft.testing._machine_check import other_processes
 
 __all__ = ["without_syncs"]
@@ -34,6 +35,12 @@ def use_one_hash_seed(directory):
     """As ``hash_seeds``, for a run of pytest in this directory."""
     seeds = extent(other_processes.HASH_SEEDS[:1], other_processes.HASH_SEEDS)
     (directory / "conftest.py").write_text(f"import {other_processes.__name__} as module\nmodule.HASH_SEEDS = {seeds}")
+
+
+@pytest.fixture
+def few_placeholders(monkeypatch):
+    """A recovery would append 65,536 entries, which take seconds to write and to replay."""
+    monkeypatch.setattr(lost_indexes, "PLACEHOLDERS", extent(100, lost_indexes.PLACEHOLDERS))
 
 
 @pytest.fixture

@@ -178,6 +178,7 @@ async def test_changes_have_the_values_that_the_machine_got(one_node):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("few_placeholders")
 async def test_a_recovered_cluster_replays_the_same_values(one_node, config):
     async with one_node(Orders()) as node:
         await node.propose(Orders.place())

@@ -356,6 +356,7 @@ async def test_a_cancelled_node_keeps_its_past_too(config):
     assert await shown(config, DEARER) == PAST
 
 
+@pytest.mark.usefixtures("few_placeholders")
 async def test_a_recovery_keeps_the_past(config, past, tmp_path):
     new = attrs.evolve(config, data_directory=tmp_path / "new", cluster_id="new")
     recovery.recover(
