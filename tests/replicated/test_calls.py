@@ -67,7 +67,7 @@ WAYS = ["leader", "follower", "session", "client", "simulated client", "its sess
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("way", "kind"),
-    [*product(WAYS, [Stock]), *product(extent(["leader", "client"], WAYS), [StockInThread])],
+    [*product(WAYS, [Stock]), *product(extent(["client"], WAYS), [StockInThread])],
 )
 async def test_each_way_gives_results_rejections_and_errors(raft_cluster, way, kind):
     async with raft_cluster(kind, SETTINGS) as cluster:
@@ -203,7 +203,7 @@ def test_an_instance_is_a_plain_object():
 
 @pytest.mark.slow
 def test_check_machine_takes_calls(hash_seeds):
-    hash_seeds(1)
+    hash_seeds(0)
     check_machine(Stock, [Stock.put("tea", 2), Stock.order("tea"), Stock.take("rum"), Stock.take("tea", 9)])
 
 

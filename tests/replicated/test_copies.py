@@ -108,8 +108,15 @@ async def begin(cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cls", [Shelf, InThread])
-@pytest.mark.parametrize("call", ["snapshot", "verify"])
+@pytest.mark.parametrize(
+    ("call", "cls"),
+    [
+        ("snapshot", Shelf),
+        pytest.param("snapshot", InThread, marks=pytest.mark.soak),
+        pytest.param("verify", Shelf, marks=pytest.mark.soak),
+        ("verify", InThread),
+    ],
+)
 async def test_a_long_copy_only_delays_commands(raft_cluster, slow, cls, call):
     """It takes longer than every timeout."""
     timeouts = trio_raft.Timeouts(replication_stall_timeout=5.0)

@@ -237,7 +237,8 @@ async def test_status_names_an_inexact_value_and_stays_healthy(raft_cluster):
 
 
 @pytest.mark.slow
-def test_check_machine_logs_an_inexact_value_and_passes(caplog):
+def test_check_machine_logs_an_inexact_value_and_passes(caplog, hash_seeds):
+    hash_seeds(0)
     check_machine(Shelf, [Shelf.plan("Europe/Paris"), Shelf.plan("EST5EDT4,M3.2.0,M11.1.0")])
     assert "Shelf.value[0] has a time zone" in caplog.text
 

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.support.extent import extent
 from trio_raft import command, query
 from trio_raft._classes.host import ClassHost
 from trio_raft._transport import handshake
@@ -73,7 +74,7 @@ async def test_a_member_that_starts_from_a_snapshot_has_the_same_rule(raft_clust
         await cluster.restart(follower, disk=disk)
         with pytest.raises(trio_raft.MethodFailed):
             await leader.propose(Auction.fail("TimeoutError"))
-        await trio.sleep(10)
+        await trio.sleep(extent(3, 10))
         assert await cluster.nodes[follower].query(Auction.look("")) == 1
 
 

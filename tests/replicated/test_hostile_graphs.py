@@ -189,7 +189,7 @@ def mutate(frames, chance):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(3, 300))
+@pytest.mark.parametrize("seed", seeds(1, 300))
 def test_a_mutated_snapshot_is_refused_or_read(seed):
     chance = random.Random(seed)
     world = drawn_world(seed, size=16)

@@ -23,6 +23,7 @@ from tests.replicated.doubts import (
     problems,
     rebuild,
 )
+from tests.support.extent import extent
 from trio_raft import recovery
 
 pytestmark = pytest.mark.slow
@@ -61,8 +62,16 @@ async def require_caught_up(cluster, leader):
         await cluster.nodes["n3"].wait_applied(leader.last_applied)
 
 
-@both_kinds
-@pytest.mark.parametrize("fees", [{"n3": 5}, {"n2": 1, "n3": 5}], ids=["fenced", "disputed"])
+@pytest.mark.parametrize(
+    ("fees", "program"),
+    [
+        pytest.param({"n3": 5}, hotel, marks=pytest.mark.soak),
+        ({"n3": 5}, ledger),
+        ({"n2": 1, "n3": 5}, hotel),
+        pytest.param({"n2": 1, "n3": 5}, ledger, marks=pytest.mark.soak),
+    ],
+    ids=["fenced-hotel", "fenced-ledger", "disputed-hotel", "disputed-ledger"],
+)
 async def test_a_member_in_doubt_keeps_its_state(raft_cluster, income_in, program, fees):
     async with raft_cluster(program(), SETTINGS) as cluster:
         leader = await differ(cluster, program, **fees)
@@ -73,7 +82,7 @@ async def test_a_member_in_doubt_keeps_its_state(raft_cluster, income_in, progra
     assert await income_in(files[FIRST], program()) == 15
 
 
-@both_kinds
+@pytest.mark.parametrize("program", extent([hotel], [hotel, ledger]))
 async def test_a_trusted_member_keeps_its_state_under_a_disputed_leader(raft_cluster, income_in, program):
     async with raft_cluster(program(), SETTINGS) as cluster:
         await differ(cluster, program)

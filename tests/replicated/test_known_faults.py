@@ -6,6 +6,7 @@ import trio
 import trio_raft
 from tests.replicated.deploys import DEARER, FIXED, OLD, hotel, make_past
 from tests.sqlite.machines import Sql, with_migrations
+from tests.support.extent import extent
 from trio_raft.testing import ClusterSettings, Latency
 
 pytestmark = pytest.mark.slow
@@ -102,7 +103,7 @@ async def test_wrong_rows_are_reported_although_they_are_deleted_before_a_compar
 
 @pytest.mark.parametrize(
     ("amounts", "diverged", "fenced"),
-    [({"n2": 2}, ["n2"], ["n2"]), ({"n2": 2, "n3": 3}, ["n1", "n2", "n3"], [])],
+    [({"n2": 2}, ["n2"], ["n2"]), pytest.param({"n2": 2, "n3": 3}, ["n1", "n2", "n3"], [], marks=pytest.mark.soak)],
     ids=["one differs", "all differ"],
 )
 async def test_a_migration_that_is_not_deterministic_is_found_without_a_write(raft_cluster, amounts, diverged, fenced):
@@ -128,6 +129,7 @@ async def test_a_migration_that_is_not_deterministic_is_found_without_a_write(ra
 async def test_a_power_cut_of_all_members_at_any_step_of_their_close(raft_cluster):
     """Each start fits the snapshot of the close, or the one before it, to the log (V2)."""
     call_seconds = 0.01
+    stride = extent(5, 1)
     steps = 0
     has_closed = False
     async with raft_cluster(OLD, SETTINGS) as cluster:
@@ -139,7 +141,7 @@ async def test_a_power_cut_of_all_members_at_any_step_of_their_close(raft_cluste
                 for name, node in cluster.nodes.items():
                     cluster.workers[name].latency = Latency(call_seconds)
                     closing.start_soon(node.aclose)
-                await trio.sleep((steps - 0.5) * call_seconds)
+                await trio.sleep((steps * stride - 0.5) * call_seconds)
                 has_closed = not closing.child_tasks
                 await cluster.crash(*cluster.ids)
             await cluster.start()

@@ -75,7 +75,12 @@ async def assert_no_more_marks(leader):
 
 @pytest.mark.parametrize(
     ("round_trip", "timeouts"),
-    [(0.35, Timeouts()), (0.32, raised(4)), (0.6, Timeouts(dial_timeout=3)), (2, raised(10))],
+    [
+        (0.35, Timeouts()),
+        pytest.param(0.32, raised(4), marks=pytest.mark.soak),
+        pytest.param(0.6, Timeouts(dial_timeout=3), marks=pytest.mark.soak),
+        (2, raised(10)),
+    ],
 )
 async def test_a_distant_wrong_member_is_fenced(autojump_clock, round_trip, timeouts):
     async with shops(timeouts, 11) as (cluster, leader, wrong):
@@ -113,7 +118,7 @@ async def test_an_idle_cluster_stops_writing_marks(autojump_clock, prices, loses
         assert "fenced" not in {code for code, _ in problems(await leader.status())}
 
 
-@pytest.mark.parametrize("round_trip", [0.32, 0.75])
+@pytest.mark.parametrize("round_trip", [pytest.param(0.32, marks=pytest.mark.soak), 0.75])
 async def test_the_status_hears_a_distant_member(autojump_clock, round_trip):
     async with shops(raised(4, verify_interval=3600)) as (cluster, _, distant):
         move_away(cluster, distant, round_trip)

@@ -21,6 +21,7 @@ from tests.replicated.doubts import (
     rebuild,
 )
 from tests.sqlite.machines import plain_rows
+from tests.support.extent import extent
 from trio_raft.monitoring._readiness import readiness
 
 pytestmark = pytest.mark.slow
@@ -50,18 +51,23 @@ async def follow_the_status(cluster, why):
 async def require_accepted_for_good(cluster, shown):
     """All members serve this state, also after they have built it again."""
     code = type(cluster.machines["n1"])
-    for _ in range(2):
-        leader = await cluster.wait_leader()
-        assert [await node.query(code.show()) for node in cluster.nodes.values()] == [shown] * 3
-        assert (await leader.verify()).diverged == ()
-        assert (await leader.status()).health == "healthy"
+    await require_served(cluster, code, shown)
+    for _ in range(extent(1, 2)):
         await rebuild(cluster, code, *cluster.ids)
+        await require_served(cluster, code, shown)
+
+
+async def require_served(cluster, code, shown):
+    leader = await cluster.wait_leader()
+    assert [await node.query(code.show()) for node in cluster.nodes.values()] == [shown] * 3
+    assert (await leader.verify()).diverged == ()
+    assert (await leader.status()).health == "healthy"
 
 
 # ------------------------------------------------------------------------------------ some members
 
 
-@both_kinds
+@pytest.mark.parametrize("program", extent([hotel], [hotel, ledger]))
 async def test_a_fenced_member_still_votes_after_a_kill_and_a_rollback(raft_cluster, program):
     async with raft_cluster(program(), left_in_doubt(WITH_LOG)) as cluster:
         await differ(cluster, program, n3=1)
@@ -73,7 +79,7 @@ async def test_a_fenced_member_still_votes_after_a_kill_and_a_rollback(raft_clus
         assert await income(cluster.nodes["n2"]) == 20
 
 
-@both_kinds
+@pytest.mark.parametrize("program", extent([hotel], [hotel, ledger]))
 async def test_refused_members_in_a_tie_keep_the_quorum_and_take_the_chosen_state(raft_cluster, program):
     """As after a command that is not deterministic, and two crashes."""
     async with raft_cluster(program(), WITH_LOG) as cluster:
@@ -89,7 +95,7 @@ async def test_refused_members_in_a_tie_keep_the_quorum_and_take_the_chosen_stat
         assert (await leader.status()).health == "healthy"
 
 
-@both_kinds
+@pytest.mark.parametrize("program", extent([ledger], [hotel, ledger]))
 async def test_a_refused_member_takes_the_state_of_a_leader_that_comes_later(raft_cluster, program):
     async with raft_cluster(program(), WITH_LOG) as cluster:
         await differ(cluster, program)

@@ -64,7 +64,7 @@ def draw_class(draws):
     return cls, make_call
 
 
-@pytest.mark.parametrize("seed", seeds(40, 2000))
+@pytest.mark.parametrize("seed", seeds(15, 2000))
 def test_a_restored_replica_equals_one_that_applied_every_command(seed):
     draws = random.Random(seed)
     cls, make_call = draw_class(draws)

@@ -8,15 +8,16 @@ from tests.replicated.deploys import DEARER, OLD, hotel, three_members
 from tests.replicated.doubts import (
     SHORT_LOG,
     WITH_LOG,
-    both_kinds,
     compact,
     differ,
     income,
     lead,
+    ledger,
     left_in_doubt,
     pay,
     problems,
 )
+from tests.support.extent import extent
 from trio_raft import recovery
 
 pytestmark = pytest.mark.slow
@@ -39,7 +40,7 @@ async def incomes(cluster):
     return [await income(node) for node in cluster.nodes.values()]
 
 
-@both_kinds
+@pytest.mark.parametrize("program", extent([hotel], [hotel, ledger]))
 async def test_a_copy_does_not_decide_a_tie(raft_cluster, program):
     """Neither does a restart, or a lost disk."""
     async with raft_cluster(program(), left_in_doubt(SHORT_LOG)) as cluster:
@@ -66,7 +67,7 @@ async def test_a_tie_outlasts_restarts_of_all_members(raft_cluster):
         assert await incomes(cluster) == [10, 11, 12]
 
 
-@both_kinds
+@pytest.mark.parametrize("program", extent([ledger], [hotel, ledger]))
 async def test_a_copy_of_the_chosen_state_counts(raft_cluster, program):
     async with raft_cluster(program(), SHORT_LOG) as cluster:
         leader = await tie_with_a_copy(cluster, program)
@@ -138,6 +139,7 @@ async def test_the_status_advises_no_wipe_of_one_of_two_voters(raft_cluster):
 # ------------------------------------------------------------------------------------ recovery
 
 
+@pytest.mark.usefixtures("few_placeholders")
 async def test_a_cluster_recovered_from_a_disputed_member_is_in_no_doubt(tmp_path):
     async with three_members(tmp_path, OLD) as members:
         await members.deploy("n2", DEARER)

@@ -65,7 +65,9 @@ def events_of(node, kind):
 @pytest.mark.parametrize(
     ("kind", "make", "lagging", "need"),
     [
-        (Counting, Counting, Shop, "data in the attribute 'sold', which Shop lacks"),
+        pytest.param(
+            Counting, Counting, Shop, "data in the attribute 'sold', which Shop lacks", marks=pytest.mark.soak
+        ),
         (Table, Table, Edited, "migration 1 of Edited was edited"),
         (Counting, beside_store(Counting), beside_store(Shop), "data in the attribute 'sold', which Shop lacks"),
         (Counting, beside_store(Counting), beside_store(), "Open the store with machine=Counting()"),

@@ -112,7 +112,7 @@ async def test_a_follower_with_callers_is_not_late(autojump_clock, call):
             assert all(peer.match_index >= leader.commit_index - 1 for peer in leader.statistics().peers.values())
 
 
-@pytest.mark.parametrize("seed", seeds(3, 200))
+@pytest.mark.parametrize("seed", seeds(1, 200))
 async def test_streams_under_faults(autojump_clock, seed):
     """The simulator checks its invariants, and that each acknowledged write reaches every disk."""
     async with streaming_cluster(seed=seed) as (cluster, _, _):

@@ -66,8 +66,15 @@ async def poison_without(cluster, late):
     return others
 
 
-@pytest.mark.parametrize("snapshots", [Snapshots(), ONLY_ON_DEMAND])
-@pytest.mark.parametrize("disk", ["same", "wiped"])
+@pytest.mark.parametrize(
+    ("disk", "snapshots"),
+    [
+        ("same", Snapshots()),
+        pytest.param("same", ONLY_ON_DEMAND, marks=pytest.mark.soak),
+        pytest.param("wiped", Snapshots(), marks=pytest.mark.soak),
+        ("wiped", ONLY_ON_DEMAND),
+    ],
+)
 async def test_a_member_that_lacks_the_entry_gets_a_snapshot(autojump_clock, disk, snapshots):
     """Also after the others have restarted, and although their logs reach back."""
     async with running_cluster(WithSnapshots, ClusterSettings(seed=1, snapshots=snapshots)) as cluster:

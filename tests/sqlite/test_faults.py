@@ -8,7 +8,7 @@ from tests.simulation import takeovers
 from tests.sqlite.faults import only_with, run_seed, with_lost_transaction
 from tests.sqlite.mutants import STORAGE_MUTANTS
 from tests.sqlite.power_cuts import run_batch
-from tests.support.extent import seeds
+from tests.support.extent import SOAK, seeds
 from trio_raft._sqlite import writer
 from trio_raft.testing import SimulationFailed
 from trio_raft.testing._mutants import MUTANTS
@@ -48,6 +48,15 @@ CATCHING_SEEDS = {
 }
 """For each mutant: the run, a seed that catches it, and a pattern for the violation."""
 
+REPEATED = {
+    "checkpoints-by-sqlite",
+    "always-rebuilt",
+    "failed-commit-noted",
+    "replaced-file-unnoticed",
+    "replaced-file-read",
+}
+"""Left to the soak: other mutants show that the same runs have such faults, and that the same checks work."""
+
 FURTHER_SEEDS = 40
 """A change of the code may give a seed other faults.  Then these are tried, and the table should get a new one."""
 
@@ -65,7 +74,7 @@ def test_each_mutant_has_a_seed():
     assert CATCHING_SEEDS.keys() == STORAGE_MUTANTS.keys()
 
 
-@pytest.mark.parametrize("name", CATCHING_SEEDS)
+@pytest.mark.parametrize("name", [name for name in CATCHING_SEEDS if SOAK or name not in REPEATED])
 def test_the_seeds_catch_a_mutant(name):
     """Each takes out one thing that keeps the index and the rows together (S8)."""
     run, first, violation = CATCHING_SEEDS[name]

@@ -227,10 +227,11 @@ REBUILT = """
 @pytest.mark.parametrize(
     ("body", "script"),
     [
-        *((body, SLUG) for body in (key_of_row, key_of_dict, computed_key, unpacks, wraps_key)),
-        (lambda db: first_post(db)[2], SLUG),
+        *((body, SLUG) for body in (key_of_row, unpacks, wraps_key)),
+        *(pytest.param(body, SLUG, marks=pytest.mark.soak) for body in (key_of_dict, computed_key)),
+        pytest.param(lambda db: first_post(db)[2], SLUG, marks=pytest.mark.soak),
         (lambda db: Post(**first_post(db)), SEEDED),
-        (lambda db: Post(*first_post(db)).slug.upper(), FILLED),
+        pytest.param(lambda db: Post(*first_post(db)).slug.upper(), FILLED, marks=pytest.mark.soak),
         (lambda db: key_of_dict(db).upper(), REBUILT),
         (lambda db: key_of_dict(db).upper(), "alter table posts rename title to slug"),
         (lambda db: dict(first_post(db)).get("likes") + 1, "alter table posts add likes default 0"),

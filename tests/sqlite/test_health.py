@@ -150,9 +150,11 @@ SQUARE = "json_array(json_array(n, 0), json_array(n + 1, 0), json_array(n + 1, 1
     ("module", "columns", "values", "change"),
     [
         ("rtree (id, low, high, +note)", "id, low, high, note", "n, n % 37, n % 37 + 1, n", "note = 0"),
-        ("rtree_i32 (id, low, high)", "id, low, high", "n, n % 37, n % 37 + 1", "high = 99"),
+        pytest.param(
+            "rtree_i32 (id, low, high)", "id, low, high", "n, n % 37, n % 37 + 1", "high = 99", marks=pytest.mark.soak
+        ),
         ("geopoly (note)", "rowid, _shape, note", f"n, {SQUARE}, n", "note = 0"),
-        ("fts3 (text)", "rowid, text", "n, 'word ' || n", "text = 'word 0'"),
+        pytest.param("fts3 (text)", "rowid, text", "n, 'word ' || n", "text = 'word 0'", marks=pytest.mark.soak),
         ("fts4 (text)", "rowid, text", "n, 'word ' || n", "text = 'word 0'"),
         ("fts5 (text)", "rowid, text", "n, 'word ' || n", "text = 'word 0'"),
     ],

@@ -61,7 +61,7 @@ def contents(db):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_syncs")
-@pytest.mark.parametrize("seed", seeds(8, 200))
+@pytest.mark.parametrize("seed", seeds(4, 200))
 async def test_a_node_gives_the_results_errors_rows_and_rowids_of_plain_sqlite(seed, one_node, path):
     drawn = DrawnSql(seed)
     schema = drawn.schema()

@@ -265,7 +265,9 @@ async def without_a_founder(cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("end", ["it returns", "it is removed", "it returns under the next leader"])
+@pytest.mark.parametrize(
+    "end", [pytest.param("it returns", marks=pytest.mark.soak), "it is removed", "it returns under the next leader"]
+)
 async def test_commands_of_a_new_cluster_wait_for_a_missing_member(raft_cluster, caplog, end):
     """They would find no tables."""
     async with raft_cluster(with_migrations(FIRST)) as cluster:

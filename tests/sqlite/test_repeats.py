@@ -18,7 +18,7 @@ VIOLATION = Shop.order("defers and violates")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(3, 200))
+@pytest.mark.parametrize("seed", seeds(2, 200))
 def test_each_repeat_of_drawn_commands_gets_the_first_outcome(seed):
     run_repeats(seed)
 

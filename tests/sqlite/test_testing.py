@@ -134,7 +134,9 @@ def test_check_machine_names_the_column_and_the_cause(machine, cause):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("machine", "place"), [(Joined, "].text"), (Unordered, "']._rowid_")])
+@pytest.mark.parametrize(
+    ("machine", "place"), [pytest.param(Joined, "].text", marks=pytest.mark.soak), (Unordered, "']._rowid_")]
+)
 def test_check_machine_finds_the_order_of_a_set(machine, place, hash_seeds):
     hash_seeds(2)
     failure = failure_of(machine, machine.add(WORDS))

@@ -1,7 +1,7 @@
 import pytest
 
 from tests.subscriptions.faults import PROGRAMS, WRONG_VIEW, run_seed
-from tests.support.extent import seeds
+from tests.support.extent import extent, seeds
 from trio_raft.testing._mutants.subscribers import SUBSCRIBER_MUTANTS
 
 pytestmark = pytest.mark.slow
@@ -26,7 +26,7 @@ def test_each_view_is_a_state_that_the_cluster_had(program, seed):
     assert counts["messages on clients"] > 0
 
 
-@pytest.mark.parametrize("name", SUBSCRIBER_MUTANTS)
+@pytest.mark.parametrize("name", extent(["message-dropped", "rolled-back-message-sent"], SUBSCRIBER_MUTANTS))
 def test_the_seeds_catch_a_mutant(name):
     program, first = CATCHING_SEEDS[name]
     with SUBSCRIBER_MUTANTS[name].applied(), pytest.raises((AssertionError, ExceptionGroup)) as caught:

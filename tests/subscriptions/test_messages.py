@@ -15,8 +15,6 @@ from trio_raft.testing import SIMULATION_LIMITS, ClusterSettings, running_cluste
 
 pytestmark = pytest.mark.slow
 
-everywhere = pytest.mark.parametrize("place", ["leader", "follower", "client"])
-
 
 @asynccontextmanager
 async def serving(ledger, place, *, buffer=1 << 20):
@@ -33,8 +31,18 @@ async def serving(ledger, place, *, buffer=1 << 20):
             yield cluster, leader, next((each for each in cluster.nodes.values() if each is not leader), leader)
 
 
-@both_ledgers
-@everywhere
+@pytest.mark.parametrize(
+    ("place", "ledger"),
+    [
+        pytest.param("leader", Ledger, marks=pytest.mark.soak),
+        ("leader", LedgerDatabase),
+        ("follower", Ledger),
+        pytest.param("follower", LedgerDatabase, marks=pytest.mark.soak),
+        ("client", Ledger),
+        pytest.param("client", LedgerDatabase, marks=pytest.mark.soak),
+    ],
+    ids=["leader-class", "leader-database", "follower-class", "follower-database", "client-class", "client-database"],
+)
 @simulated
 async def test_state_and_then_messages(ledger, place):
     """Also those of an expiry, before a command and after one (Q9)."""

@@ -7,8 +7,11 @@ import pytest
 import trio_raft
 from tests.simulation.simulated import simulated
 from tests.subscriptions.machines import Ledger, LedgerDatabase, both_ledgers, drained, paid
+from tests.support.shortcuts import one_hash_seed
 from trio_raft import Message, Rejected, State, command, query
 from trio_raft.testing import check_machine, published, running_cluster
+
+__all__ = ["one_hash_seed"]
 
 
 def new(ledger):
@@ -38,6 +41,7 @@ def test_bad_message_raises(ledger, what, size, error):
         new(ledger).pay_and_say("a", what, size)
 
 
+@pytest.mark.usefixtures("one_hash_seed")
 def test_check_machine_publishes_as_a_node_does():
     """Messages are no state, and a bad one changes no outcome, which would be a warning here."""
     assert check_machine(Ledger, [Ledger.pay("a", 1), Ledger.pay_and_say("b", "wrong type")]) is None

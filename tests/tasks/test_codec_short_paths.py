@@ -8,7 +8,7 @@ import attrs
 import msgpack
 import pytest
 
-from tests.support.extent import seeds
+from tests.support.extent import extent, seeds
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._values.shapes import Shapes
@@ -89,7 +89,7 @@ def test_primitives_decode_as_if_each_passed_its_shape(item, seed, is_lenient, m
     )
     general = CommandCodec(kind, is_lenient=is_lenient)
     choices = [*PLAIN_ITEMS, [1], {}, {"x": 1}, ["Point", {"x": 1}], msgpack.ExtType(1, b"")]
-    for _ in range(150):
+    for _ in range(extent(60, 150)):
         many = draw_list(chance, choices)
         plain = ["Record", {"one": chance.choice(many or choices), "many": many}]
         assert decoded(general, plain) == decoded(short, plain), plain
