@@ -83,7 +83,7 @@ test-lowest test-newest: uv
 	@tests/versions.sh $(@:test-%=%)
 
 # A whole run ends with the wide selection of tests/versions.sh, unless it was interrupted or called wrongly.
-soak: uv $(WITH)-dev $(WITH)-test-etcd
+soak: uv $(WITH)-dev $(WITH)-test-etcd $(WITH)-test-mutate
 	@$(RUN) -m tests.soak $(if $(SEED),--seed $(SEED)) $(if $(SHORT),--short) $(STEPS); status=$$?; \
 	if [ -z '$(SHORT)$(STEPS)' ] && [ $$status -le 1 ]; then \
 	    for end in lowest newest; do SOAK=1 tests/versions.sh $$end || status=1; done; \

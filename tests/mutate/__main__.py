@@ -47,7 +47,7 @@ class Campaign:
             matching = [fault for fault in faults if f"{fault.name}:".startswith(f"{name}:")]
             if not matching:
                 sys.exit(f"There is no fault {name}. Has the file changed?")
-            chosen += matching
+            chosen += [fault for fault in matching if fault.is_python()]
         return chosen
 
     @pytest.hookimpl(tryfirst=True)

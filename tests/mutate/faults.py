@@ -6,6 +6,7 @@ import random
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 
 import attrs
 from cosmic_ray.ast import ast_nodes, get_ast
@@ -50,6 +51,14 @@ class Fault:
     def statement(self):
         return self.source.statement_at(self.line)
 
+    def is_python(self):
+        """``AddNot`` before ``:=`` is not."""
+        try:
+            ast.parse(self.text())
+        except SyntaxError:
+            return False
+        return True
+
     def changed_lines(self):
         lines = difflib.unified_diff(self.source.text.splitlines(), self.text().splitlines(), n=0)
         return [f"{line[0]} {line[1:].strip()}" for line in list(lines)[2:] if line[0] in "+-"]
@@ -65,8 +74,8 @@ def draw(faults, count, seed):
     by_place = defaultdict(list)
     for fault in faults:
         by_place[fault.source.path, fault.line, fault.column].append(fault)
-    places = chance.sample(sorted(by_place), min(count, len(by_place)))
-    return [chance.choice(by_place[place]) for place in places]
+    drawn = (chance.choice(by_place[place]) for place in chance.sample(sorted(by_place), len(by_place)))
+    return list(islice(filter(Fault.is_python, drawn), count))
 
 
 def changed_operators(source):
