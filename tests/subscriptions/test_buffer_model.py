@@ -234,7 +234,7 @@ def test_replayed_messages_leave_the_gap_of_the_start():
     cursor = member.cursor()._replace(position=end_of(5, COMMAND))
     member.begin_after(5)
     for index in (4, 5):
-        member.publish(index, COMMAND, [("a", b"x")] * 30)
+        member.publish(index, COMMAND, [(ALL_TOPICS, b""), *[("a", b"x")] * 30])
         member.end_batch(index)
         assert member.read(["a"], cursor) is None
 
