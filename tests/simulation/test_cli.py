@@ -137,7 +137,7 @@ def test_replay_of_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
 def test_mutants(capfd: pytest.CaptureFixture[str]) -> None:
     """``mutants`` prints the seed and the check that found each mutant."""
     name, seed = CAUGHT
-    assert main(["mutants", name, "--seeds", f"{seed}:5", *SHORT, "--processes", "1"]) == 0
+    assert main(["mutants", name, "--seeds", f"{seed}:5", *SMALL, "--processes", "1"]) == 0
     text = capfd.readouterr().out
     assert text.startswith(name)
     assert f"seed {seed}" in text
