@@ -4,9 +4,10 @@ import pytest
 import trio
 
 from tests.simulation.hotels import INN, RIGHT, WRONG, hotel
+from tests.support.extent import extent
 from trio_raft import NoLeader, Snapshots, StateMachineError, TransferFailed
 from trio_raft._server.trust.member_trust import MemberTrust, Saved
-from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, SimulationFailed
+from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, SimulationFailed, _final_check
 from trio_raft.testing._mutants.mutant import replaced, returning
 
 Hotel = hotel()
@@ -118,7 +119,8 @@ async def test_a_transfer_ends_although_a_fenced_leader_finds_no_successor(raft_
         await cluster.deploy(Hotel, "n1")
 
 
-async def test_the_final_check_needs_a_voter_that_may_serve(raft_cluster):
+async def test_the_final_check_needs_a_voter_that_may_serve(raft_cluster, monkeypatch):
+    monkeypatch.setattr(_final_check, "CONVERGE_SECONDS", extent(10, _final_check.CONVERGE_SECONDS))
     with pytest.raises(SimulationFailed, match=r"(?s)all voters are fenced.*Hotel\.bookings is not what.*earlier code"):
         async with raft_cluster(Hotel, WITH_LOG) as cluster:
             cluster.expect_divergence()
