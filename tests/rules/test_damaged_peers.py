@@ -1,10 +1,10 @@
-"""The rules for a follower that has lost data, and for a peer with an impossible term."""
+"""The rules for a follower that has lost data, and for a peer with an impossible reply or term."""
 
 from itertools import product
 
 import pytest
 
-from tests.rules.building import N2, follower, leader, log_of, progress
+from tests.rules.building import N2, compacted, follower, leader, log_of, progress
 from trio_raft._errors import Contradiction
 from trio_raft._rules.append_entries import BadReply, ReplyOutcome, handle_reply
 from trio_raft._rules.state import HIGHEST_JUMP, NEXT_TERMS
@@ -57,6 +57,14 @@ def test_it_counts_again_once_it_has_the_committed_entry_of_its_readmission():
         else:
             assert (outcome, peer.counts_for_quorum, peer.match_index) == (ReplyOutcome.LOST_DATA, False, 0)
             assert (peer.knows_loss, peer.readmission_index) == (False, 0)
+
+
+@pytest.mark.parametrize("base", [1, 2])
+def test_a_follower_cannot_reject_an_entry_that_it_has(base):
+    state = leader(compacted(log_of(1, 1, 1), base), term=2)
+    reply = AppendEntriesReply(2, False, rejection=Rejection.LOG_MISMATCH, conflict_index=1, conflict_term=1)
+    with pytest.raises(BadReply, match="has that entry"):
+        handle_reply(state, progress(3), prev_log_index=2, last_index=3, reply=reply)
 
 
 @pytest.mark.parametrize(("own", "highest"), [(1, HIGHEST_JUMP), (HIGHEST_JUMP, HIGHEST_JUMP + NEXT_TERMS)])

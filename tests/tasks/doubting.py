@@ -6,9 +6,12 @@ from tests.tasks.parts import N1, make_config
 from trio_raft._errors import StorageFull
 from trio_raft._rules.trust import Trust
 from trio_raft._server.trust.member_trust import MemberTrust, Saved
+from trio_raft._settings.config import Timeouts
 from trio_raft.testing._world.environment import test_environment
 
 CONFIG = make_config()
+SLOW = make_config(timeouts=Timeouts(heartbeat_timeout=2, election_timeout=2))
+"""With the defaults, a count of timeouts is also a count of seconds."""
 
 
 class Events(list):

@@ -6,11 +6,13 @@ import pytest
 import trio
 
 from tests.tasks.doubting import CONFIG, Member
-from tests.tasks.parts import N2, about
+from tests.tasks.parts import N2, about, make_config
+from trio_raft._rules.trust import Finding, Trust
 from trio_raft._server.guard import OPENING_SECONDS, Guard, apply_before_closing
 from trio_raft._server.trust.digests import Digests
 from trio_raft._server.trust.member_trust import Refusal
 from trio_raft._server.trust.outcomes import Outcomes
+from trio_raft._settings.config import Timeouts
 
 
 class Guarded(Member):
@@ -85,6 +87,12 @@ async def test_a_close_begins_only_the_steps_that_fit_into_its_time(autojump_clo
     assert ("closes without a snapshot" in caplog.text) is ("snapshot" not in expected)
 
 
+async def test_the_wait_for_entries_leaves_most_of_a_short_close_for_saving(autojump_clock):
+    member = Guarded()
+    member.config = make_config(timeouts=Timeouts(close_timeout=0.8))
+    assert await seconds_of(apply_before_closing(member, 5)) == 0.1
+
+
 async def test_a_close_saves_only_a_known_state_and_only_to_a_working_disk(autojump_clock):
     for member, index, expected in [
         (Guarded(), None, []),
@@ -94,6 +102,17 @@ async def test_a_close_saves_only_a_known_state_and_only_to_a_working_disk(autoj
     ]:
         await member.guard().close(lambda index=index: index, until=100)
         assert member.steps == expected
+
+
+async def test_a_close_saves_a_fence_that_a_full_disk_has_held_up(autojump_clock):
+    member = Guarded()
+    member.notes.is_full = True
+    with trio.move_on_after(1):
+        await member.trust.conclude(Finding.MINORITY, 5)
+    for is_full, expected in (True, Trust.TRUSTED), (False, Trust.WRONG):
+        member.notes.is_full = is_full
+        await member.guard().close(lambda: None, until=100)
+        assert member.notes.saved.value is expected
 
 
 async def test_the_record_is_gone_before_an_accepted_replay_goes_on():

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from tests.tasks.doubting import Member
+from tests.tasks.doubting import SLOW, Member
 from trio_raft._errors import CannotApply, MemberFenced, SnapshotUnavailable
 from trio_raft._rules import trust as rules
 from trio_raft._rules.trust import Condition, Finding, Trust
@@ -199,11 +199,12 @@ def snapshot_at(index):
 
 
 async def test_calls_wait_only_while_a_snapshot_is_promised(autojump_clock, member):
+    member.config = SLOW
     member.snapshots.newest = snapshot_at(8)
     member.trust.refuse(REFUSAL)
-    await trio.sleep(PATIENCE - 0.2)
+    await trio.sleep(2 * PATIENCE - 0.1)
     member.snapshots.promised_at = trio.current_time()
-    await trio.sleep(PATIENCE - 0.2)
+    await trio.sleep(2 * PATIENCE - 0.1)
     assert (member.trust.condition, member.snapshots.asked_for) == (Condition.WAITING, 9)
     await trio.sleep(0.4)
     assert (member.trust.condition, member.snapshots.asked_for) == (Condition.REFUSED, 9)

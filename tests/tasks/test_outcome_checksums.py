@@ -97,6 +97,14 @@ def test_spans_have_each_applied_entry_once(seed, notes_changes, monkeypatch):
     assert 400 < applied - kept.first < 3 * outcomes.KEPT
 
 
+def test_a_checksum_of_zero_is_reported_like_any_other():
+    kept = Outcomes()
+    kept.begin_batch(1)
+    result = (zlib.crc32(bytes(4)) ^ 0x6DD90A9D) - 1  # The CRC-32 of these four bytes is 0.
+    kept.watching(lambda _entry: result, bytes, notes_changes=False)(Committed(1, 1, None))
+    assert kept.next_span(1) == (1, 1, 0)
+
+
 def test_a_batch_of_any_size_has_room():
     machine = Machine(random.Random(0), notes_changes=True)
     for index in [*range(1, 1100), 5000]:

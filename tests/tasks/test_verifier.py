@@ -6,7 +6,7 @@ import attrs
 import pytest
 import trio
 
-from tests.tasks.doubting import CONFIG, Member
+from tests.tasks.doubting import CONFIG, SLOW, Member
 from tests.tasks.parts import N1, N2, N3, THREE
 from trio_raft._errors import CannotApply, NoLeader
 from trio_raft._rules.trust import Trust
@@ -119,6 +119,7 @@ async def test_verify_says_who_differs_and_who_was_not_compared(autojump_clock, 
 
 
 async def test_verify_waits_only_for_a_digest_or_a_conclusion_that_may_come(autojump_clock, member):
+    member.config = SLOW
     member.reach_mark("a")
     for third, seconds in [
         (report(None), 0),
@@ -127,18 +128,18 @@ async def test_verify_waits_only_for_a_digest_or_a_conclusion_that_may_come(auto
         (report(None, MARK - 1), CONFIG.timeouts.replication_stall_timeout),
         (report(None, MARK - 1, condition="refused"), 0),
         (report(None, MARK - 1, condition="halted"), 0),
-        (report("1:b", trust="trusted"), verifying.FENCING_TIMEOUTS),
-        (report("1:a", trust="disputed"), verifying.FENCING_TIMEOUTS),
+        (report("1:b", trust="trusted"), 2 * verifying.FENCING_TIMEOUTS),
+        (report("1:a", trust="disputed"), 2 * verifying.FENCING_TIMEOUTS),
         (report("1:b", trust="wrong"), 0),
         (report("1:b"), 0),
         # Release 0.7.0.
-        (report("1:b", code_key=1, fences_itself=True), verifying.FENCING_TIMEOUTS),
+        (report("1:b", code_key=1, fences_itself=True), 2 * verifying.FENCING_TIMEOUTS),
         (report("1:a", code_key=1, fences_itself=True), 0),
     ]:
         member.peers[N3] = third
         began = trio.current_time()
         await member.verify()
-        assert seconds <= trio.current_time() - began <= seconds + 1, third
+        assert seconds <= trio.current_time() - began <= seconds + 2, third
 
 
 async def test_verify_gives_a_second_round_to_a_member_that_may_be_slow(autojump_clock, member):
@@ -279,10 +280,11 @@ async def test_a_copy_of_the_chosen_state_asks_for_a_comparison_in_which_it_coun
 
 @pytest.fixture
 async def unjudged(member):
-    """It has the digest "1:a", and both others have been silent for two retries.  The next is at second 9."""
+    """It has the digest "1:a", and both others have been silent for two retries.  The next is in 2 s."""
+    member.config = SLOW
     member.peers = {N2: GONE, N3: GONE}
     member.reach_mark("a")
-    await trio.sleep(7)
+    await trio.sleep(16)
     assert (member.rounds, member.marks) == (3, [])
     return member
 
