@@ -1,6 +1,7 @@
 """When a plain thread may read a class itself (Q8).  The test says when the event loop sleeps."""
 
 import math
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from types import SimpleNamespace
 
@@ -94,3 +95,14 @@ async def test_only_a_slow_read_is_reported(autojump_clock, caller):
     publish()
     [event] = events.of(LoopBlocked)
     assert (event.seconds, f"read function {report.__qualname__}" in str(event)) == (about(0.06), True)
+
+
+async def test_one_thread_reads_at_a_time(autojump_clock, caller):
+    def read_in_another_thread(_):
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(caller.reads.read, lambda _: "read", "stale", THREAD + 1, is_main=False).result()
+
+    caller.reads.before_io_wait(0.5)
+    caller.reads._stopwatch = lambda: 0.0  # Only the thread of the event loop can read the mock clock.
+    assert caller.read(function=read_in_another_thread) == (None,)
+    assert read_in_another_thread(None) == ("read",)

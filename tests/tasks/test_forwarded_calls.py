@@ -233,6 +233,12 @@ async def test_a_returned_command_goes_first_and_gets_its_new_outcome(autojump_c
     assert [(each.index, each.term) for each in (*tickets, later.outcome)] == [(0, 0), (2, 2), (3, 2), (4, 2)]
 
 
+async def test_a_link_ends_as_soon_as_its_leader_gives_a_command_back(autojump_clock, leader):
+    await write(leader.follower)
+    await leader.reply(CommandsReply(1, 1, 0))
+    assert leader.connection.outcome is ChannelBroken
+
+
 async def test_a_returned_command_without_a_leader_is_known_to_be_dropped(autojump_clock, leader, nursery):
     call = Call(nursery, (await write(leader.follower)).wait)
     follow_another(leader.follower)

@@ -356,3 +356,14 @@ def test_commands_of_a_crashed_node_name_the_crash():
         with pytest.raises(OutcomeUnknown, match="n1 was closed") as raised:
             ticket.outcome()
         assert raised.value.__cause__ is crash
+
+
+async def test_one_request_for_reads_fits_beside_the_most_calls(monkeypatch, nursery):
+    monkeypatch.setattr(leader_link, "READ_GAP", 0)
+    link = make_link()
+    for _ in range(MOST_CALLS):
+        Call(nursery, link.ask, TellCommits())
+    await settle()
+    for count in (MOST_CALLS + 1, 0):
+        link.join_read()
+        assert count == len(frames_of(link))

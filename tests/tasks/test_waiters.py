@@ -146,3 +146,13 @@ async def test_the_leader_is_asked_only_while_there_are_waiters(autojump_clock, 
         await trio.sleep(4 * PROBE_INTERVAL)
         assert (False, count, 0) == (call.outcome, len(asked), server.links.seekers)
         assert about(began + PROBE_INTERVAL) == server.waiters.current_at
+
+
+async def test_other_tasks_run_while_a_crowd_is_woken(nursery):
+    waiters = Waiters()
+    for _ in range(10):
+        waiters.add(Waiter(("a",), id, WOKEN_AT_ONCE))
+    waiters.wake_all()
+    nursery.start_soon(waiters.run, environment.test_environment(1).clock, lambda: False)
+    await settle(4)
+    assert 0 < len(waiters) < 9
