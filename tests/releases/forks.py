@@ -3,9 +3,12 @@
 ``tests/support/warm_starts.py`` has the mechanism, and says how a fork differs from a new interpreter.
 """
 
+import argparse
 import atexit
 import functools
 import gc
+import importlib
+import inspect
 import os
 import socket
 import subprocess
@@ -63,14 +66,33 @@ template_in = functools.cache(OneVersion)
 
 def prepare():
     """Do once what each fork would do.  An early release lacks some of these modules."""
-    for name in "_tools", "_cli", "store", "sync":
+    for name in "_tools", "_cli", "_sqlite", "store", "sync":
         with suppress(ModuleNotFoundError):
             warm_starts._import_whole(f"trio_raft.{name}")
     with suppress(ImportError):
         from tests.support.disk import allocate_segments
 
         allocate_segments()
+    with suppress(ImportError):
+        compile_store_codecs()
+    for name in "tarfile", "unittest.mock":
+        importlib.import_module(name)
+    argparse._ = functools.cache(argparse._)  # It looks for a file with translations at each of its texts.
     gc.freeze()
+
+
+def compile_store_codecs():
+    """They take half of a store's start."""
+    from tests.support.codecs import share_store_codecs
+    from trio_raft._calls.command_codec import CommandCodec
+    from trio_raft._calls.machine_types import CallCodecs
+    from trio_raft.store import StoreMachine
+
+    if "shapes_class" in inspect.signature(CommandCodec).parameters:  # Since 0.7.0.
+        share_store_codecs()
+        codecs = CallCodecs.of(StoreMachine)
+        codecs.commands.prepare_decoding()
+        codecs.questions.prepare_decoding()
 
 
 def main():

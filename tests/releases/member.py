@@ -17,7 +17,12 @@ import trio
 
 import trio_raft
 from tests.golden.sample import Ledger, Pay, Write, config_of
+from tests.support.extent import extent
 from tests.support.patience import TIMEOUTS
+
+PAUSE_SECONDS = 0.06
+BACKGROUND_PAUSE_SECONDS = extent(0.3, PAUSE_SECONDS)
+"""Between writes that the test does not wait for.  They take the CPU time that a starting member needs."""
 
 SETTINGS = {
     # A member that was away needs a snapshot, and a busy machine does not change the leader.
@@ -71,6 +76,7 @@ async def until(condition):
 class Member:
     def __init__(self, node, nursery):
         self.node, self.nursery, self.written = node, nursery, trio.Event()
+        self.is_awaited = False
 
     async def write(self, file, *, outages):
         """Any error ends the process.  With ``outages`` it goes on after NoLeader, which a member raises in seconds."""
@@ -81,7 +87,7 @@ class Member:
                 with suppress(*[trio_raft.NoLeader] if outages else []):
                     print(await session.propose(self.command_for(f"{process} {number}")), file=file, flush=True)
                     self.written.set()
-                await trio.sleep(0.06)
+                await trio.sleep(PAUSE_SECONDS if self.is_awaited else BACKGROUND_PAUSE_SECONDS)
 
     def command_for(self, text):
         return Write(text)
@@ -90,9 +96,11 @@ class Member:
         return trio_raft.__file__
 
     async def wait_writes(self):
+        self.is_awaited = True
         for _ in range(5):
             self.written = trio.Event()
             await self.written.wait()
+        self.is_awaited = False
 
     async def lead(self):
         if await self.node.verify_leader() != self.node.node_id:

@@ -99,7 +99,7 @@ class User:
             self.worked.set()
 
     async def wait_jobs(self):
-        for _ in range(extent(2, 3)):
+        for _ in range(extent(1, 3)):
             self.worked = trio.Event()
             await self.worked.wait()
 

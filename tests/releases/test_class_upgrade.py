@@ -27,10 +27,10 @@ async def check_equal(cluster, *, compares_all):
 async def return_by_snapshot(cluster, name, release, *, leader):
     await cluster.call(leader, "lead")
     await cluster.kill(name)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     await cluster.call(leader, "snapshot")
     await cluster.start(name, release)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     assert await cluster.call(name, "restores") == 1
 
 
@@ -41,7 +41,7 @@ async def start_founders(cluster, machine, release):
     async with trio.open_nursery() as nursery:
         for name in FOUNDERS:
             nursery.start_soon(cluster.start, name, release)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
 
 
 async def upgrade_all_but_n3(cluster, machine, old):
@@ -132,7 +132,7 @@ async def test_whole_cluster_rolls_forward_and_back(cluster, old, machine):
         await cluster.call("n1", "lead")
         await cluster.close("n2")
         await cluster.start("n2", release)
-        await cluster.call_all("wait_writes")
+        await cluster.wait_writes()
         await check_equal(cluster, compares_all=True)
 
         await cluster.restart("n3", release)

@@ -72,7 +72,7 @@ class Cluster:
     async def restart(self, name, release):
         await self.kill(name)
         await self.start(name, release)
-        await self.call_all("wait_writes")
+        await self.wait_writes()
 
     async def call(self, name, *request):
         stream, reply = self.processes[name].stdio, b""
@@ -86,6 +86,12 @@ class Cluster:
 
     async def call_all(self, method):
         return [await self.call(name, method) for name in self.processes]
+
+    async def wait_writes(self):
+        """Until each member has made some more."""
+        async with trio.open_nursery() as nursery:
+            for name in self.processes:
+                nursery.start_soon(self.call, name, "wait_writes")
 
     async def check_nothing_is_lost(self):
         acknowledged = (self.root / "acknowledged").read_text().split("\n")[:-1]
@@ -118,7 +124,7 @@ async def test_rolling_upgrade_loses_nothing(cluster, old):
     """Every acknowledged write is applied once, with a replacement and going back on the way (C1)."""
     for name in FOUNDERS:
         await cluster.start(name, old)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     await cluster.restart("n1", NEW)
     await cluster.call("n1", "lead")
     paid = await cluster.call("n1", "pay")
@@ -126,16 +132,16 @@ async def test_rolling_upgrade_loses_nothing(cluster, old):
 
     # An old member catches up by the snapshot of a new one.
     await cluster.kill("n2")
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     await cluster.call("n1", "snapshot")
     await cluster.start("n2", old)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     assert await cluster.call("n2", "restores") == 1
 
     await cluster.kill("n3")
     await cluster.start("n4", NEW)
     assert await cluster.call("n1", "replace", "n3", "n4", cluster.addresses["n4"]) == ["n1", "n2", "n4"]
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     await cluster.call_all("snapshot")
 
     # The leader goes back, and so does a directory that this version has created.
@@ -170,7 +176,7 @@ async def test_elections_finish_membership_changes_during_an_upgrade(cluster, ol
     await cluster.start("n4", NEW)
     assert await cluster.call("n2", "wait_voters", ["n1", "n2", "n3", "n4"]) == "n2"
     await cluster.start("n1", NEW)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
 
     # The old leader is replaced.  n4 misses that plan and goes back, and a new member needs its vote.
     await add_absent_learner("n5", old)
@@ -180,7 +186,7 @@ async def test_elections_finish_membership_changes_during_an_upgrade(cluster, ol
     await cluster.start("n4", old)
     await cluster.start("n5", old)
     assert await cluster.call("n1", "wait_voters", ["n1", "n3", "n4", "n5"]) in ("n1", "n3")
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
 
     # n5 misses the demotion of n3, and asks it for a vote.  So this new learner campaigns among old voters.
     await cluster.call("n1", "lead")
@@ -193,7 +199,7 @@ async def test_elections_finish_membership_changes_during_an_upgrade(cluster, ol
     await cluster.start("n5", old)
     await cluster.call("n3", "wait_role", "candidate")
     await cluster.start("n4", old)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     assert await cluster.call("n3", "wait_voters", ["n1", "n4", "n5"]) in ("n4", "n5")
 
     await cluster.start("n1", NEW)
@@ -209,15 +215,15 @@ async def test_status_and_digests_beside_a_release_without_them(cluster, old):
     """It takes a mark for an ordinary no-op entry, also from its disk.  As a leader it causes a clear error."""
     for name, release in zip(FOUNDERS, (old, NEW, NEW), strict=True):
         await cluster.start(name, release)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     await cluster.call("n1", "lead")
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     assert "n1 leads, and its version of trio_raft cannot compare states" in await cluster.call("n2", "verify")
     leader, problems = await cluster.call("n2", "status")
     assert leader == "n1"
     assert ["old_version", "n1"] in problems
     await cluster.call("n2", "lead")
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     assert await cluster.call("n3", "verify") == [["n2", "n3"], [], ["n1"]]
     await cluster.restart("n1", old)
     commands = await cluster.call_all("commands")
@@ -229,12 +235,12 @@ async def test_mixed_versions_are_reported_until_the_upgrade_ends(cluster, old):
     """Members of both versions name the problem.  Each says that it has not compared those of the other (V1)."""
     for name, release in zip(FOUNDERS, (old, NEW, NEW), strict=True):
         await cluster.start(name, release)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     for _, problems in await cluster.call_all("status"):
         assert ["mixed_versions", ""] in problems
     for leader in ("n1", "n2"):
         await cluster.call(leader, "lead")
-        await cluster.call_all("wait_writes")
+        await cluster.wait_writes()
         assert await cluster.call("n3", "verify") == [["n2", "n3"], [], ["n1"]]
         assert await cluster.call("n1", "verify") == [["n1"], [], ["n2", "n3"]]
         for _, problems in await cluster.call_all("status"):
@@ -255,11 +261,11 @@ async def test_a_machine_gets_its_second_version_in_the_same_upgrade(cluster, ol
     cluster.has_outages = True
     for name in FOUNDERS:
         await cluster.start(name, old)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     await install("n1", NEW)
     await install("n2", NEW)
     await cluster.call("n1", "lead")
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     _, problems = await cluster.call("n1", "status")
     assert [member for code, member in problems if code == "version_held_back"] == ["n3"]
 
@@ -280,7 +286,7 @@ async def test_a_machine_gets_its_second_version_in_the_same_upgrade(cluster, ol
     await cluster.kill("n4")
     cluster.machine = "SecondLedger"
     await cluster.start("n3", NEW)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
 
     first, *later = await cluster.call_all("lines")
     assert [each[: len(first)] for each in later] == [first] * 2
@@ -296,7 +302,7 @@ async def test_a_machine_that_had_its_second_version_all_along_upgrades_and_goes
     cluster.machine = "SecondAllAlong"
     for name in FOUNDERS:
         await cluster.start(name, old)
-    await cluster.call_all("wait_writes")
+    await cluster.wait_writes()
     for name in FOUNDERS:
         await cluster.restart(name, NEW)
     for name in FOUNDERS:
