@@ -255,6 +255,8 @@ def _why_no_leader(server: Server) -> str:
         missing = ", ".join(server.standing.bootstrap.missing) or "the disk of this server"
         trouble = server.standing.bootstrap.trouble
         return f"the first start waits for {missing}" + (f" ({trouble})" if trouble else "")
+    if server.awaits_first_restore:
+        return "the first election waits until the state machine has restored the snapshot"
     if server.standing.lost_data:
         return "this server lost entries that it had acknowledged, and may not vote until a leader has repaired it"
     if journal.full is not None:
