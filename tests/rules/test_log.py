@@ -161,6 +161,13 @@ def test_extend_is_append_of_each(new: list[int]) -> None:
     assert log.entry(log.last_index) == expected.entry(log.last_index)
 
 
+@pytest.mark.parametrize("indexes", [(3, 3), (3, 4, 4), (3, 4, 3), (3, 5), (3, 4, 7)])
+def test_extend_same_term_with_too_many_or_too_few(indexes: tuple[int, ...]) -> None:
+    """Entries are refused if their number does not fit the first and the last index."""
+    with pytest.raises(AssertionError, match="does not follow"):
+        log_of(2, 2).extend([entry(each, 2) for each in indexes])
+
+
 @pytest.mark.parametrize("method", ["extend", "append"])
 def test_extend_same_term_with_a_gap_before_it(method: str) -> None:
     """Entries of the log's last term are also refused if they do not start at its end."""

@@ -179,6 +179,15 @@ def test_may_campaign_after_a_refusal(configuration: Configuration, may_campaign
     assert not state.may_campaign
 
 
+def test_a_learner_that_has_led_campaigns_no_more() -> None:
+    """It has offered its log, so its refusal is settled (E7)."""
+    state = follower(log_of(1), term=TERM, configuration=Configuration((N2, N3), (N1,)))
+    state.record_refusal()
+    for role in Role.CANDIDATE, Role.LEADER, Role.FOLLOWER:
+        state.enter(Term(TERM + 1), role)
+    assert not state.may_campaign
+
+
 def test_record_vote_once_per_term() -> None:
     """A server votes for one candidate per term, and may repeat that vote (E1)."""
     state = follower(log_of(1), term=TERM)

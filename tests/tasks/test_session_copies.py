@@ -260,6 +260,24 @@ async def test_waiting_commands_share_an_outage(script, openings, expected, monk
     assert [end for end, _ in await ends_of_four()] == ["done"] * 4
 
 
+@pytest.mark.parametrize("key", [None, attrs.evolve(KEY, number=1)])
+async def test_refusal_of_another_command_ends_no_wait_for_the_oldest(key, monkeypatch, autojump_clock, nursery):
+    """The oldest is in the log, so room may still come."""
+    monkeypatch.setattr(module, "MOST_IN_FLIGHT", 1 if key else 2)
+    session = Cluster("silent", "no leader").session()
+    await session.open()
+    ends = {}
+
+    async def propose(name, key):
+        ends[name] = await end_of(session.propose(b"a", key=key))
+
+    for call in ("oldest", None), ("refused", key), ("waiting", None):
+        nursery.start_soon(propose, *call)
+        await trio.sleep(0.1)
+    await trio.sleep(5)
+    assert ends == {"refused": "no leader"}
+
+
 async def test_commands_that_wait_for_the_opening_keep_their_order(autojump_clock):
     cluster = Cluster(is_ready=True)
     began = []
