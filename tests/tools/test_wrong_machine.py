@@ -4,20 +4,16 @@ import json
 import socket
 import sqlite3
 import threading
-import time
 from contextlib import asynccontextmanager, closing
-from unittest.mock import ANY
 
 import attrs
 import pytest
 import trio
 
 import trio_raft
-import trio_raft.sync
 from tests.support.ports import held_ports
 from tests.tools.test_cli import run_text
 from trio_raft import recovery
-from trio_raft.__main__ import main
 from trio_raft._types import lost_indexes
 from trio_raft.events import StateRestored
 from trio_raft.store import open_store
@@ -200,9 +196,13 @@ def contents(directory):
     return {file.name: hash(file.read_bytes()) for file in directory.iterdir()}
 
 
+def patient(config):
+    """The first election waits so long for a hand-written ``restore``."""
+    return attrs.evolve(config, timeouts=trio_raft.Timeouts(heartbeat_timeout=30, election_timeout=30))
+
+
 async def check_others_are_refused(right, config):
-    # After this time, a node that still restores writes the secret of its control socket.
-    config = attrs.evolve(config, timeouts=trio_raft.Timeouts(heartbeat_timeout=30, election_timeout=30))
+    config = patient(config)
     before = contents(config.data_directory)
     for wrong in ALL:
         if wrong is right or (right.machine is None and wrong.has_store):  # A store may gain a machine.
@@ -263,7 +263,7 @@ async def test_restore_may_need_the_block(config):
             super().restore(state)
 
     await rebuild(RIGHT["hand-written"], config, "snapshot")
-    async with trio_raft.open_node(config, Late()) as node:
+    async with trio_raft.open_node(patient(config), Late()) as node:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.propose, Add(1))
             assert (await node.status()).health == "unavailable"
@@ -271,29 +271,19 @@ async def test_restore_may_need_the_block(config):
         assert await node.read(Sum.total) == 3
 
 
-def test_commands_reach_a_node_during_a_long_restore(config, capsys):
-    """If it fails in the end, the only trace is the secret of the control socket."""
-    released = threading.Event()
+async def test_restore_may_outlast_the_election(config):
+    elected = threading.Event()
 
-    class Slow(Text):
+    class Slow(Sum):
         def restore(self, state):
-            assert released.wait(30)
+            assert elected.wait(30)
             super().restore(state)
 
-    def status():
-        main(["status", "-d", str(config.data_directory)])
-        return capsys.readouterr().out
-
-    trio.run(rebuild, RIGHT["hand-written"], config, "snapshot")
-    before = contents(config.data_directory)
-    deadline = time.monotonic() + 20
-    with pytest.raises(trio_raft.StateMachineError), trio_raft.sync.open_node(config, Slow()) as node:
-        while not (text := status()) and time.monotonic() < deadline:
-            time.sleep(0.4)
-        released.set()
-        node.wait_leader()
-    assert "the first election waits" in text
-    assert contents(config.data_directory) == before | {"trio-raft.control": ANY}
+    await rebuild(RIGHT["hand-written"], config, "snapshot")
+    async with trio_raft.open_node(config, Slow()) as node:
+        await node.wait_leader()
+        elected.set()
+        assert await node.read(Sum.total) == 2
 
 
 async def test_start_can_be_cancelled_while_restore_hangs(config):
@@ -309,7 +299,7 @@ async def test_start_can_be_cancelled_while_restore_hangs(config):
     await rebuild(RIGHT["hand-written"], config, "snapshot")
     try:
         with trio.CancelScope() as scope:
-            async with trio_raft.open_node(config, Hanging()) as node:
+            async with trio_raft.open_node(patient(config), Hanging()) as node:
                 await node.wait_leader()
                 pytest.fail("it was elected")
     finally:

@@ -84,8 +84,6 @@ class Services:
     """Runs after the work, unless that has failed.  It gets the time by which it must end."""
     note_end: Callable[[], Awaitable[None]] | None = None
     """Runs last with the stores, also after a failure.  It shields and bounds itself."""
-    serve_commands: Callable[[], Awaitable[None]] | None = None
-    """Serves the control socket, also during a long first restore."""
     _extra_tasks: Sequence[ExtraTask] = attrs.field(default=(), alias="extra_tasks")
     """Part of the work.  They start last, in this order."""
 
@@ -203,8 +201,6 @@ class Services:
                 async with trio.open_nursery() as nursery:
                     server.slow_links.start_measuring = partial(start_measuring, nursery, server)
                     nursery.start_soon(self._apply, name="apply")
-                    if self.serve_commands is not None:
-                        nursery.start_soon(self._run_control, self.serve_commands, name="control")
                     await self._wait_for_first_restore()
                     nursery.start_soon(self._take_snapshots, name="snapshots")
                     nursery.start_soon(snapshot_installer.run, name="snapshot installer")
@@ -255,24 +251,25 @@ class Services:
         if not failures:
             await self._keep_state(since, server.config.timeouts.close_timeout)
 
-    async def _run_control(self, serve_commands: Callable[[], Awaitable[None]]) -> None:
-        """The socket needs a file, which the wrong machine should not leave behind.  That usually fails at once."""
-        server = self._server
-        with server.environment.clock.move_on_after(server.config.timeouts.heartbeat_timeout):
-            while server.awaits_first_restore:
-                await server.change_lot.park()
-        await serve_commands()
-
     async def _wait_for_first_restore(self) -> None:
-        """No checkpoint unless it waits.  Cancelled: closes the listeners, which no task owns yet."""
+        """The wrong machine usually fails at once.  The right one may take long, and must not keep its callers out.
+
+        No checkpoint unless it waits.  Cancelled: closes the listeners, which no task owns yet.
+        """
+        server = self._server
+        if not server.awaits_first_restore:
+            return
         try:
-            while self._server.awaits_first_restore:
-                await self._server.change_lot.park()
+            with server.environment.clock.move_on_after(server.config.timeouts.heartbeat_timeout):
+                while server.awaits_first_restore:
+                    await server.change_lot.park()
         except BaseException:
             with trio.CancelScope(shield=True):
                 for listener in self._listeners:
                     await trio.aclose_forcefully(listener)
             raise
+        server.standing.may_await_restore = False
+        server.change_lot.unpark_all()
 
     async def _keep_state(self, since: float, seconds: float) -> None:
         """Ends so many seconds after ``since``.  Once is enough."""

@@ -11,7 +11,7 @@ leads at once.  So the wrong machine must be refused before the first write:
 
     a database                by ``check_before_claim``, because the claim creates its file
     a class, or the store     by its host's ``prepare``
-    any other machine         by ``check_restored_log``, and by its own ``restore``, for which all other tasks wait
+    any other machine         by ``check_restored_log``, and by its own ``restore``, for which the tasks wait a while
 """
 
 import logging

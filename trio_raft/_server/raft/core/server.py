@@ -821,7 +821,8 @@ class Server:
     @property
     def awaits_first_restore(self) -> bool:
         """May ``restore`` yet fail on another machine's snapshot?  Then no task may change the new directory."""
-        return self.standing.is_new_founder and self.snapshots.restore_due and not self.host.knows_own_data
+        is_starting = self.standing.may_await_restore and self.standing.is_new_founder
+        return is_starting and self.snapshots.restore_due and not self.host.knows_own_data
 
     @property
     def is_alone(self) -> bool:
