@@ -105,8 +105,7 @@ async def test_database_is_upgraded(cluster, old, machine):
     await cluster.check_nothing_is_lost()
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("old", ["70008683", "ef95b71f"])
+@pytest.mark.parametrize("old", [pytest.param("70008683", marks=pytest.mark.soak), "ef95b71f"])
 async def test_class_is_upgraded(cluster, old):
     await upgrade_all_but_n3(cluster, "Class", old)
     await upgrade_n3(cluster)

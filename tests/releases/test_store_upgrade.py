@@ -268,7 +268,6 @@ async def test_format_2_works_throughout_an_upgrade_and_back(cluster, old):
         await cluster.kill(name)
 
 
-@pytest.mark.soak
 @pytest.mark.parametrize("old", ["3f7d2314"])
 async def test_format_3_works_throughout_an_upgrade_and_back_and_then_format_4(cluster, old):
     """Each version leads and installs the other's snapshot, and the states stay equal.

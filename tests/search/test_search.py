@@ -71,7 +71,6 @@ def test_campaign_that_depends_on_the_commit_index(monkeypatch):
     assert [line.partition(". ")[2] for line in story[-4:-2]] == ["n2 removes n2", "n2 restarts"]
 
 
-@pytest.mark.soak
 def test_change_before_the_leader_has_committed():
     """Two leaders each remove a voter, and their majorities share no server: the error found in 2015 (M1)."""
     with MUTANTS["change-before-own-commit"].applied():
