@@ -303,7 +303,7 @@ async def test_a_fenced_member_does_not_wait_for_a_leader(autojump_clock, nurser
 async def test_a_founder_has_time_to_ask_the_servers_that_it_may_join(autojump_clock, nursery, joins, seconds):
     server = await make_server()
     server.config = SimpleNamespace(timeouts=server.config.timeouts, join=joins)
-    server.standing = SimpleNamespace(is_new_founder=True, check_not_refused=lambda: None)
+    server.standing = SimpleNamespace(is_new_founder=True, may_await_restore=False, check_not_refused=lambda: None)
     with mock.patch.object(forwarding, "why_no_leader", return_value="nobody answers"):
         assert await ends_after(seconds, Call(nursery, find_leader, server)) is NoLeader
 
@@ -356,7 +356,9 @@ async def test_a_command_does_not_wait_again_for_a_leader_that_was_silent(autoju
 async def test_keys_name_the_origin_once_all_members_know_such_keys(autojump_clock, nursery):
     server = await make_server()
     bootstrap = SimpleNamespace(origin="abc", done=True)
-    server.standing = SimpleNamespace(bootstrap=bootstrap, is_new_founder=False, check_not_refused=lambda: None)
+    server.standing = SimpleNamespace(
+        bootstrap=bootstrap, is_new_founder=False, may_await_restore=False, check_not_refused=lambda: None
+    )
     origin = forwarding.OwnOrigin(server)
     for name, expected in [(N2, ""), (N3, "abc")]:
         server.features.told[name] = Feature.EXACT_VALUES
