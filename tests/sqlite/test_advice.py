@@ -6,6 +6,7 @@ import pytest
 
 import trio_raft
 from tests.sqlite.machines import Sql, plain_rows, with_migrations
+from trio_raft._runtime.environment import Worker
 
 VALUES = {
     "analysis_limit": 123,
@@ -44,6 +45,11 @@ async def refusal_in_query(node, sql):
     return str(caught.value)
 
 
+async def on_writer(node, sql):
+    """In the machine's thread, which may be using that connection for an entry of the node's own."""
+    return await node._server.environment.run_blocking(Worker.MACHINE, node.machine._raft_database.writer.db.run, sql)
+
+
 async def test_each_pragma_that_is_sent_to_connection_opened_lasts_there(one_node, path):
     machine = Sql(":memory:")
     names = [name for (name,) in plain_rows(":memory:", "pragma pragma_list")]
@@ -58,10 +64,10 @@ async def test_each_pragma_that_is_sent_to_connection_opened_lasts_there(one_nod
     async with one_node(Tuned(path)) as node:
         assert await node.propose(Sql.run("select 'a' like 'A'")) == [(0,)]
         await node.snapshot()
-        writer = node.machine._raft_database.writer.db
         for name, value in VALUES.items():
-            assert await node.query(Sql.rows(f"pragma {name}")) == writer.run(f"pragma {name}") == [(value,)], name
-        [(wal_bytes,)] = writer.run("pragma journal_size_limit")
+            pragma = f"pragma {name}"
+            assert await node.query(Sql.rows(pragma)) == await on_writer(node, pragma) == [(value,)], name
+        [(wal_bytes,)] = await on_writer(node, "pragma journal_size_limit")
         assert wal_bytes // 4096 == 7
         for name in ("auto_vacuum", "page_size", "journal_mode", "synchronous", "optimize", "wal_checkpoint"):
             assert "connection_opened" not in await refusal_in_query(node, f"pragma {name} = 1")
