@@ -60,10 +60,10 @@ def ask_first():
         make(tenant, *arguments, **options)
         starts[trio.lowlevel.current_task()] = tenant
 
-    async def ask_and_open(open_stores, config, stores, machine, environment):
+    async def ask_and_open(open_stores, config, stores, machine, environment, codec):
         tenant = starts.pop(trio.lowlevel.current_task())
         tenant.early_index = await environment.run_blocking(Worker.MACHINE, tenant._machine.applied_index)
-        return await open_stores(config, stores, machine, environment)
+        return await open_stores(config, stores, machine, environment, codec)
 
     async def use_early_index(open_machine, tenant, claim):
         return min(await open_machine(tenant, claim), tenant.early_index)

@@ -234,7 +234,7 @@ async def make_server(
     environment = test_environment(seed, latency=0.0)
     stores = Stores(store, snapshots or MemorySnapshotStore())
     machine = machine or MachineInfo(idle_host(), snapshots=True, applied_index=None)
-    opened = await open_stores(config, stores, machine, environment)
+    opened = await open_stores(config, stores, machine, environment, CommandCodec(bytes))
     server = await recover(config, stores, opened, machine, transport, environment, CommandCodec(bytes))
     workers(environment).latency = latency
     if not just_started:

@@ -67,7 +67,7 @@ async def running(make_store: MakeStore, snapshots: MemorySnapshotStore) -> Asyn
     transport = MemoryNetwork().transport(N1)
     try:
         config, machine, environment = make_config(), MachineInfo(idle_host(), True, None), test_environment(1)
-        opened = await open_stores(config, stores, machine, environment)
+        opened = await open_stores(config, stores, machine, environment, CommandCodec(bytes))
         server = await recover(config, stores, opened, machine, transport, environment, CommandCodec(bytes))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server.journal.run, server)

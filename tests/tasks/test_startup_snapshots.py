@@ -65,7 +65,7 @@ CONFIG = make_config(members=(N1,))
 async def start(store: StoreUnderControl, snapshots: SnapshotsUnderControl, machine: MachineInfo) -> Server:
     environment = test_environment(1, latency=0.0)
     stores = Stores(store, snapshots)
-    opened = await open_stores(CONFIG, stores, machine, environment)
+    opened = await open_stores(CONFIG, stores, machine, environment, CommandCodec(bytes))
     return await recover(
         CONFIG, stores, opened, machine, MemoryNetwork().transport(N1), environment, CommandCodec(bytes)
     )

@@ -20,6 +20,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import attrs
+
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
 from trio_raft._rules.bootstrap import Bootstrap
@@ -88,7 +90,7 @@ async def recover(
     _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
     configurations = _configurations(stores, bootstrap, found.newest, recovered)
     _check_no_new_members(config, bootstrap, configurations[-1])
-    await host.prepare(stored_data(config, stores, opened, machine, environment, codec))
+    await host.prepare(attrs.evolve(opened.stored, applied_index=machine.applied_index))
     await run_blocking(Worker.SNAPSHOT, stores.snapshots.tidy)
     events = _new_event_hub(config, environment)
     _publish_findings(events, config, found, recovered, configurations[-1])
@@ -171,27 +173,6 @@ async def check_restored_log(server: Server, stored: StoredData, notes: MachineN
     if stored.is_newly_restored and not server.host.knows_own_data:
         replays_after = max(server.snapshots.restore_index, 0 if notes is None else notes.stored_through)
         await server.host.require_fit(stored, after=replays_after)
-
-
-def stored_data(
-    config: Config,
-    stores: Stores,
-    opened: Opened,
-    machine: MachineInfo,
-    environment: Environment,
-    codec: CommandCodec[Any],
-) -> StoredData:
-    return StoredData(
-        stores.log,
-        opened.log,
-        stores.snapshots,
-        opened.snapshots.newest,
-        environment.run_blocking,
-        codec.decode,
-        applied_index=machine.applied_index,
-        accept_replay=config.accept_replay,
-        rejected=opened.rejected,
-    )
 
 
 def _recover_rejected(server: Server) -> None:

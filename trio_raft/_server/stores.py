@@ -10,6 +10,7 @@ from typing import Any
 
 import attrs
 
+from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.versions import Switch, Versions
 from trio_raft._deprecated import open_log_store
 from trio_raft._errors import ConfigurationError, DirectoryInUse, IncompatibleVersion, LogCorrupt, RaftError
@@ -17,7 +18,7 @@ from trio_raft._rules.bootstrap import incarnation_in
 from trio_raft._runtime.environment import Environment, Worker, random_id
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.machine.rejected_entries import REJECTED_NOTES, RejectedEntries, marks_in
-from trio_raft._server.machine.stored_data import Claim, Owner
+from trio_raft._server.machine.stored_data import Claim, Owner, StoredData
 from trio_raft._server.machine.tenant import Tenant
 from trio_raft._server.notes import Notes
 from trio_raft._settings.config import Config
@@ -61,11 +62,15 @@ class Opened:
     versions: Versions
     rejected: RejectedEntries
     claim: Claim
+    stored: StoredData
+    """Without ``applied_index``, which the machine tells only after its claim."""
     is_new: bool
     """Has this start created the log?"""
 
 
-async def open_stores(config: Config, stores: Stores, machine: MachineInfo, environment: Environment) -> Opened:
+async def open_stores(
+    config: Config, stores: Stores, machine: MachineInfo, environment: Environment, codec: CommandCodec[Any]
+) -> Opened:
     """The snapshots are opened first, because the newest complete one decides how much of the log may be missing.
 
     Raises the errors of ``SnapshotStore.open`` and ``LogStore.open``, SnapshotCorrupt if the log needs a snapshot that
@@ -90,8 +95,18 @@ async def open_stores(config: Config, stores: Stores, machine: MachineInfo, envi
         return Notes(stores.log, name, recovered.incarnation, stores.directory)
 
     claim = Claim(owner, notes, recovered.last_index)
+    stored = StoredData(
+        stores.log,
+        recovered,
+        stores.snapshots,
+        found.newest,
+        environment.run_blocking,
+        codec.decode,
+        accept_replay=config.accept_replay,
+        rejected=rejected,
+    )
     is_new = recovered.incarnation == identity.new_incarnation
-    return Opened(found, recovered, versions, rejected, claim, is_new=is_new)
+    return Opened(found, recovered, versions, rejected, claim, stored, is_new=is_new)
 
 
 async def open_tenant(
