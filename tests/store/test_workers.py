@@ -19,6 +19,7 @@ from tests.store.driving import SETTINGS, client_store, in_turn, one_store, two_
 from tests.store.test_background import Runs, jobs, lines
 from tests.support.extent import extent
 from trio_raft import aio, sync
+from trio_raft._bridge import from_asyncio
 from trio_raft.store import InvalidArgument, LeaseLost, Push, Put, StoreMachine
 from trio_raft.store._background import worker
 from trio_raft.store._client.calls import Calls
@@ -434,6 +435,68 @@ def test_an_exit_in_a_task_ends_the_program_and_uses_no_attempt(style, tmp_path)
         run_jobs(style, tmp_path, sys.exit, 1)
     with sync.open_store(tmp_path) as store:
         assert [(job.attempts, job.is_taken) for job in store.list_jobs("mail").items] == [(0, False)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "error"), [("worker", SystemExit), ("worker", KeyboardInterrupt), ("singleton", SystemExit)]
+)
+def test_no_call_begins_while_asyncio_run_cleans_up_after_an_exit(kind, error, tmp_path, monkeypatch):
+    """A second exit would stop the event loop for good, and leave the store open."""
+
+    async def leave(_):
+        await is_entered.wait()
+        steps.append("exit")
+        raise error
+
+    def counted(*arguments):
+        offers.append(True)
+        return start_task(*arguments)
+
+    async def main():
+        async with aio.open_store(tmp_path) as store:
+            await store.push("mail", 1)
+            async with getattr(store, kind)("mail", leave):
+                try:
+                    is_entered.set()
+                    await asyncio.Event().wait()
+                finally:
+                    async with asyncio.timeout(60):
+                        while len(offers) < 25:  # noqa: ASYNC110  # More than a job may be cancelled for free.
+                            await asyncio.sleep(0.01)
+                    steps.append("cleaned up")
+
+    steps, offers = [], []
+    is_entered = asyncio.Event()
+    start_task = from_asyncio.Portal.start_task
+    monkeypatch.setattr(from_asyncio.Portal, "start_task", counted)
+    monkeypatch.setattr(from_asyncio, "DECLINE_SECONDS", 0)
+    monkeypatch.setattr("trio_raft.store._background.attempt.STOPPING_SECONDS", 0)
+    with pytest.raises(error):
+        asyncio.run(main())
+    assert steps == ["exit", "cleaned up"]
+    with sync.open_store(tmp_path) as store:
+        assert [(job.attempts, job.is_taken) for job in store.list_jobs("mail").items] == [(0, False)]
+
+
+def test_a_worker_goes_on_if_its_program_catches_the_exit(tmp_path):
+    async def leave_once(job):
+        attempts.append(job.attempt)
+        if len(attempts) == 1:
+            sys.exit()
+        is_done.set()
+
+    async def main():
+        async with asyncio.timeout(60), aio.open_store(tmp_path) as store, store.worker("mail", leave_once):
+            await store.push("mail", 1)
+            await is_done.wait()
+
+    attempts, is_done = [], asyncio.Event()
+    with contextlib.closing(asyncio.new_event_loop()) as loop:
+        task = loop.create_task(main())
+        with pytest.raises(SystemExit):
+            loop.run_until_complete(task)
+        loop.run_until_complete(task)
+    assert attempts == [1, 1]
 
 
 def test_the_end_of_asyncio_run_uses_no_attempt(tmp_path):

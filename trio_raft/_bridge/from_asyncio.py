@@ -29,6 +29,9 @@ from trio_raft._types.ending import Ending, Finish
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
+DECLINE_SECONDS = 0.25
+"""A program that exits declines a task after this pause, because the store offers the same work again at once."""
+
 
 class _StillHeld(Exception):
     """The end of a block has given up on a node that hangs."""
@@ -39,6 +42,9 @@ class Portal:
 
     def __init__(self, open_one: object = None) -> None:
         self._loop = asyncio.get_running_loop()
+        self._opener = current_task()
+        self._has_exited = False
+        """Has a task of ``start_task`` stopped the event loop, with SystemExit or KeyboardInterrupt?"""
         self._outgoing: list[BridgedCall] = []
         self._finished: list[BridgedCall] = []
         """Filled by Trio's thread."""
@@ -124,7 +130,9 @@ class Portal:
         was_cancelled = False
 
         async def run() -> None:
-            if inspect.isawaitable(result := call()):
+            if self._is_exiting():
+                await _decline()
+            elif inspect.isawaitable(result := call()):
                 await result
 
         def begin() -> None:
@@ -134,6 +142,8 @@ class Portal:
         def end(task: "asyncio.Task[None]") -> None:
             tasks.clear()
             ending, error = _ending_of(task, was_cancelled=was_cancelled)
+            if ending is Ending.EXITED:
+                self._has_exited = True
             if not self._for_trio:
                 self._loop.call_soon(self._flush_to_trio)
             self._for_trio.append(partial(finish, ending, error))
@@ -144,6 +154,13 @@ class Portal:
 
         self._send_to_loop(begin)
         return partial(self._send_to_loop, cancel)
+
+    def _is_exiting(self) -> bool:
+        """Does the loop run only to end its cancelled tasks?  A second exit would stop that, and leave the node open.
+
+        A program may also catch the exit, and run its loop again as before.
+        """
+        return self._has_exited and self._opener.cancelling() > 0 and not self._opener.done()
 
     def _send_to_loop(self, function: Callable[[], object]) -> None:
         self._for_loop.append(function)
@@ -333,6 +350,13 @@ class _Body:
         if is_outside and error is not None:
             return error.__context__ if isinstance(error.__context__, asyncio.CancelledError) else None
         return None
+
+
+async def _decline() -> None:
+    """End this task as ``asyncio.run`` has ended those that it found."""
+    await asyncio.sleep(DECLINE_SECONDS)
+    current_task().cancel()
+    await asyncio.sleep(0)
 
 
 def _ending_of(task: "asyncio.Task[None]", *, was_cancelled: bool) -> tuple[Ending, BaseException | None]:

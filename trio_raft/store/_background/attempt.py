@@ -278,7 +278,7 @@ class Attempt:
             return failure
         if is_ctrl_c or (ending is Ending.CANCELLED and await self._is_worker_stopping()):
             return UNUSED
-        return _CANCELLED
+        return _CANCELLED if call.has_begun else UNUSED
 
     def _why_stopped(self, call: FunctionCall) -> Stop:
         late = self._worker.now() - self.job._safe_until  # noqa: SLF001
