@@ -130,6 +130,26 @@ async def test_close_with_a_hung_sync(forced: bool, tmp_path: Path) -> None:
             assert machine.commands == [b"a", b"the second"]
 
 
+async def test_start_waits_for_the_last_write_of_a_cancelled_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A cancel does not wait for a write in progress, and yet the program can open the directory again (S10)."""
+    monkeypatch.setattr("trio_raft._storage.open_files.PREDECESSOR_SECONDS", PATIENCE)
+    config, files = make_config(tmp_path), HangingFiles()
+    with trio.CancelScope() as outer:
+        async with open_node(config, Machine(), log_store=make_store(config, files)) as node:
+            await node.wait_leader()
+            files.hangs_from = b"the last"
+            await node.submit(b"the last")
+            await trio.to_thread.run_sync(files.hanging.wait, PATIENCE)
+            outer.cancel()
+    threading.Timer(0.3, files.go.set).start()
+    async with open_node(config, Machine()) as node:
+        await node.wait_leader()
+        await node.barrier()
+        assert node.machine.commands == [b"the last"]
+
+
 async def test_close_waits_for_the_upkeep(tmp_path: Path) -> None:
     """Closing waits for log maintenance in progress, as for a write, at most ``close_timeout`` (X2, S10)."""
     config, files = make_config(tmp_path, CLOSE_TIMEOUT), HangingFiles()

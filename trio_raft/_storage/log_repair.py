@@ -44,6 +44,7 @@ def lock_directory(files: Files, open_files: OpenFiles, directory: Path, *, need
 
     Raises DirectoryInUse, ConfigurationError, StorageError, StorageFull.
     """
+    open_files.wait_for_predecessor()
     try:
         with directory_errors(directory, needed=needed):
             files.make_directory(directory)

@@ -27,6 +27,9 @@ import trio
 from trio_raft._runtime.forks import close_in_children
 from trio_raft._storage.files import DirectoryMoved, Files, OsFiles
 
+PREDECESSOR_SECONDS = 2.0
+"""A cancelled node does not wait for its last write.  So the next start does, as long as a close would by default."""
+
 _closed_but_used: set["OpenFiles"] = set()
 _closed_but_used_mutex = threading.Lock()
 
@@ -54,11 +57,21 @@ class OpenFiles:
         self._outer_users = 0
         """How many of the users are users of ``outer`` too."""
         self._closed = False
+        self.last_user_left = threading.Event()
+        """Set when a user that has outlived ``close`` has closed everything."""
         self._descriptors: set[int] = set()
         self._directory: int | None = None
         """The descriptor of the locked directory."""
         if isinstance(files, OsFiles):
             close_in_children(self, OpenFiles._close_in_child)
+
+    def wait_for_predecessor(self) -> None:
+        """Give the threads of a closed store of this process a moment to release ``path``.  Blocks."""
+        if not isinstance(self._files, OsFiles):
+            return  # Simulated threads do not run meanwhile.
+        for other in _closed_but_used - {self}:
+            if other.path == self.path:
+                other.last_user_left.wait(PREDECESSOR_SECONDS)
 
     def add(self, descriptor: int) -> int:
         """Take ownership of a descriptor.  Only a user may call this."""
@@ -156,6 +169,7 @@ class OpenFiles:
         self._close_all()
         with _closed_but_used_mutex:
             _closed_but_used.discard(self)
+        self.last_user_left.set()
 
     def _close_in_child(self) -> None:
         """This process is a fork: close its copies, whoever uses them in the parent."""
