@@ -8,10 +8,14 @@ import trio
 
 import trio_raft
 from tests.replicated.conftest import SMALL_LOG, until_released
+from tests.support.patience import TIMEOUTS
 from tests.support.ports import held_ports
 from trio_raft.monitoring._readiness import readiness
 
 PATIENCE = 60
+
+STEADY = trio_raft.Timeouts(**TIMEOUTS, dial_timeout=TIMEOUTS["heartbeat_timeout"], close_timeout=PATIENCE)
+"""On a busy machine, too, the leader stays, a comparison has every member, and a close takes its snapshot."""
 
 
 def hotel(*, gap=1, fee=0, **body):
@@ -86,9 +90,7 @@ class Members:
 
     async def deploy(self, name, code, *, directory="same"):
         await self.stop(name)
-        if directory == "crashed":
-            lose_closing_snapshot(self.configs[name])
-        elif directory == "empty":
+        if directory == "empty":
             shutil.rmtree(self.configs[name].data_directory)
         await self.start(name, code)
 
@@ -100,10 +102,10 @@ class Members:
     async def problems(self, name="n1"):
         return {(each.code, each.member): each for each in (await self[name].status()).problems}
 
-    async def until(self, code, member, *, degrades=True):
+    async def until(self, code, member):
         while True:
             found = (await self.problems()).get((code, member))
-            if found is not None and found.degrades == degrades:
+            if found is not None and found.degrades:
                 return found
             await trio.sleep(0.02)
 
@@ -113,13 +115,14 @@ class Members:
 
 
 @asynccontextmanager
-async def three_members(directory, code, **settings):
-    """n1 leads."""
+async def three_members(directory, code, *, timeouts=STEADY, **settings):
+    """n1 leads.  Only for tests that need real files or threads; others use ``raft_cluster``."""
     with held_ports(3) as ports, trio.fail_after(PATIENCE):
         addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, start=1)}
         settings = {"cluster_id": "test", "members": addresses, "max_clients": 2, "limits": SMALL_LOG, **settings}
         configs = {
-            name: trio_raft.Config(node_id=name, data_directory=directory / name, **settings) for name in addresses
+            name: trio_raft.Config(node_id=name, data_directory=directory / name, timeouts=timeouts, **settings)
+            for name in addresses
         }
         async with trio.open_nursery() as nursery:
             members = Members(nursery, configs)
@@ -128,4 +131,5 @@ async def three_members(directory, code, **settings):
             await members["n1"].wait_leader()
             await members.lead("n1")
             yield members
-            nursery.cancel_scope.cancel()
+            for name in list(members.nodes):
+                await members.stop(name)

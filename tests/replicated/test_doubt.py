@@ -6,8 +6,9 @@ import pytest
 import trio
 
 import trio_raft
-from tests.replicated.deploys import DEARER, OLD, three_members
-from tests.replicated.test_fences import make_differ
+from tests.replicated.deploys import OLD, hotel, three_members
+from tests.replicated.doubts import SHORT_LOG, WITH_LOG, differ, kept_files, lead, left_in_doubt, problems
+from tests.replicated.test_fences import crash_into
 from trio_raft._server import guard
 from trio_raft._server.applying import record
 from trio_raft.events import Fenced, SnapshotFailed
@@ -48,11 +49,11 @@ class Careless(SavedStock):
         return self.total
 
 
-async def test_the_first_subscriber_learns_of_a_fence_from_before_the_start(tmp_path):
-    async with three_members(tmp_path, OLD) as members:
-        await make_differ(members, "n3")
-        await members.deploy("n3", OLD)
-        with members["n3"].events() as events, trio.fail_after(5):
+async def test_the_first_subscriber_learns_of_a_fence_from_before_the_start(raft_cluster):
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
+        await differ(cluster, hotel, n3=1)
+        await cluster.deploy(OLD, "n3", orderly=True)
+        with cluster.nodes["n3"].events() as events, trio.fail_after(5):
             async for event in events:
                 if isinstance(event, Fenced):
                     break
@@ -60,7 +61,7 @@ async def test_the_first_subscriber_learns_of_a_fence_from_before_the_start(tmp_
 
 
 @pytest.mark.parametrize("in_thread", [False, True])
-async def test_a_failure_after_another_outcome_is_a_refused_replay(tmp_path, monkeypatch, in_thread):
+async def test_a_failure_after_another_outcome_is_a_refused_replay(raft_cluster, monkeypatch, in_thread):
     """The command that fails is not to blame, so the member takes the leader's state (V2)."""
 
     async def record_nothing(*_):
@@ -68,12 +69,14 @@ async def test_a_failure_after_another_outcome_is_a_refused_replay(tmp_path, mon
 
     monkeypatch.setattr(record.Recorder, "_record_digest", record_nothing)
     monkeypatch.setattr(Stock, "runs_in_thread", in_thread)
-    async with three_members(tmp_path, SavedStock) as members:
+    async with raft_cluster(SavedStock, WITH_LOG) as cluster:
+        cluster.expect_divergence()
+        leader = await lead(cluster, "n1")
         with pytest.raises(trio_raft.Rejected):
-            await members["n3"].propose(-1)
-        await members["n3"].propose(5)
-        await members.deploy("n3", Careless, directory="crashed")
-        assert await members["n3"].read(lambda stock: stock.total) == 5
+            await leader.propose(-1)
+        await leader.propose(5)
+        n3 = await crash_into(cluster, Careless, "n3")
+        assert await n3.read(lambda stock: stock.total) == 5
 
 
 async def test_a_command_that_waits_for_a_replay_ends_when_that_is_refused(tmp_path, monkeypatch):
@@ -97,7 +100,7 @@ async def test_a_command_that_waits_for_a_replay_ends_when_that_is_refused(tmp_p
             await ticket.wait()
 
 
-async def test_a_snapshot_that_cannot_be_read_replaces_no_state(tmp_path):
+async def test_a_snapshot_that_cannot_be_read_replaces_no_state(raft_cluster):
     """So the member neither keeps its state in a file, nor stops counting in comparisons (V5)."""
 
     class Tipped(OLD):
@@ -107,19 +110,18 @@ async def test_a_snapshot_that_cannot_be_read_replaces_no_state(tmp_path):
         def pay(self, amount: int) -> None:
             self.tips += amount
 
-    short = trio_raft.Snapshots(trailing_entries=0, pinned_entries=0)
-    async with three_members(tmp_path, OLD, snapshots=short) as members:
-        await make_differ(members, "n3")
-        await members.deploy("n1", Tipped)
-        await members.lead("n1")
-        await members.stop("n3")
-        await members["n1"].propose(OLD.pay(1))
-        await members["n1"].snapshot()
-        await members.start("n3", DEARER)
-        with members["n3"].events() as events:
+    async with raft_cluster(OLD, left_in_doubt(SHORT_LOG)) as cluster:
+        await differ(cluster, hotel, n3=1)
+        await cluster.deploy(Tipped, "n1", orderly=True)
+        leader = await lead(cluster, "n1")
+        await cluster.kill("n3")
+        await leader.propose(OLD.pay(1))
+        await leader.snapshot()
+        await cluster.start("n3")
+        with cluster.nodes["n3"].events() as events, trio.fail_after(10):
             async for event in events:
                 if isinstance(event, SnapshotFailed):
                     break
         assert "'tips'" in event.reason
-        assert "needed the leader's snapshot" not in (await members.until("fenced", "n3")).text
-        assert not list(members.configs["n3"].data_directory.glob("fenced-state*"))
+        assert "needed the leader's snapshot" not in (await problems(leader, "fenced"))["n3"].text
+        assert not kept_files(cluster, "n3")

@@ -1,4 +1,4 @@
-"""A wrong deploy to some members of a cluster, on real files and sockets (V2, V3, V4)."""
+"""A wrong deploy to some members of a cluster (V2, V3, V4)."""
 
 import math
 from contextlib import nullcontext
@@ -9,7 +9,8 @@ import pytest
 import trio
 
 import trio_raft
-from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, make_past, three_members
+from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, STEADY, hotel, make_past, three_members
+from tests.replicated.doubts import differ, lead, problems
 from trio_raft import recovery
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.applying import record
@@ -23,14 +24,28 @@ WITH_LOG = ClusterSettings(snapshots=trio_raft.Snapshots())
 """A simulated member that returns runs the commands itself, and gets no snapshot."""
 
 
-async def make_differ(members, name):
-    await members.deploy(name, DEARER)
-    await members["n2"].propose(OLD.pay(10))
-    assert (await members["n2"].verify()).diverged == (name,)
+async def replace_disk(cluster, name, code):
+    """Returns the member when it is a voter again."""
+    await cluster.kill(name)
+    await cluster.deploy(code, name)
+    await cluster.restart(name, disk="wiped")
+    node = cluster.nodes[name]
+    while not (await readiness(node, await node.status()))[0]:  # noqa: ASYNC110
+        await trio.sleep(0.5)
+    return node
 
 
-async def require_fenced(members, name):
-    node = members[name]
+async def crash_into(cluster, code, name):
+    """Returns the member as soon as it has started with this code."""
+    await trio.sleep(2)  # It records what it has done.
+    await cluster.kill(name)
+    await cluster.deploy(code, name)
+    await cluster.start(name)
+    return cluster.nodes[name]
+
+
+async def require_serves_nothing(node):
+    name = node.node_id
     for call in (
         lambda: node.query(OLD.show()),
         lambda: node.read(repr, consistency="stale"),
@@ -45,14 +60,18 @@ async def require_fenced(members, name):
             await session.propose(OLD.pay(1))
     with pytest.raises(trio_raft.SnapshotUnavailable, match="fenced"):
         await node.snapshot()
+    assert await readiness(node, await node.status()) == (False, "fenced")
+
+
+async def require_fenced(members, name):
+    await require_serves_nothing(members[name])
     with pytest.raises(trio_raft.RaftError, match="is fenced"):
         recovery.save_snapshot(members.configs[name].data_directory, members.configs[name].data_directory.parent / "no")
-    assert await readiness(node, await node.status()) == (False, "fenced")
 
 
 async def test_a_wrong_leader_is_found_by_its_outcomes_and_replaced(tmp_path):
     """Its fence outlasts a restart, and its empty successor gets a fresh snapshot (V2, V3, V4)."""
-    timeouts = trio_raft.Timeouts(verify_interval=3600)
+    timeouts = attrs.evolve(STEADY, verify_interval=3600)
     async with three_members(tmp_path, OLD, timeouts=timeouts) as members:
         await members.deploy("n3", FIXED)
         await members.lead("n3")
@@ -79,53 +98,46 @@ async def test_a_wrong_leader_is_found_by_its_outcomes_and_replaced(tmp_path):
         assert await members["n3"].query(OLD.show()) == (["Ann", "Cat"], 11)
 
 
-async def test_a_fenced_member_with_the_longer_log_hands_it_over(tmp_path):
+async def test_a_fenced_member_with_the_longer_log_hands_it_over(raft_cluster):
     """So a quorum that includes it still elects a leader (V4)."""
-    async with three_members(tmp_path, OLD) as members:
-        await make_differ(members, "n3")
-        await members.lead("n1")
-        await members.stop("n2")
-        await members["n1"].propose(OLD.pay(5))
-        await members.stop("n1")
-        await members.start("n2", OLD)
-        await members["n2"].wait_for(lambda node: node.role == "leader")
-        await members["n2"].propose(OLD.pay(1))
-        assert await members["n2"].query(OLD.show()) == ([], 16)
-        await require_fenced(members, "n3")
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
+        leader = await differ(cluster, hotel, n3=1)
+        await cluster.kill("n2")
+        await leader.propose(OLD.pay(5))
+        await cluster.kill("n1")
+        await cluster.start("n2")
+        n2 = cluster.nodes["n2"]
+        await n2.wait_for(lambda node: node.role == "leader")
+        await n2.propose(OLD.pay(1))
+        assert await n2.query(OLD.show()) == ([], 16)
+        await require_serves_nothing(cluster.nodes["n3"])
 
 
-async def test_the_operator_decides_for_the_minority(tmp_path):
-    async with three_members(tmp_path, OLD) as members:
-        await make_differ(members, "n3")
-        await members["n3"].unfence()
-        await members.deploy("n3", DEARER)
-        assert (await members["n1"].verify()).diverged == ("n3",)
-        assert await members["n3"].query(OLD.show()) == ([], 11)
-        await members.lead("n3")
-        await members.deploy("n1", DEARER, directory="empty")
-        await members.until_voter("n1")
-        assert (await members["n1"].verify()).diverged == ("n2",)
-        await require_fenced(members, "n2")
+async def test_the_operator_decides_for_the_minority(raft_cluster):
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
+        leader = await differ(cluster, hotel, n3=1)
+        await cluster.nodes["n3"].unfence()
+        await cluster.deploy(DEARER, "n3", orderly=True)
+        assert (await leader.verify()).diverged == ("n3",)
+        assert await cluster.nodes["n3"].query(OLD.show()) == ([], 11)
+        await lead(cluster, "n3")
+        n1 = await replace_disk(cluster, "n1", DEARER)
+        assert (await n1.verify()).diverged == ("n2",)
+        await require_serves_nothing(cluster.nodes["n2"])
 
 
-async def test_a_tie_fences_nobody_and_an_equal_comparison_lifts_a_fence(tmp_path):
-    async with three_members(tmp_path, OLD) as members:
-        await members.deploy("n3", DEARER)
-        await members.lead("n1")
-        await members["n2"].barrier()
-        await members.stop("n2")
-        await members["n1"].propose(OLD.pay(10))
-        assert (await members["n1"].verify()).diverged == ("n1", "n3")
-        assert await members["n3"].query(OLD.show()) == ([], 11)
-        await members.start("n2", OLD)
-        await members["n2"].barrier()
-        await members["n1"].verify()
-        await require_fenced(members, "n3")
+async def test_a_tie_fences_nobody_and_an_equal_comparison_lifts_a_fence(raft_cluster):
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
+        leader = await differ_beside(cluster, absent=["n2"])
+        assert (await leader.verify()).diverged == ("n1", "n3")
+        leader = await lead(cluster, "n1")
+        await require_fenced_on_return(cluster, leader, "n2")
+        await require_serves_nothing(cluster.nodes["n3"])
 
-        await members.deploy("n3", hotel(fee=-1))
-        await members["n1"].propose(OLD.pay(10))
-        assert (await members["n1"].verify()).diverged == ()
-        assert await members["n3"].query(OLD.show()) == ([], 20)
+        await cluster.deploy(hotel(fee=-1), "n3", orderly=True)
+        await leader.propose(OLD.pay(10))
+        assert (await leader.verify()).diverged == ()
+        assert await cluster.nodes["n3"].query(OLD.show()) == ([], 20)
 
 
 async def differ_beside(cluster, absent):
@@ -207,17 +219,17 @@ async def test_a_comparison_from_before_the_difference_lifts_no_fence(raft_clust
             await n3.query(OLD.show())
 
 
-async def test_a_member_whose_replay_differs_takes_the_leaders_state(tmp_path):
+async def test_a_member_whose_replay_differs_takes_the_leaders_state(raft_cluster):
     """It serves at once, and is never fenced (V2, N2)."""
-    async with three_members(tmp_path, OLD) as members:
-        await make_past(members["n1"])
-        await members["n1"].verify()  # Its mark must not fence the replay.
-        for name in ("n2", "n3"):
-            await members[name].barrier()
-        await members.deploy("n3", FIXED, directory="crashed")
-        assert await members["n3"].read(lambda hotel: hotel.show(), consistency="stale") == PAST
-        await members["n3"].propose(OLD.pay(1))
-        assert (await members["n1"].verify()).diverged == ()
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
+        cluster.expect_divergence()
+        leader = await lead(cluster, "n1")
+        await make_past(leader)
+        await leader.verify()  # Its mark must not fence the replay.
+        n3 = await crash_into(cluster, FIXED, "n3")
+        assert await n3.read(lambda hotel: hotel.show(), consistency="stale") == PAST
+        await n3.propose(OLD.pay(1))
+        assert (await leader.verify()).diverged == ()
 
 
 class Wordy(OLD):
@@ -226,14 +238,18 @@ class Wordy(OLD):
         return 100 + super().book(guest, arrive, leave)
 
 
-async def test_other_results_of_an_equal_state_are_only_a_notice(tmp_path):
+async def test_other_results_of_an_equal_state_are_only_a_notice(raft_cluster):
     """A mismatch of outcomes fences nobody (V3)."""
-    async with three_members(tmp_path, OLD) as members:
-        await members.deploy("n3", Wordy)
-        await members["n3"].barrier()
-        await make_past(members["n1"])
-        assert "states were equal" in (await members.until("outcomes_differ", "n3", degrades=False)).text
-        assert await members["n3"].query(OLD.show()) == PAST
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
+        cluster.expect_divergence()
+        leader = await lead(cluster, "n1")
+        await cluster.deploy(Wordy, "n3", orderly=True)
+        await make_past(leader)
+        await trio.sleep(3)
+        notice = (await problems(leader, "outcomes_differ"))["n3"]
+        assert "states were equal" in notice.text
+        assert not notice.degrades
+        assert await cluster.nodes["n3"].query(OLD.show()) == PAST
 
 
 async def leader_beside_dearer_n3(cluster):
@@ -282,27 +298,29 @@ async def test_a_close_saves_the_trust_that_has_waited_for_the_disk(raft_cluster
             assert await cluster.nodes["n3"].query(OLD.show()) == ([], 11)
 
 
-async def test_with_snapshots_turned_off_an_empty_member_gets_the_log(tmp_path):
+async def test_with_snapshots_turned_off_an_empty_member_gets_the_log(raft_cluster):
     never = trio_raft.Snapshots(threshold_entries=0, threshold_bytes=0, trailing_entries=0)
-    async with three_members(tmp_path, OLD, snapshots=never) as members:
-        await make_past(members["n1"])
-        await members.deploy("n3", OLD, directory="empty")
-        await members.until_voter("n3")
-        for name in ("n1", "n3"):
-            assert (await anext(aiter(members[name].changes(after=0)))).command == OLD.book("Ann", 1, 3)
+    async with raft_cluster(OLD, ClusterSettings(snapshots=never)) as cluster:
+        leader = await lead(cluster, "n1")
+        await make_past(leader)
+        n3 = await replace_disk(cluster, "n3", OLD)
+        for node in (leader, n3):
+            assert (await anext(aiter(node.changes(after=0)))).command == OLD.book("Ann", 1, 3)
 
 
-async def test_members_that_close_together_have_all_applied_the_last_write(tmp_path):
-    timeouts = trio_raft.Timeouts(close_timeout=60, commit_timeout=0.09)
-    async with three_members(tmp_path, OLD, timeouts=timeouts) as members:
-        await members["n1"].propose(OLD.pay(10))
-        for name in ("n2", "n3"):
-            await members[name].wait_for(lambda node: node.statistics().last_index >= members["n1"].last_applied)
+async def test_members_that_close_together_have_all_applied_the_last_write(raft_cluster):
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
+        leader = await lead(cluster, "n1")
+        await leader.propose(OLD.pay(10))
+        await trio.sleep(0.001)  # The entry reaches both followers, but its commit does not.
+        assert cluster.machines["n3"].income == 0
         for name in ("n3", "n2", "n1"):
-            await members.stop(name)
-        for name in ("n1", "n2", "n3"):
-            await members.start(name, DEARER)
-        for node in members.nodes.values():
+            await cluster.nodes[name].aclose()
+        await cluster.kill(*cluster.ids)
+        await cluster.deploy(DEARER)
+        await cluster.start()
+        await cluster.wait_leader()
+        for node in cluster.nodes.values():
             assert await node.query(OLD.show()) == ([], 10)
 
 
@@ -330,7 +348,9 @@ async def hash_slowly(hash_state, *arguments):
 async def test_a_fenced_member_behind_the_log_keeps_its_state_and_goes_on_storing(tmp_path):
     short = trio_raft.Snapshots(trailing_entries=0, pinned_entries=0)
     async with three_members(tmp_path, OLD, snapshots=short) as members:
-        await make_differ(members, "n3")
+        await members.deploy("n3", DEARER)
+        await members["n2"].propose(OLD.pay(10))
+        assert (await members["n2"].verify()).diverged == ("n3",)
         await members.lead("n1")
         await members.stop("n3")
         await members["n1"].propose(OLD.pay(1))

@@ -1,13 +1,12 @@
 """A member of a cluster whose replay differs serves nothing, but votes and stores entries (V2, V4)."""
 
 import sqlite3
-from functools import partial
 
 import pytest
 import trio
 
 import trio_raft
-from tests.replicated.deploys import DEARER, FIXED, OLD, hotel, make_past, three_members
+from tests.replicated.deploys import DEARER, FIXED, OLD, hotel, make_past
 from tests.replicated.doubts import (
     SHORT_LOG,
     WITH_LOG,
@@ -15,9 +14,11 @@ from tests.replicated.doubts import (
     compact,
     differ,
     income,
+    lead,
     ledger,
     left_in_doubt,
     pay,
+    problems,
     rebuild,
 )
 from tests.sqlite.machines import plain_rows
@@ -169,38 +170,31 @@ async def test_the_simulator_lets_a_database_apply_its_refused_command_again(raf
         await require_accepted_for_good(cluster, ([], 11))
 
 
-async def test_unfence_resumes_a_database_in_the_middle_of_a_batch(tmp_path):
+async def test_unfence_resumes_a_database_in_the_middle_of_a_batch(raft_cluster):
     """Each command of a session counts once, also if another session expires at the entry that differs."""
     code = ledger()
-    paths = {name: tmp_path / f"{name}.db" for name in ("n1", "n2", "n3")}
-    unused = iter(paths.values())
-
-    async def rebuild_two():
-        for name in sorted(members.nodes, reverse=True):
-            await members.stop(name)
-            paths[name].unlink()
-        for name in ("n1", "n2"):
-            await members.start(name, partial(ledger(fee=100), paths[name]))
-
-    async with three_members(tmp_path, lambda: code(next(unused))) as members:
-        async with members["n1"].session(lifetime=1) as early, members["n1"].session() as session:
+    two = ("n1", "n2")
+    async with raft_cluster(code, left_in_doubt(WITH_LOG)) as cluster:
+        cluster.expect_divergence()
+        leader = await lead(cluster, "n1")
+        async with leader.session(lifetime=1) as early, leader.session() as session:
             await early.propose(code.pay(1))
             await session.propose(code.pay(2))
             await trio.sleep(1.5)
             for amount in (10, 3, 20):
                 await session.propose(code.pay(amount))
-        await members["n2"].barrier()
-        await rebuild_two()
-        for name in ("n1", "n2"):
-            assert "has another outcome" in (await members.until("fenced", name)).text
-            assert plain_rows(paths[name], "select amount from payments") == [(1,), (2,)]
-        for name in ("n1", "n2"):
-            await members[name].unfence()
-        for _ in ("accepted", "built again"):
-            for node in members.nodes.values():
-                await node.wait_leader()
-                assert await income(node) == 236
-            await rebuild_two()
+        await cluster.kill("n3")
+        await rebuild(cluster, ledger(fee=100), *two)
+        fenced = await problems(cluster.nodes["n1"], "fenced")
+        for name in two:
+            assert "has another outcome" in fenced[name].text
+            assert plain_rows(cluster.machines[name]._raft_path, "select amount from payments") == [(1,), (2,)]
+        for name in two:
+            await cluster.nodes[name].unfence()
+        await cluster.wait_leader()
+        assert [await income(cluster.nodes[name]) for name in two] == [236, 236]
+        await rebuild(cluster, ledger(fee=100), *two)
+        assert [await income(cluster.nodes[name]) for name in two] == [236, 236]
 
 
 async def test_unfence_accepts_a_rebuild_with_another_sqlite(raft_cluster, monkeypatch):
