@@ -137,7 +137,9 @@ def test_torn_tail_is_zeroed_to_the_end_before_anything_is_appended() -> None:
     damage(log.disk, FIRST, lambda content: zero(content, start))
     recover(log.disk)
     assert log.disk.unsynced() == []
-    assert log.disk.contents(FIRST)[start:] == bytes(4096 - start)
+    # A mutant fails here, and pytest would take seconds to show how two long runs of bytes differ.
+    tail = log.disk.contents(FIRST)[start:]
+    assert tail.count(0) == len(tail) == 4096 - start
 
 
 def test_torn_description_is_thrown_away() -> None:
