@@ -88,16 +88,18 @@ class Guard:
             index = state_index()
             if not index or not server.outcomes.has_state:
                 return
-            await self._recorder.at_close(index)
             if self._closing is not None and self._closing.is_due(index):
-                await self._take_snapshot(self._closing, index, until)
+                await self._record_with_snapshot(self._closing, index, until)
+            else:
+                await self._recorder.at_close(index)
             if clock.now() + server.digests.capture_seconds + server.digests.seconds < until:
                 await self._recorder.digest_at_close(index)
 
-    async def _take_snapshot(self, closing: ClosingSnapshots, index: LogIndex, until: float) -> None:
+    async def _record_with_snapshot(self, closing: ClosingSnapshots, index: LogIndex, until: float) -> None:
         server = self._server
         is_late = True
         try:
+            await self._recorder.at_close(index)
             # Only a capture in steps can be interrupted.
             seconds = server.host.copier.snapshot_cost * server.digests.capture_seconds
             if server.environment.clock.now() + seconds < until:
