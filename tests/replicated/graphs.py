@@ -24,7 +24,7 @@ import trio_raft
 from tests.replicated.node_snapshots import node_snapshot
 from trio_raft._classes.snapshots import to_the_end
 from trio_raft._server.machine.host import host_of
-from trio_raft._values.digest_parts import packed, parts_of
+from trio_raft._values.digest_parts import packed, parts_of, without_traits
 
 T = TypeVar("T")
 
@@ -278,7 +278,7 @@ def restored(machine, pieces=None):
 
 
 def digest(machine):
-    return packed(to_the_end(parts_of(host_of(machine).capture_for_digest()))[0])
+    return packed(without_traits(to_the_end(parts_of(host_of(machine).capture_for_digest()))[0]))
 
 
 def is_leaf(value):

@@ -12,7 +12,7 @@ import trio_raft
 from tests.replicated.graphs import digest
 from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._server.machine.host import host_of
-from trio_raft._values.digest_parts import comparable_groups, unpacked
+from trio_raft._values.digest_parts import retyped_attributes, unpacked
 
 
 class AsDict(TypedDict):
@@ -50,10 +50,11 @@ def shop_of(order):
 
 
 def are_compared(*kinds):
+    """By the parts about types, which decide if a digest has no traits."""
     machines = [shop_of(kind)() for kind in kinds]
     for each in machines:
         host_of(each).set_format(THIRD_FORMAT)
-    return len(comparable_groups(dict(enumerate(unpacked(digest(each)) for each in machines)))) == 1
+    return not retyped_attributes(*(unpacked(digest(each)) for each in machines))
 
 
 @pytest.mark.parametrize(

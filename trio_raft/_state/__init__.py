@@ -42,7 +42,8 @@ Comparing it:
 * ``sums.py``: its sums, one for each attribute and field.
 * ``factories.py``: which entries of a ``defaultdict`` are blank, as if a query had only read their keys.
 * ``blanks.py``: hides those from the digest.
-* ``type_sorts.py``: the changes of a declared type across which digests are not compared.
+* ``type_sorts.py``: the sorts of value that a class declares, whose change may explain another digest.
+* ``held_sorts.py``: the sorts that a state really holds.
 * ``shallow.py``: a quick copy of a small state, to notice a change and undo it.
 
 House rule: no function recurses along the data, and a loop over many objects of one class runs in C if it can.

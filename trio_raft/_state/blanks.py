@@ -33,7 +33,9 @@ class Blanks:
         self._candidates: dict[int, set[int]] = {}
         """For each of those, the objects that may equal it."""
         self.parts: dict[bytes, Part] = {}
-        """About the program's factories.  Members in which one differs hide other entries, so cannot compare."""
+        """About the program's factories, for release 0.8.0."""
+        self.sample_hashes: dict[int, bytes] = {}
+        """By the number of a factory or a ``defaultdict``.  Empty if it has no sample."""
 
     def hide(self) -> _Steps:
         """From the view.  Inner dicts come first, because one that has only blank entries may be blank itself."""
@@ -60,6 +62,7 @@ class Blanks:
             factory = factories.values[row]
             if factory not in self._samples:
                 yield from self._take_sample(factory)
+            self.sample_hashes[block.numbers[row]] = self.sample_hashes[factory]
             places = block.places(row)
             shown: list[int] = []
             for start in range(0, len(places), CHUNK):
@@ -77,6 +80,7 @@ class Blanks:
         name = block.content[0].values[row]
         make = None if leaf is None else leaf.from_plain(name)
         sample = self._samples[factory] = sample_of(make)
+        self.sample_hashes[factory] = b"" if sample is NO_SAMPLE else (yield from _hash_of(sample))
         if not isinstance(make, type) or is_of_program(make.__module__):
             yield from self._note_factory(name, sample)
         candidates = self._candidates[factory] = set[int]()

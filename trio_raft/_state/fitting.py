@@ -315,9 +315,22 @@ class _Fitter:
                 place = _Place(
                     old.get(step, ANY), new.get(step, ANY), owner + step, layout.defaults.get(name, _NOTHING)
                 )
-                fields[name] = self._fit(block.fields[at].at(row), place)
+                value = block.fields[at].at(row)
+                factory = self._new_factory(value, old, new) if name == "default_factory" else None
+                fields[name] = factory or self._fit(value, place)
                 at_default.append(block.at_default[at])
         return fields, at_default
+
+    def _new_factory(self, value: Any, old: Places, new: Places) -> Number | None:
+        """A record that is the factory of a dict becomes what the dict's values do.  None if the factory stays."""
+        if value.__class__ is not Number:
+            return None
+        block, row = self._graph.find(value)
+        name = block.content[0].values[row] if block.kind.label == FACTORY else ""
+        label = self._renamed.get(name)
+        if label is None and name in self._old_places:
+            label = self._label_for(name, Form.RECORD, old.get("value", ANY), new.get("value", ANY))
+        return None if label in (None, name) else self._new_leaf(FACTORY, Form.NAME, label)
 
     def _settings(self, layout: Layout, length: int, place: _Place) -> dict[str, Any]:
         """What a collection of this class has beside its items.  A replay would have begun with the default."""

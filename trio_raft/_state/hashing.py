@@ -28,11 +28,12 @@ from trio_raft._state.blanks import Blanks
 from trio_raft._state.declared import Declared
 from trio_raft._state.fingerprints import Fingerprints, hash_of
 from trio_raft._state.graph import Block, Column, Form, read_graph
+from trio_raft._state.held_sorts import Survey
 from trio_raft._state.pieces import Pieces
 from trio_raft._state.sums import PRIME, Sum, Summary, Sums, TooManyPaths
 from trio_raft._state.topology import ENDLESS, View, heights_in
-from trio_raft._state.type_sorts import sort_parts
-from trio_raft._values.digest_parts import Part, Parts, Rules, key_in, packed, short_hash
+from trio_raft._state.type_sorts import declared_traits, exact_sort, sort_parts
+from trio_raft._values.digest_parts import Part, Parts, Rules, Topic, Trait, key_in, packed, short_hash, without_traits
 
 BATCH = 500
 """Items that are hashed together."""
@@ -60,8 +61,8 @@ def parts_of(pieces: Pieces, declared: Declared, rules: Rules) -> Generator[None
     if rules is Rules.THIRD:
         blanks = Blanks(view, heights, prints)
         yield from blanks.hide()
-        parts = {**sort_parts(declared), **blanks.parts}
-    sorts = packed(parts)
+        parts = {**sort_parts(declared), **blanks.parts, **(yield from _traits_in(view, blanks))}
+    sorts = packed(without_traits(parts))
     attributes: list[Sums] = []
     for name, _, value, is_default in view.attributes(graph.blocks[0], [0]):
         sums = Sums(name, is_default=is_default, has_paths=True)
@@ -72,14 +73,25 @@ def parts_of(pieces: Pieces, declared: Declared, rules: Rules) -> Generator[None
             yield from _Walk(view, heights, prints, sums).run(value)
         attributes.append(sums)
     summary = Summary(declared, attributes)
-    for key, part in summary.parts():
+    for key, part, scope in summary.parts():
         parts[key if rules is Rules.SECOND else key_in(part.attribute, key)] = part
+        if scope and rules is Rules.THIRD:
+            parts.update([Trait(Topic.SCOPE, key_in(part.attribute, key), scope).as_part(part.attribute)])
         if view.pace.is_due(5):
             yield
     names = " ".join(sorted(graph.blocks[0].kind.names))
     yield from prints.free()
     yield from graph.free()
     return parts, short_hash(summary.names, names.encode(), sorts)[:4].hex()
+
+
+def _traits_in(view: View, blanks: Blanks) -> Generator[None, None, Parts]:
+    held = frozenset(exact_sort(view.sort_of(each).layout.cls, each.kind.form) for each in view.graph.blocks[1:])
+    parts = dict(declared_traits(view.declared, held))
+    for name, _, value, _ in view.attributes(view.graph.blocks[0], [0]):
+        traits = yield from Survey(view, blanks.sample_hashes).run(value)
+        parts.update(each.as_part(name) for each in traits)
+    return parts
 
 
 class _Items(NamedTuple):
@@ -156,6 +168,7 @@ class _Walk:
         if block.lengths:
             has_keys = issubclass(sort.layout.cls, dict | set | frozenset)
             place.total += whole * hash_of(b"{" if block.kind.form is Form.PAIRS else b"<" if has_keys else b"[")
+            place.ordered += whole if issubclass(sort.layout.cls, OrderedDict) else 0
             for items in _batches(self._view, block, weights):
                 if has_keys:
                     yield from self._add_pairs(place, block, items)

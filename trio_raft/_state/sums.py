@@ -9,7 +9,7 @@ import enum
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 
 import attrs
 
@@ -49,6 +49,8 @@ class Sum:
     """What an equal state may lack, such as the order of an ``OrderedDict``, which may have been a ``dict``."""
     exact: Counter[bytes] = attrs.field(factory=Counter[bytes])
     """The same, but only comparable if all classes have the same fields."""
+    ordered: int = 0
+    """The weight of its ordered dicts."""
     classes: "dict[str, Instances]" = attrs.field(factory=dict[str, Any])
 
 
@@ -109,8 +111,15 @@ def _optional_fields(cls: Any) -> set[str]:
 
 # ---------------------------------------------------------------------------------------------- from sums to parts
 
-_Total = tuple[bytes, int, bool]
-"""The key of a part, its sum, and whether it is optional."""
+
+class _Total(NamedTuple):
+    """Holds what becomes one part."""
+
+    key: bytes
+    total: int
+    is_optional: bool = True
+    scope: int = 0
+    """The weight of the values that it covers, if an equal state may have more or fewer such values."""
 
 
 class Summary:
@@ -123,19 +132,22 @@ class Summary:
         self.names = short_hash(*sorted(repr(_names_in(cls)).encode() for cls in found))
         """Of all classes and their fields."""
 
-    def parts(self) -> Iterator[tuple[bytes, Part]]:
+    def parts(self) -> Iterator[tuple[bytes, Part, int]]:
+        """Each with its key and its scope."""
         for each in self._attributes:
             roots = [each.first, each.deep] if each.deep.classes else [each.first]
-            for key, total, is_optional in self._totals(roots, b"", is_optional=False):
-                yield key[:6], Part(short_hash(b"%x" % (total % PRIME))[:6], is_optional, each.first.name)
+            for key, total, is_optional, scope in self._totals(roots, b"", is_optional=False):
+                part = Part(short_hash(b"%x" % (total % PRIME))[:6], is_optional, each.first.name)
+                yield key[:6], part, scope % PRIME
 
     def _totals(self, sums: Iterable[Sum], above: bytes, *, is_optional: bool) -> Iterator[_Total]:
         for place in sums:
             key = short_hash(above, b".", place.name.encode(errors="replace"))
             may_lack = is_optional or place.is_default
-            yield key, place.total, may_lack
-            yield from ((short_hash(key, name), total, True) for name, total in place.beside.items())
-            yield from ((short_hash(key, name, self.names), total, True) for name, total in place.exact.items())
+            yield _Total(key, place.total, may_lack)
+            for names, totals in (b"", place.beside), (self.names, place.exact):
+                for name, total in totals.items():
+                    yield _Total(short_hash(key, name, names), total, scope=place.ordered if name == b"order" else 0)
             yield from self._of_names(key, place)
             weights = Counter(each.weight % PRIME for each in place.classes.values())
             for label, each in place.classes.items():
@@ -153,9 +165,12 @@ class Summary:
                 leaf = Hasher(omits_defaults=False).leaf
                 for name, member in each.cls.__members__.items():
                     value = int.from_bytes(short_hash(leaf(member.value) or member.name.encode()))
-                    yield short_hash(key, f"{label}.{name}".encode()), value, True
+                    yield _Total(short_hash(key, f"{label}.{name}".encode()), value)
+        # The member of such an enum equals its value.
+        plain = {label: each.weight for label, each in place.classes.items() if issubclass(each.cls, str | int)}
         for label, weight in weights.items():
-            yield short_hash(key, b"class", label.encode()), weight, True
+            scope = sum(plain.values()) if label in plain else 0
+            yield _Total(short_hash(key, b"class", label.encode()), weight, scope=scope)
 
 
 def _names_in(cls: Any) -> list[str]:

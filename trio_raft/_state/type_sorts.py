@@ -1,11 +1,13 @@
 """Tells a digest the *sorts* of value that each place in an attribute may have by its declared type.
 
 A deploy may turn a dict into a record, a sequence into a set, or a text into a ``Decimal`` (``fitting.py``).  The same
-data then has another hash.  So a digest states these sorts, and is compared only with digests that agree on them
-(``_values/digest_parts.py``).  A renamed class, a new field or a further record in a union keeps them.
+data then has another hash.  So a digest states these sorts as traits, and more coarsely as the parts that release 0.8.0
+compares (``_values/digest_parts.py``).  A renamed class, a new field or a further record in a union keeps them.
 """
 
+import datetime
 import enum
+import numbers
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import lru_cache
@@ -13,7 +15,7 @@ from typing import Any
 
 from trio_raft._state.declared import WHOLE, Declared, Places, Term
 from trio_raft._state.graph import ROOT, Form
-from trio_raft._values.digest_parts import Part, Parts, short_hash
+from trio_raft._values.digest_parts import Part, Parts, Topic, Trait, short_hash
 
 _SORTS: list[tuple[Any, str]] = [
     (defaultdict, "defaultdict"),  # Its blank entries do not count.
@@ -21,6 +23,38 @@ _SORTS: list[tuple[Any, str]] = [
     ((set, frozenset), "set"),
     (str, "text"),
 ]
+_LEAF_SORTS: list[tuple[Any, str]] = [
+    ((numbers.Number, enum.Enum), "number"),
+    ((bytes, bytearray), "bytes"),
+    (datetime.datetime, "datetime"),
+]
+
+CONVERTIBLE = (("dict", "record"), ("sequence", "set", "record"), ("text", "bytes", "number", "datetime", "leaf"))
+"""In each family, the same data may have any of the sorts.  A named tuple is a record."""
+
+
+@lru_cache(1024)
+def exact_sort(cls: Any, form: Form = Form.VALUE) -> str:
+    """As the traits name it."""
+    sort = "dict" if form is Form.PAIRS else _sort_of(cls, form)
+    return sort or next((name for base, name in _LEAF_SORTS if issubclass(cls, base)), "leaf")
+
+
+@lru_cache(64)
+def declared_traits(declared: Declared, held: frozenset[str]) -> Parts:
+    """``held``: the sorts of a state's objects.  A place that can have none of its values has converted none."""
+    parts: dict[bytes, Part] = {}
+    for step, first in declared.terms[WHOLE][ROOT][1].items():
+        for path, term, home in _paths(declared, step, first):
+            sorts = [exact_sort(declared.class_of(label), term[label][0]) for label in term.keys() - {"NoneType"}]
+            # A sort counts once for each class, because one member of a union may become like another.
+            traits = [Trait(Topic.DECLARED, path, (sort, at)) for sort in sorts for at in range(sorts.count(sort))]
+            if {*held, "text", "bytes", "number"}.isdisjoint(sorts):
+                traits.clear()
+            if not sorts or any(not form.is_leaf and (home != path or not places) for form, places in term.values()):
+                traits.append(Trait(Topic.DECLARED, (path, home)))  # It stands for what has no path below this one.
+            parts.update(each.as_part(step.removeprefix(".")) for each in traits)
+    return parts
 
 
 @lru_cache(64)
@@ -46,18 +80,23 @@ def attributes_with_factories(declared: Declared) -> list[str]:
 
 
 def _sorts_by_path(declared: Declared, attribute: str, first: int) -> dict[str, set[str]]:
-    """Only the first path to a term goes on into its parts, so a recursive type ends."""
     found = defaultdict[str, set[str]](set)
+    for path, term, _ in _paths(declared, attribute, first):
+        found[path] |= {_sort_of(declared.class_of(label), form) for label, (form, _) in term.items()} - {""}
+    return found
+
+
+def _paths(declared: Declared, attribute: str, first: int) -> Iterator[tuple[str, Term, str]]:
+    """Each with its term and the first path to that.  Only this one goes on into the parts, so a recursion ends."""
     pending = [(attribute, first)]
-    seen: set[int] = set()
+    homes: dict[int, str] = {}
     for path, position in pending:
         term = declared.terms[position]
-        found[path] |= {_sort_of(declared.class_of(label), form) for label, (form, _) in term.items()} - {""}
-        if position not in seen:
-            seen.add(position)
+        if position not in homes:
+            homes[position] = path
             for prefix, places in _alternatives(declared, term):
                 pending += [(f"{path}/{prefix}{step}", inner) for step, inner in sorted(places.items())]
-    return found
+        yield path, term, homes[position]
 
 
 def _alternatives(declared: Declared, term: Term) -> Iterator[tuple[str, Places]]:

@@ -149,17 +149,6 @@ class Hasher:
         kind = value.__class__
         return self._layouts.get(kind) or self._layouts.setdefault(kind, _layout_of(kind, self._omits_defaults))
 
-    @staticmethod
-    def is_opaque(value: object) -> bool:
-        """Has it no layout, so that only ``of`` can hash it?"""
-        return value.__class__ is _Either
-
-    def is_pause_due(self) -> bool:
-        if self._work <= STEP:
-            return False
-        self._work = 0
-        return True
-
     def leaf(self, value: Any) -> bytes | None:
         """None if the value has parts."""
         try:

@@ -13,14 +13,16 @@ Without them, it misses a default that has changed.  So each attribute and each 
 
 A field's key does not depend on the name of its class, but on the places of the instances.
 
-Where two declared types differ in a sort, such as dict and record, equal data has different hashes.  Such members are
-not compared with each other, and a replay is not compared in that attribute.
+Equal data has different hashes if a dict has become a record, for example.  So a digest also has *traits*, by which
+``_server/trust/excuses.py`` recognizes such cases.  Each travels as an optional part whose key stands for the whole
+trait.  Two members that have this key thus agree on it, and release 0.8.0 finds no difference in a trait.
 """
 
 import enum
 import struct
 from collections.abc import Callable, Generator, Mapping
 from hashlib import blake2b
+from itertools import compress
 from typing import NamedTuple, TypeVar
 
 import attrs
@@ -30,7 +32,7 @@ from trio_raft._values.digest import digest_of
 K = TypeVar("K")
 
 _PACKED = struct.Struct("6s6sB")
-_OPTIONAL, _OF_TYPE = 1, 2
+_OPTIONAL, _OF_TYPE, _TRAIT = 1, 2, 4
 """The bits of its last byte."""
 
 
@@ -51,13 +53,52 @@ class Part(NamedTuple):
     """To which it belongs.  Empty if there is none, or if that is not known."""
     is_of_type: bool = False
     """Is it about a declared type, and not about data?"""
+    is_trait: bool = False
 
     @property
     def flags(self) -> int:
-        return (_OPTIONAL if self.is_optional else 0) | (_OF_TYPE if self.is_of_type else 0)
+        return sum(compress((_OPTIONAL, _OF_TYPE, _TRAIT), (self.is_optional, self.is_of_type, self.is_trait)))
 
 
 Parts = Mapping[bytes, Part]
+
+
+class Topic(enum.IntEnum):
+    """Says what a trait tells about its place."""
+
+    DECLARED = 0
+    """One sort of value that the annotation allows."""
+    HELD = 1
+    """The proportions of the sorts that a restore can convert into each other."""
+    HIDING = 2
+    """Which of the dicts would hide a blank entry."""
+    SAMPLE = 3
+    """What the factory of one of those makes."""
+    HIDDEN = 4
+    """That one of them does hide an entry."""
+    SCOPE = 5
+    """Which values a part covers.  The place is the key of that part."""
+
+
+class Trait(NamedTuple):
+    """Tells how an attribute holds its data at one place.  Its ``repr`` must be the same in every process."""
+
+    topic: Topic
+    place: object
+    value: object = None
+
+    def as_part(self, attribute: str) -> tuple[bytes, Part]:
+        about = bytes([self.topic]) + place_of(self.place)
+        key = key_in(attribute, short_hash(about, ascii(self.value).encode()))
+        return key, Part(about, is_optional=True, attribute=attribute, is_trait=True)
+
+
+def place_of(place: object) -> bytes:
+    return short_hash(ascii(place).encode())[:5]
+
+
+def without_traits(parts: Parts) -> Parts:
+    return {key: part for key, part in parts.items() if not part.is_trait}
 
 
 @attrs.frozen
@@ -89,23 +130,14 @@ def packed(parts: Parts) -> bytes:
 def unpacked(data: bytes) -> Parts:
     whole = data[: len(data) - len(data) % _PACKED.size]
     return {
-        key: Part(value, is_optional=bool(flags & _OPTIONAL), is_of_type=bool(flags & _OF_TYPE))
+        key: Part(value, bool(flags & _OPTIONAL), is_of_type=bool(flags & _OF_TYPE), is_trait=bool(flags & _TRAIT))
         for key, value, flags in _PACKED.iter_unpack(whole)
     }
 
 
-def comparable_groups(states: Mapping[K, Parts]) -> dict[str, dict[K, Parts]]:
-    """Those whose declared types agree, by a name.  It is empty if all do."""
-    disputed = sorted({key for one in states.values() for other in states.values() for key in _retyped(one, other)})
-    groups: dict[str, dict[K, Parts]] = {}
-    for owner, parts in states.items():
-        name = packed({key: parts[key] for key in disputed if key in parts})
-        groups.setdefault(f"/{short_hash(name)[:4].hex()}" if disputed else "", {})[owner] = parts
-    return groups
-
-
 def totals(states: Mapping[K, Parts]) -> dict[K, str]:
     """One hash for each state.  It leaves out an optional part that some lack, if the others agree on it."""
+    states = {owner: without_traits(parts) for owner, parts in states.items()}
     everywhere: dict[bytes, list[Part]] = {}
     for parts in states.values():
         for key, part in parts.items():
@@ -122,33 +154,22 @@ def totals(states: Mapping[K, Parts]) -> dict[K, str]:
 
 
 def changed_attributes(before: Parts, now: Parts) -> list[str]:
-    """By the parts that both have, and without ``retyped_attributes``."""
-    changed = {part.attribute for key, part in now.items() if key in before and before[key].hash != part.hash}
-    return sorted(changed - retyped_attributes(before, now))
+    """By the parts that both have."""
+    return sorted({part.attribute for key, part in now.items() if before.get(key, part).hash != part.hash})
 
 
 def retyped_attributes(before: Parts, now: Parts) -> set[str]:
-    """Those that cannot be compared."""
-    return {now[key].attribute for key in _retyped(before, now)}
+    """Those whose parts about types differ."""
+    return {*changed_attributes(before, {key: part for key, part in now.items() if part.is_of_type})}
 
 
 def key_in(attribute: str, key: bytes) -> bytes:
     """From ``Rules.THIRD`` on, the key of data begins with a hash of its attribute, because no record has the name."""
-    return _prefix_of(attribute) + key[:4]
+    return prefix_of(attribute) + key[:4]
 
 
-def without_attributes(parts: Parts, attributes: set[str]) -> Parts:
-    """By ``key_in``."""
-    prefixes = tuple(map(_prefix_of, attributes))
-    return {key: part for key, part in parts.items() if not key.startswith(prefixes)}
-
-
-def _prefix_of(attribute: str) -> bytes:
+def prefix_of(attribute: str) -> bytes:
     return short_hash(attribute.encode(errors="replace"))[:2]
-
-
-def _retyped(one: Parts, other: Parts) -> list[bytes]:
-    return [key for key, part in one.items() if part.is_of_type and other.get(key, part).hash != part.hash]
 
 
 def short_hash(*pieces: bytes) -> bytes:

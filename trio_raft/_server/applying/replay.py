@@ -19,10 +19,11 @@ from trio_raft._errors import ReplayDiffers
 from trio_raft._server.machine.hashing import capture_now, hash_state
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.trust.digests import Digest
+from trio_raft._server.trust.excuses import data_of, log_skipped, skipped_attributes
 from trio_raft._server.trust.outcomes import UNKNOWN
 from trio_raft._server.trust.replay_record import RecordedState, ReplayRecord
 from trio_raft._types.entry import LogIndex, LogPosition
-from trio_raft._values.digest_parts import Parts, changed_attributes, retyped_attributes, without_attributes
+from trio_raft._values.digest_parts import Parts, changed_attributes
 
 
 class ReplayCheck:
@@ -103,13 +104,14 @@ class ReplayCheck:
         if isinstance(digest, Exception) or digest.scheme != recorded.digest.scheme or not is_same_code:
             return None
         if digest.parts:
-            names = changed_attributes(recorded.digest.parts, digest.parts)
-            retyped = retyped_attributes(recorded.digest.parts, digest.parts)
-            before = without_attributes(recorded.digest.parts, retyped)
-            renamed = _changed_under_new_names(before, without_attributes(digest.parts, retyped))
-            if retyped and not names and not renamed:
-                return None
             owner = server.versions.code.name
+            skipped = skipped_attributes(recorded.digest.parts, digest.parts, is_replay=True)
+            log_skipped(f"the check of {server.node_id}'s replay", owner, skipped)
+            before, now = data_of([recorded.digest.parts, digest.parts], without=skipped)
+            names = changed_attributes(before, now)
+            renamed = _changed_under_new_names(before, now)
+            if skipped and not names and not renamed:
+                return None
             what = ", ".join(f"{owner}.{name}" if name else "the state" for name in names or renamed)
             hint = "" if names else " under the name of an attribute or a field that is gone"
         else:

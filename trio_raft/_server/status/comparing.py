@@ -6,13 +6,14 @@ House rules: no I/O.  A missing digest is no mismatch, and only digests of one s
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
-from trio_raft._rules.trust import Finding, Opinion, finding, permissions
+from trio_raft._rules.trust import Finding, Opinion, Trust, finding, permissions
 from trio_raft._server.status.gathering import Answers
 from trio_raft._server.trust.advice import tie_of, trust_of
 from trio_raft._server.trust.digests import indexes_in, report_key
+from trio_raft._server.trust.excuses import comparable_groups
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import Problem, ServerId
-from trio_raft._values.digest_parts import comparable_groups, totals, unpacked
+from trio_raft._values.digest_parts import Parts, totals, unpacked
 from trio_raft.events import KEEP_AND_REPLACE
 
 
@@ -20,20 +21,26 @@ def scheme_of(digest: str) -> str:
     return digest.partition(":")[0]
 
 
-def digests_at(answers: Answers, index: LogIndex) -> dict[ServerId, str]:
+def digests_at(answers: Answers, index: LogIndex, *, may_skip: bool = True) -> dict[ServerId, str]:
     """The digests that the members have for this index.  Equal states have equal ones, also with other classes."""
     key = report_key(index)
     reports = sorted(answers.reports.items())
     found = {member: digest for member, report in reports if (digest := report.digests.get(key))}
     for scheme in {*map(scheme_of, found.values())}:
-        parts = {
-            member: unpacked(report.digest_parts[key])
-            for member, report in reports
-            if key in report.digest_parts and scheme_of(found.get(member, "")) == scheme
-        }
-        for name, group in comparable_groups(parts).items():
-            found |= {member: f"{scheme}{name}:{total}" for member, total in totals(group).items()}
+        groups = comparable_groups(parts_at(answers, index, scheme), may_skip=may_skip)
+        for number, group in enumerate(groups, 1):
+            name = f"{scheme}/{number}" if len(groups) > 1 else scheme
+            found |= {member: f"{name}:{total}" for member, total in totals(group).items()}
     return found
+
+
+def parts_at(answers: Answers, index: LogIndex, scheme: str) -> dict[ServerId, Parts]:
+    key = report_key(index)
+    return {
+        member: unpacked(report.digest_parts[key])
+        for member, report in sorted(answers.reports.items())
+        if key in report.digest_parts and scheme_of(report.digests.get(key, "")) == scheme
+    }
 
 
 def differing_members(digests: Mapping[ServerId, str], answers: Answers) -> tuple[ServerId, ...]:
@@ -46,7 +53,9 @@ def differing_members(digests: Mapping[ServerId, str], answers: Answers) -> tupl
 
 def finding_at(answers: Answers, index: LogIndex, member: ServerId, *, any_version: bool) -> Finding:
     """``any_version``: do the digests of different versions of the program mean the same?"""
-    digests = digests_at(answers, index)
+    # A doubt may be about the very attribute that would be skipped.
+    is_trusted = member in answers.reports and trust_of(answers.reports[member]) is Trust.TRUSTED
+    digests = digests_at(answers, index, may_skip=is_trusted)
     if member not in digests:
         return Finding.NOTHING
     opinions: dict[ServerId, Opinion] = {}

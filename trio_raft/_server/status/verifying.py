@@ -24,12 +24,14 @@ from trio_raft._server.status.comparing import (
     differing_members,
     digests_at,
     finding_at,
+    parts_at,
     scheme_of,
     verdicts,
 )
 from trio_raft._server.status.gathering import Answers, Gatherer, Patience
 from trio_raft._server.trust.advice import trust_of
 from trio_raft._server.trust.digests import indexes_in, report_key
+from trio_raft._server.trust.excuses import log_skipped, skipped_attributes
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
 from trio_raft._types.status import Verification
@@ -63,6 +65,8 @@ class Verifier:
         self._unjudged = LogIndex(0)
         """The newest mark at which this server has a digest, until it has compared that."""
         self._unjudged_lot = trio.lowlevel.ParkingLot()
+        self._skipped: set[str] = set()
+        """The attributes that the last comparison has skipped."""
 
     async def run(self) -> None:
         """Hash what the machine has captured, and compare the digests.  Runs until cancelled."""
@@ -124,8 +128,17 @@ class Verifier:
             if waited < LONGEST_SECONDS:
                 index = _surviving_mark(answers, index)
             if not any(self._is_due(answers, member, index, waited) for member in answers.reports):
+                self._log_newly_skipped(answers, index)
                 return answers, index
             pause = min(2 * pause, self._server.config.timeouts.heartbeat_timeout)
+
+    def _log_newly_skipped(self, answers: Answers, index: LogIndex) -> None:
+        server = self._server
+        if own := server.digests.by_index.get(index):
+            others = parts_at(answers, index, own.scheme).values()
+            skipped = {name for each in others for name in skipped_attributes(each, own.parts, is_replay=False)}
+            log_skipped(f"{server.node_id}'s comparison of digests", server.versions.code.name, skipped - self._skipped)
+            self._skipped = skipped
 
     async def _gather_patiently(self) -> Answers:
         """A silent member gets a second, longer round.  Or a pause or a slow link would hide a difference."""

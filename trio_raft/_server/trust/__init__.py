@@ -15,6 +15,7 @@ and hands over.
 * ``outcomes`` keeps a cheap checksum of what each command has done.
 * ``mismatches`` lets the leader compare these checksums, and ask for digests if they differ.
 * ``digests`` keeps the hashes of whole states.  Their comparison in ``status/verifying.py`` changes the trust.
+* ``excuses`` decides which differences of two digests a deploy can explain.
 * ``replay_record`` holds what a replay must do again after a restart.
 * ``refusal`` asks for the leader's state after a replay that has differed.
 * ``advice`` words the remedies that ``status`` gives.

@@ -13,7 +13,7 @@ import trio
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
 from trio_raft._values.digest import RULES
-from trio_raft._values.digest_parts import Parts, packed
+from trio_raft._values.digest_parts import Parts, packed, without_traits
 
 MARK = b"digest"
 
@@ -25,7 +25,8 @@ FRESH_SECONDS = 60.0
 
 
 MOST_PARTS = 400
-"""Parts of one digest in a status report.  It may have as many again for its declared types."""
+"""Parts of one digest in a status report.  It may have as many again for its declared types.  Its traits get
+the room that these leave."""
 
 
 class Digest(NamedTuple):
@@ -46,11 +47,12 @@ class Digest(NamedTuple):
 
     @property
     def reported_parts(self) -> bytes:
-        return b"" if self._is_large else packed(self.parts)
+        parts = self.parts if len(self.parts) <= 2 * MOST_PARTS else without_traits(self.parts)
+        return b"" if self._is_large else packed(parts)
 
     @property
     def _is_large(self) -> bool:
-        counts = Counter(part.is_of_type for part in self.parts.values())
+        counts = Counter(part.is_of_type for part in self.parts.values() if not part.is_trait)
         return any(count > MOST_PARTS for count in counts.values())
 
 

@@ -1,0 +1,128 @@
+"""This module alone decides which differences of two digests a deploy can explain, for members and replays alike.
+
+Equal data may have different hashes.  The *traits* of the digests (``_values/digest_parts.py``) show where:
+
+    at one place in an attribute                                                the check skips
+    each class declares a sort of value that the other does not                 the attribute
+    the values have other sorts, and the types differ by more than additions    the attribute
+    one side hides a blank entry, and their dicts hide by other rules           the attribute
+    other dicts are ordered, or other texts and numbers are members of enums    only that order, or that enum's name
+
+A digest of release 0.8.0 has no traits.  Then any change in its parts about types is an excuse, as in that release.
+
+House rule: what has equal hashes is compared, whatever the types are.
+"""
+
+import logging
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from itertools import combinations
+from typing import TypeVar
+
+from trio_raft._values.digest_parts import Parts, Topic, place_of, prefix_of, retyped_attributes, totals
+
+K = TypeVar("K")
+
+_Place = tuple[bytes, bytes]
+"""The prefix of an attribute, and the hash of a place in it."""
+
+_Traits = dict[_Place, set[bytes]]
+
+
+def comparable_groups(states: Mapping[K, Parts], *, may_skip: bool = True) -> list[dict[K, Parts]]:
+    """The data to compare.  All are in one group, unless a skipped attribute would hide a difference without excuse."""
+    data = dict(zip(states, data_of(states.values()), strict=True))
+    if len({*totals(data).values()}) <= 1:
+        return [data]
+    pairs = list(combinations(states, 2))
+    differing = {(one, other): _differing(data[one], data[other]) for one, other in pairs}
+    excused = {(one, other): _excused(states[one], states[other], is_replay=False) for one, other in pairs}
+    skipped = {prefix for pair in pairs for prefix in differing[pair] & excused[pair]}
+    apart = {(one, other) for one, other in pairs if _retyped_without_traits(states[one], states[other])}
+    if may_skip and not apart and all(differing[pair] & skipped <= excused[pair] for pair in pairs):
+        return [{owner: _without(parts, skipped) for owner, parts in data.items()}]
+    apart |= {pair for pair in pairs if excused[pair] & skipped}
+    groups: list[dict[K, Parts]] = [{} for _ in states]
+    for owner, parts in data.items():
+        group = next(each for each in groups if not any((member, owner) in apart for member in each))
+        group[owner] = parts
+    return [each for each in groups if each]
+
+
+def skipped_attributes(other: Parts, own: Parts, *, is_replay: bool) -> set[str]:
+    """Those that differ with an excuse.  Only a member's own parts have names."""
+    skipped = _differing(*data_of([other, own]))
+    if skipped:
+        skipped &= _excused(other, own, is_replay=is_replay) | {*map(prefix_of, _retyped_without_traits(other, own))}
+    return {name for name in {part.attribute for part in own.values()} if prefix_of(name) in skipped}
+
+
+def log_skipped(check: str, owner: str, attributes: Iterable[str]) -> None:
+    for name in sorted(attributes):
+        logging.getLogger("trio_raft").warning(
+            "%s skips %s.%s, because a changed type or defaultdict can explain why its hash differs", check, owner, name
+        )
+
+
+def data_of(states: Collection[Parts], *, without: Iterable[str] = ()) -> list[Parts]:
+    """The parts of each that are about data, and cover the same values in all.  ``without``: names of attributes."""
+    scopes = [_traits_in(each, Topic.SCOPE) for each in states]
+    unlike = {place for one, other in combinations(scopes, 2) for place in _unlike(one, other)}
+    skipped = {*map(prefix_of, without)}
+    return [
+        {
+            key: part
+            for key, part in _without(parts, skipped).items()
+            if not (part.is_of_type or part.is_trait or (unlike and (key[:2], place_of(key)) in unlike))
+        }
+        for parts in states
+    ]
+
+
+def _excused(one: Parts, other: Parts, *, is_replay: bool) -> set[bytes]:
+    """The prefixes of the attributes in which equal data may have different hashes."""
+
+    def both(topic: Topic) -> tuple[_Traits, _Traits]:
+        return _traits_in(one, topic), _traits_in(other, topic)
+
+    before, after = both(Topic.DECLARED)
+    retyped = {each for each in _unlike(before, after) if before[each] - after[each] and after[each] - before[each]}
+    reshaped = _prefixes(before.keys() - after.keys()) & _prefixes(after.keys() - before.keys())
+    converted = reshaped & _prefixes(_unlike(*both(Topic.HELD)))
+    hiding = _unlike(*both(Topic.HIDING))
+    if not is_replay:  # A factory that makes another value may change the past.
+        hiding |= _unlike(*both(Topic.SAMPLE))
+    hidden = {place for each in both(Topic.HIDDEN) for place in each}
+    return _prefixes(retyped) | converted | _prefixes(hiding & hidden)
+
+
+def _retyped_without_traits(one: Parts, other: Parts) -> set[str]:
+    have_traits = all(any(part.is_trait for part in each.values()) for each in (one, other))
+    return set() if have_traits else retyped_attributes(one, other)
+
+
+def _differing(one: Parts, other: Parts) -> set[bytes]:
+    """The prefixes of the attributes whose data differs."""
+    changed = [key for key in one.keys() & other.keys() if one[key].hash != other[key].hash]
+    lacking = [key for key in one.keys() ^ other.keys() if not (one.get(key) or other[key]).is_optional]
+    return {key[:2] for key in changed + lacking}
+
+
+def _traits_in(parts: Parts, topic: Topic) -> _Traits:
+    found: _Traits = defaultdict(set)
+    for key, part in parts.items():
+        if part.is_trait and part.hash[0] == topic:
+            found[key[:2], part.hash[1:]].add(key)
+    return found
+
+
+def _unlike(one: _Traits, other: _Traits) -> set[_Place]:
+    return {place for place in one.keys() & other.keys() if one[place] != other[place]}
+
+
+def _prefixes(places: Iterable[_Place]) -> set[bytes]:
+    return {prefix for prefix, _ in places}
+
+
+def _without(parts: Parts, prefixes: set[bytes]) -> Parts:
+    return {key: part for key, part in parts.items() if key[:2] not in prefixes}

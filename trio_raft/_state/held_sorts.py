@@ -1,0 +1,87 @@
+"""Tells a digest the sorts (``type_sorts.py``) of the values that an attribute holds, and which dicts hide entries.
+
+Annotations cannot tell that: ``Any`` may hold anything, and a declared ``dict`` may be a ``defaultdict``.
+
+House rule: one more entry that is like the others changes no trait.  Otherwise a lost write would be excused.
+"""
+
+import math
+from collections import Counter, defaultdict, deque
+from collections.abc import Generator, Iterator, Mapping
+from itertools import chain, islice
+
+from trio_raft._state.graph import CHUNK, Block, Column, Form
+from trio_raft._state.topology import View
+from trio_raft._state.type_sorts import CONVERTIBLE, exact_sort
+from trio_raft._values.digest_parts import Topic, Trait
+
+DEEPEST = 12
+"""Levels that have traits."""
+
+_Place = tuple[int, str]
+"""A level, and the way to it from the last field."""
+
+
+class Survey:
+    """Visits the objects of one attribute, breadth first, and notes what stands at each place."""
+
+    def __init__(self, view: View, samples: Mapping[int, bytes]) -> None:
+        """``samples``: see ``Blanks.sample_hashes``."""
+        self._view = view
+        self._samples = samples
+        self._seen = bytearray(view.graph.count)
+        self._pending = deque[tuple[_Place, Block, list[int]]]()
+        self._counts = defaultdict[_Place, Counter[str]](Counter)
+        self._hiding = defaultdict[_Place, bytearray](bytearray)
+        """For each dict, whether it would hide a blank entry."""
+        self._traits: set[Trait] = set()
+
+    def run(self, value: Column) -> Generator[None, None, set[Trait]]:
+        self._note((0, ""), value)
+        while self._pending:
+            (level, way), block, rows = self._pending.popleft()
+            for further, values in self._parts(way, block, rows):
+                self._note((level + 1, further), values)
+                if self._view.pace.is_due(20 + len(values.values) // 10 + len(values.mask) // 2):
+                    yield
+        for place, counts in self._counts.items():
+            for family in CONVERTIBLE:
+                if unit := math.gcd(*(counts[sort] for sort in family)):
+                    self._traits.add(Trait(Topic.HELD, (place, family), tuple(counts[sort] // unit for sort in family)))
+        return self._traits | {Trait(Topic.HIDING, place, _period(each)) for place, each in self._hiding.items()}
+
+    def _parts(self, way: str, block: Block, rows: list[int]) -> Iterator[tuple[str, Column]]:
+        """Some at a time.  The names in a namespace may be data, so they share a place."""
+        for each in self._view.attributes(block, rows):
+            yield each.name if self._view.sort_of(block).layout.fields else "+", each.values
+        places = chain.from_iterable(map(block.places, rows))
+        while block.lengths and (some := list(islice(places, CHUNK))):
+            yield from ((f"{way}/{at}", column.take(some)) for at, column in enumerate(block.content))
+
+    def _note(self, place: _Place, values: Column) -> None:
+        classes = list(map(type, values.values))
+        self._counts[place].update({exact_sort(cls): classes.count(cls) for cls in {*classes} & {str, bytes}})
+        found = defaultdict[Block, list[int]](list)
+        for block, row in map(self._view.graph.find, values.numbers()):
+            found[block].append(row)
+        for block, rows in found.items():
+            self._counts[place][exact_sort(self._view.sort_of(block).layout.cls, block.kind.form)] += len(rows)
+            if not block.kind.form.is_leaf and place[0] < DEEPEST:
+                self._pending.append((place, block, list(self._unseen(block, rows))))
+        if dicts := {block.numbers[row] for block in found if block.kind.form is Form.PAIRS for row in found[block]}:
+            samples = list(map(self._samples.get, filter(dicts.__contains__, values.numbers())))
+            self._hiding[place].extend(map(bool, samples))
+            self._traits |= {Trait(Topic.SAMPLE, place, each) for each in {*samples} if each}
+            if not self._view.shown.keys().isdisjoint(dicts):
+                self._traits.add(Trait(Topic.HIDDEN, place))
+
+    def _unseen(self, block: Block, rows: list[int]) -> Iterator[int]:
+        for row in rows:
+            if not self._seen[block.numbers[row]]:
+                self._seen[block.numbers[row]] = True
+                yield row
+
+
+def _period(pattern: bytearray) -> bytes:
+    """The shortest part that it repeats."""
+    return bytes(pattern[: (pattern * 2).find(pattern, 1)])
