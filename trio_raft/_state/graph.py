@@ -23,6 +23,7 @@ from array import array
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import accumulate, compress
+from operator import itemgetter
 from typing import Any, NamedTuple, cast
 
 import attrs
@@ -122,14 +123,19 @@ class Column:
         return compress(self.values, self.mask)
 
     def take(self, places: Sequence[int]) -> "Column":
-        mask = bytearray(map(self.mask.__getitem__, places) if self.mask else ())
-        return Column(list(map(self.values.__getitem__, places)), mask if any(mask) else bytearray())
+        mask = bytearray(_picked(self.mask, places) if self.mask else ())
+        return Column(list(_picked(self.values, places)), mask if any(mask) else bytearray())
 
     def extend(self, more: "Column") -> None:
         if self.mask or more.mask:
             self.mask += bytes(len(self.values) - len(self.mask))
             self.mask += more.mask or bytes(len(more.values))
         self.values += more.values
+
+
+def _picked(values: Sequence[Any], places: Sequence[int]) -> Any:
+    """``itemgetter`` is quickest, but returns no tuple for one place."""
+    return itemgetter(*places)(values) if len(places) > 1 else [values[place] for place in places]
 
 
 @attrs.define(eq=False, slots=False)
@@ -150,7 +156,8 @@ class Block:
         """Of this object's content."""
         if not self.lengths:
             return range(row, row + 1)
-        return range(self._ends[row] - self.lengths[row], self._ends[row])
+        end = self._ends[row]
+        return range(end - self.lengths[row], end)
 
     @cached_property
     def _ends(self) -> list[int]:

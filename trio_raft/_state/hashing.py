@@ -254,10 +254,10 @@ def _batches(view: View, block: Block, weights: dict[int, _Weight]) -> Iterator[
     for row, weight in weights.items():
         places = view.places(block, row)
         for start in range(0, len(places), BATCH):
-            positions = range(start, min(start + BATCH, len(places)))
-            items.places.extend(places[start : start + BATCH])
-            items.positions.extend(positions)
-            items.weights.extend([weight] * len(positions))
+            some = places if len(places) <= BATCH else places[start : start + BATCH]
+            items.places.extend(some)
+            items.positions.extend(range(start, start + len(some)))
+            items.weights.extend([weight] * len(some))
             if len(items.places) >= BATCH:
                 yield items
                 items = _Items([], [], [])

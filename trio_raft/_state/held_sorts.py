@@ -19,7 +19,7 @@ DEEPEST = 12
 """Levels that have traits."""
 
 _Place = tuple[int, str]
-"""A level, and the way to it from the last field."""
+"""How many record classes lead to it, and the way from the last field.  So all levels of a tree share their places."""
 
 
 class Survey:
@@ -30,18 +30,21 @@ class Survey:
         self._view = view
         self._samples = samples
         self._seen = bytearray(view.graph.count)
-        self._pending = deque[tuple[_Place, Block, list[int]]]()
+        self._pending = deque[tuple[int, frozenset[str], str, Block, list[int]]]()
+        """Objects to look into, after their level, the labels of the records above them, and their way."""
         self._counts = defaultdict[_Place, Counter[str]](Counter)
         self._hiding = defaultdict[_Place, bytearray](bytearray)
         """For each dict, whether it would hide a blank entry."""
         self._traits: set[Trait] = set()
 
     def run(self, value: Column) -> Generator[None, None, set[Trait]]:
-        self._note((0, ""), value)
+        self._note(0, frozenset(), "", value)
         while self._pending:
-            (level, way), block, rows = self._pending.popleft()
+            level, above, way, block, rows = self._pending.popleft()
+            if block.kind.form is Form.RECORD:
+                above |= {block.kind.label}
             for further, values in self._parts(way, block, rows):
-                self._note((level + 1, further), values)
+                self._note(level + 1, above, further, values)
                 if self._view.pace.is_due(20 + len(values.values) // 10 + len(values.mask) // 2):
                     yield
         for place, counts in self._counts.items():
@@ -58,7 +61,8 @@ class Survey:
         while block.lengths and (some := list(islice(places, CHUNK))):
             yield from ((f"{way}/{at}", column.take(some)) for at, column in enumerate(block.content))
 
-    def _note(self, place: _Place, values: Column) -> None:
+    def _note(self, level: int, above: frozenset[str], way: str, values: Column) -> None:
+        place = len(above), way
         classes = list(map(type, values.values))
         self._counts[place].update({exact_sort(cls): classes.count(cls) for cls in {*classes} & {str, bytes}})
         found = defaultdict[Block, list[int]](list)
@@ -66,8 +70,8 @@ class Survey:
             found[block].append(row)
         for block, rows in found.items():
             self._counts[place][exact_sort(self._view.sort_of(block).layout.cls, block.kind.form)] += len(rows)
-            if not block.kind.form.is_leaf and place[0] < DEEPEST:
-                self._pending.append((place, block, list(self._unseen(block, rows))))
+            if not block.kind.form.is_leaf and level < DEEPEST:
+                self._pending.append((level, above, way, block, list(self._unseen(block, rows))))
         if dicts := {block.numbers[row] for block in found if block.kind.form is Form.PAIRS for row in found[block]}:
             samples = list(map(self._samples.get, filter(dicts.__contains__, values.numbers())))
             self._hiding[place].extend(map(bool, samples))
