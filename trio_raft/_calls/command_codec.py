@@ -240,6 +240,11 @@ def basic_form(data: bytes) -> bytes:
     return data
 
 
+def plain_of(data: bytes) -> Any:
+    """The plain data of a command in either form.  Raises ValueError, TypeError and UnpackException."""
+    return msgpack.unpackb(data[4:] if data[:4] in PREFIXES else data, strict_map_key=False)
+
+
 def _only_fields(plain: dict[Any, Any]) -> dict[Any, Any]:
     plain.pop(OTHER_ATTRIBUTES, None)
     return plain

@@ -7,6 +7,9 @@
 So a node keeps an *outline* of the class that last opened its directory (``host.py``).  It has the types, the first
 state, and each command's parameters, with the defaults of those added later.  The group ``(enums)`` has each enum's
 names and values, and ``(defaults)`` the defaults that the first format cannot hold.
+
+To an outline, types such as ``date`` and ``UUID`` are alike.  Earlier releases compare its bytes, so the *exact types*
+are noted beside it.
 """
 
 from contextlib import suppress
@@ -19,7 +22,7 @@ from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.defaults import Group, unpacked
 from trio_raft._classes.enums import StoredEnums
 from trio_raft._values.classes import are_alike
-from trio_raft._values.vocabulary import Vocabulary
+from trio_raft._values.vocabulary import Describer, Reading, Vocabulary
 
 _Names = dict[str, bytes | None]
 """Those of one ``Group``.  Each that was added after the group has its packed default."""
@@ -64,7 +67,7 @@ def _enums(declaration: Declaration, earlier: bytes) -> StoredEnums:
 def outline_of(declaration: Declaration, earlier: bytes) -> bytes:
     """``earlier``: the outline before this one; empty if there is none."""
     kinds = _stored_types(declaration).items()
-    types = msgpack.packb([Vocabulary.of(kind, is_state=name != _COMMANDS).terms for name, kind in kinds])
+    types = msgpack.packb([Describer(kind, is_state=name != _COMMANDS).terms for name, kind in kinds])
     first_state, other_defaults = _first_state(declaration)
     known = _outline_in(earlier).groups if earlier else {}
     groups: dict[str, _Names] = {}
@@ -83,6 +86,33 @@ def code_of(declaration: Declaration) -> bytes:
     outline = _outline_in(outline_of(declaration, b""))
     outline.groups.pop(_DEFAULTS, None)
     return msgpack.packb(list(outline))
+
+
+def exact_types(declaration: Declaration) -> bytes:
+    """The vocabulary of the commands, and the labels of the classes that each place in the state permits."""
+    labels = [sorted(term) for term in declaration.state.declared.terms]
+    return msgpack.packb([Vocabulary.of(declaration.command_type).terms, labels])
+
+
+class LoggedCalls:
+    """Compares how a class and the one before it read the calls in the log."""
+
+    def __init__(self, types: bytes, earlier_outline: bytes, earlier_types: bytes) -> None:
+        if not earlier_types:
+            earlier_types = _outline_in(earlier_outline).types if earlier_outline else types
+        self._own = Vocabulary(unpacked(types)[0])
+        self._earlier = Vocabulary(unpacked(earlier_types)[0])
+        self.have_stopped_earlier = False
+        """Then that class has not written the log."""
+
+    def compare(self, plain: Any) -> None:
+        """Raises ValueError for a parameter that has become optional, and has changed its type too."""
+        if self._own.terms != self._earlier.terms:
+            own = Reading(self._own, plain)
+            earlier = Reading(self._earlier, plain)
+            self.have_stopped_earlier |= bool(earlier.lack and not own.lack)
+            if own.has_untagged and not earlier.lack and (problem := own.misreading(earlier)):
+                raise ValueError(f"the command {problem}")
 
 
 def _first_state(declaration: Declaration) -> tuple[bytes, bytes]:

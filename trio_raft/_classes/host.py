@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import attrs
 
+from trio_raft._calls.command_codec import plain_of
 from trio_raft._calls.versions import FIRST_VERSION, LATEST_FORMAT, THIRD_FORMAT, Code
 from trio_raft._classes import evolution, failed_switch
 from trio_raft._classes.copier import ClassCopier
@@ -37,7 +38,6 @@ from trio_raft.abc import Committed, StateMachine
 if TYPE_CHECKING:
     from trio_raft._runtime.pulse import Pulse
     from trio_raft._server.machine.stored_data import StoredData
-    from trio_raft._server.notes import Notes
     from trio_raft._server.raft.core.server import Server
     from trio_raft._server.requests.in_caller import CallerReads
 
@@ -89,25 +89,45 @@ class ClassHost(MachineHost):
         await self._recall_failed_switch(stored)
 
     async def _require_readable(self, stored: "StoredData") -> None:
-        notes = stored.notes("class")
-        earlier = await stored.run_blocking(Worker.JOURNAL, _read_outline, notes)
+        earlier, earlier_types = await stored.run_blocking(Worker.JOURNAL, _read_notes, stored)
         outline = evolution.outline_of(self._declaration, earlier)
-        if outline == earlier:
+        types = evolution.exact_types(self._declaration)
+        if (outline, types) == (earlier, earlier_types):
             return
+        calls = evolution.LoggedCalls(types, earlier, earlier_types)
         try:
-            has_commands = await _decode_log(stored)
-            await stored.read_snapshot(self.require_restorable)
-            if not has_commands and stored.snapshot is None:
+            # With the same outline, only what this start reads must fit.
+            after = await self._replays_after(stored) if outline == earlier else 0
+            has_commands = await _decode_log(stored, calls, after)
+            if stored.snapshot is not None and after < stored.snapshot.position.index:
+                await stored.read_snapshot(self.require_restorable)
+            has_data = has_commands or stored.snapshot is not None
+            if outline != earlier and not (earlier and has_data and self._continues(earlier, calls)):
                 outline = evolution.outline_of(self._declaration, b"")
-            elif earlier:
-                evolution.require_same_defaults(self._declaration, earlier)
         except ValueError as error:
             # A shift may also leave a stored value without a member.
             cause = evolution.shift_of_enums(self._declaration, earlier) or error
             problem = f"{type(self.machine).__name__} does not fit the stored data, which was left as it is: {cause}"
             raise ConfigurationError("", problem) from None
         with suppress(RaftError):  # Then the next start checks again.
-            await stored.run_blocking(Worker.JOURNAL, notes.replace, [outline])
+            await stored.run_blocking(Worker.JOURNAL, _write_notes, stored, outline, types)
+
+    async def _replays_after(self, stored: "StoredData") -> int:
+        from trio_raft._server.snapshots.closing import last_readable_close  # noqa: PLC0415  # Not in a client.
+
+        if stored.applied_index is not None:
+            return stored.applied_index
+        return await stored.run_blocking(Worker.SNAPSHOT, last_readable_close, stored, self.require_restorable)
+
+    def _continues(self, earlier: bytes, calls: evolution.LoggedCalls) -> bool:
+        """Raises ValueError if it does not, unless the earlier class has stopped at the log, and so binds no other."""
+        try:
+            evolution.require_same_defaults(self._declaration, earlier)
+        except ValueError:
+            if calls.have_stopped_earlier:
+                return False
+            raise
+        return True
 
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
         self._declaration.state.read(pieces)
@@ -273,19 +293,36 @@ class ClassHost(MachineHost):
             applying.reset(token)
 
 
-async def _decode_log(stored: "StoredData") -> bool:
+async def _decode_log(stored: "StoredData", calls: evolution.LoggedCalls, after: int) -> bool:
     """An orderly close is not enough for a command to go, because other members and ``changes`` still read the log."""
+
+    def decode(command: bytes) -> None:
+        stored.decode(command)
+        if (call := stored.call_in(plain_of(command))) is not None:
+            calls.compare(call)
+
+    log = attrs.evolve(stored, decode=decode)
     try:
-        return await stored.decode_log()
+        return await log.decode_log(after=after if stored.applied_index is None else 0, stored_through=after)
     except ValueError as error:
         raise ValueError(
             f"{error}. A command may go or change once a snapshot covers its calls: with the earlier code, stop "
-            f"calling it, and then run trio-raft backup or call node.snapshot() on every member"
+            f"calling it, and then run trio-raft backup or call node.snapshot() on every member. Call it again only "
+            f"once all members have the new code"
         ) from None
 
 
-def _read_outline(notes: "Notes") -> bytes:
+def _read_notes(stored: "StoredData") -> tuple[bytes, bytes]:
+    """The outline and the exact types.  Either may be empty: an earlier release replaces only the outline."""
+    outline = b""
     with suppress(RaftError, ValueError):
-        [outline] = notes.read()
-        return cast("bytes", outline)
-    return b""
+        [outline] = stored.notes("class").read()
+        checksum, types = stored.notes("types").read()
+        if checksum == zlib.crc32(outline):
+            return outline, types
+    return outline, b""
+
+
+def _write_notes(stored: "StoredData", outline: bytes, types: bytes) -> None:
+    stored.notes("class").replace([outline])
+    stored.notes("types").replace([zlib.crc32(outline), types])

@@ -1,11 +1,13 @@
 """The shapes of collections and unions."""
 
+import re
 from contextlib import suppress
 from functools import partial
 from itertools import chain
 from operator import length_hint
 from typing import Any, NamedTuple
 
+import attrs
 import msgpack
 
 from trio_raft._values.library import STORED_AS
@@ -27,6 +29,9 @@ from trio_raft._values.stepwise import ITEMS_AT_ONCE, sorted_by_bytes
 from trio_raft._values.strict import require
 
 _ROWS_AT_ONCE = 100
+
+_STORED_AS_LISTS: frozenset[Any] = frozenset([list, tuple, set, frozenset, re.Pattern])
+"""Their plain data may be a text and one more item, like that of a union."""
 
 
 def sequence_shape(kind: Any, item: Shape) -> Shape:
@@ -249,6 +254,26 @@ def union_shape(members: list[Alternative]) -> Shape:
     primitives = frozenset(kind for member in members for kind in member.shape.primitives)
     in_lists = frozenset(kind for member in members for kind in member.shape.listed)
     return Shape(encode, structure, primitives, weigh=_union_weigher(members), listed=in_lists)
+
+
+def optional_shape(union: Shape, only: Alternative) -> Shape:
+    """The union of one class and None.  It also reads what was written before the type became optional."""
+
+    def shape_of(plain: Any) -> Shape:
+        return only.shape if is_untagged(plain, only.kind) else union
+
+    return attrs.evolve(
+        union,
+        structure=lambda plain, _: shape_of(plain).structure(plain, None),
+        weigh=lambda plain, budget: shape_of(plain).weigh(plain, budget),
+    )
+
+
+def is_untagged(plain: Any, kind: Any) -> bool:
+    """Was it written for this class alone, and not for its union with None?"""
+    if plain.__class__ is not list or len(plain) != 2 or plain[0].__class__ is not str:
+        return plain is not None
+    return kind in _STORED_AS_LISTS and (plain[0] != kind.__name__ or plain[1].__class__ is not list)
 
 
 def _union_weigher(members: list[Alternative]) -> Weigh:

@@ -12,7 +12,14 @@ from typing import Any, ClassVar, Literal, get_args
 import attrs
 
 from trio_raft._values import classes, records, results
-from trio_raft._values.containers import Alternative, mapping_shape, sequence_shape, tuple_shape, union_shape
+from trio_raft._values.containers import (
+    Alternative,
+    mapping_shape,
+    optional_shape,
+    sequence_shape,
+    tuple_shape,
+    union_shape,
+)
 from trio_raft._values.hints import Hint, Resolver, name_of
 from trio_raft._values.library import library_shape
 from trio_raft._values.method_calls import MethodCalls, are_method_calls, calls_shape
@@ -52,9 +59,10 @@ class Shapes(Resolver):
         self.takes_stand_ins = is_state
         self._primitives = PRIMITIVES | STATE_LEAVES if is_state else PRIMITIVES
         self._is_lenient = is_lenient
-        self._made: list[tuple[tuple[Hint, bool], list[Shape]]] = []
-        """By hint and ``takes_loose``.  No dict, because annotations need not be hashable.  The inner list is empty
-        while the shape is being made."""
+        self._is_in_call = False
+        self._made: list[tuple[tuple[Hint, bool, bool], list[Shape]]] = []
+        """By hint, ``takes_loose`` and ``_is_in_call``.  No dict, because annotations need not be hashable.  The inner
+        list is empty while the shape is being made."""
         try:
             self.root = self._of(Hint(kind), is_root=True)
         except RecursionError:
@@ -89,7 +97,7 @@ class Shapes(Resolver):
         return Alternative(kind.__name__, dict if classes.is_typed_dict(kind) else kind, shape)
 
     def _once(self, hint: Hint) -> Shape:
-        key = hint, self.takes_loose
+        key = hint, self.takes_loose, self._is_in_call
         made = next((made for each, made in self._made if each == key), None)
         if made is None:
             made, before = list[Shape](), len(self._made)
@@ -157,6 +165,9 @@ class Shapes(Resolver):
         return JSON
 
     def _union(self, members: list[Alternative]) -> Shape:
+        first, *others = [each for each in members if each.kind is not types.NoneType]
+        if self._is_in_call and not others and first.kind not in PRIMITIVES:
+            return optional_shape(union_shape(members), first)
         return union_shape(members)
 
     def _sequence(self, kind: Any, item: Shape) -> Shape:
@@ -211,10 +222,12 @@ class Shapes(Resolver):
         )
 
     def _method_calls(self, calls: type[MethodCalls]) -> Shape:
+        self._is_in_call = True
         parts = {
             method: {name: self._of(hint) for name, hint in signature.parameters.items()}
             for method, signature in calls.signatures.items()
         }
+        self._is_in_call = False
         return calls_shape(calls, parts)
 
     def _typed_dict(self, hint: Hint) -> Shape:

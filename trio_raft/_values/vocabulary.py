@@ -10,28 +10,49 @@ It is a list of terms.  The first describes the command, and terms refer to each
     ["values", name, values]                  an enum or a Literal
     ["flags", name, bits]
     ["list", term]   ["tuple", terms]   ["dict", term of keys, term of items]
+    ["types", [[term, name]]]                 such as "datetime.date" or "set"; the last term, to which none refers
 
-House rule: ``Vocabulary`` objects only to what the decoder (``shapes.py``) would stop at.  It accepts a kind of term
-that it does not know, because a later version may have written it.
+A vocabulary with types is *exact*.  After release 0.8.0, a replicated class has one if its calls hold more than
+primitives.  Only with that does a member read an untagged value for an optional type (``optional_shape``).
+
+House rule: a ``Reading`` lacks only what the decoder (``shapes.py``) would stop at.  It accepts a kind of term that it
+does not know, because a later version may have written it.
 """
 
 import enum
 import reprlib
+import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import lru_cache, partial
 from typing import Any, Literal, get_args
 
 from trio_raft._values import classes
+from trio_raft._values.containers import is_untagged
 from trio_raft._values.defaults import varying_defaults
 from trio_raft._values.hints import Hint, Resolver
 from trio_raft._values.library import library_shape
 from trio_raft._values.method_calls import Signature, are_method_calls
-from trio_raft._values.plain import BULK, PRIMITIVES, SCALARS, has_plain_values
-from trio_raft._values.records import OTHER_ATTRIBUTES
+from trio_raft._values.plain import BULK, JSON, PRIMITIVES, SCALARS, Budget, Shape, enum_shape, has_plain_values
+from trio_raft._values.records import MODEL_STATE, OTHER_ATTRIBUTES
+from trio_raft._values.shapes import Shapes
 
 Term = list[Any]
 
 _ANY: Term = ["any"]
+_JSON = "JSON"
+_HASHABLE_JSON = str | int | float | bool | None
+_PRIMITIVE_NAMES = frozenset(kind.__name__ for kind in PRIMITIVES)
+
+_OTHER_KEYS: dict[str, Any] = {
+    "record": [OTHER_ATTRIBUTES],
+    "model": [MODEL_STATE],
+    "": [OTHER_ATTRIBUTES, MODEL_STATE],
+}
+"""What the map of a class may have beside its fields, by its type."""
+
+_MALFORMED = TypeError, ValueError, LookupError, AttributeError, RecursionError
+"""The terms may come from another server.  If they are malformed, they say nothing."""
 
 
 class Lack(Exception):
@@ -39,46 +60,96 @@ class Lack(Exception):
 
 
 class Vocabulary:
-    """Checks the plain data of commands against the terms of a type."""
+    """Holds the terms of a type, against which the plain data of commands is checked."""
 
     def __init__(self, terms: list[Term]) -> None:
         self.terms = terms
+        self.types: dict[int, str] = {}
+        """By the positions of their terms.  Empty unless the vocabulary is exact."""
+        self.leaves: dict[int, Shape] = {}
+        """A type without declared parts has the same decoder on all members, so this member's own is asked."""
+        self.optionals: dict[int, int] = {}
+        """The unions that take an untagged value, and the term of that."""
+        with suppress(*_MALFORMED):
+            self.types = dict(terms[-1][1]) if terms[-1][0] == "types" else {}
+            self.leaves = {term: shape for term, name in self.types.items() if (shape := _leaf_shape(name))}
+            for position, term in enumerate(terms if self.types else ()):
+                if term[0] == "union" and len(term[1]) == 2 and "NoneType" in term[1]:
+                    for tag in term[1].keys() - _PRIMITIVE_NAMES:
+                        self.optionals[position] = term[1][tag]
 
     @classmethod
-    def of(cls, kind: Any, *, is_state: bool = False) -> "Vocabulary":
-        """That of a type of commands, or of an attribute."""
-        return cls(Describer(kind, is_state=is_state).terms)
+    def of(cls, kind: Any) -> "Vocabulary":
+        """That of a type of commands."""
+        terms = Describer(kind).terms
+        return cls(_ExactDescriber(kind).terms if any(each[0] == "methods" for each in terms) else terms)
 
     def lack(self, plain: Any) -> str:
         """Why the type cannot decode this command, as the text of a ``Lack``; empty if nothing is found."""
+        return Reading(self, plain).lack
+
+
+class Reading:
+    """Walks through one command as a member with this vocabulary would decode it."""
+
+    def __init__(self, vocabulary: Vocabulary, plain: Any) -> None:
+        self._terms = vocabulary.terms
+        self._types = vocabulary.types
+        self._leaves = vocabulary.leaves
+        self._optionals = vocabulary.optionals
+        self.parts = partial(_Parts, vocabulary, plain)
+        self.tagged: set[int] = set()
+        """The ``id`` of each part that is read as a tag and a value."""
+        self.has_untagged = False
+        """Is a part read as one from before its type became optional?"""
+        self.lack = ""
         try:
-            # The terms may come from another server.  If they are malformed, they say nothing.
-            with suppress(TypeError, ValueError, LookupError, AttributeError, RecursionError):
+            with suppress(*_MALFORMED):
                 self._check(0, plain, "")
         except Lack as lack:
-            return str(lack)
+            self.lack = str(lack)
+
+    def misreading(self, other: "Reading") -> str:
+        """The text of a ``Lack``, if another reading of the same objects shows that this one is wrong about a union.
+
+        It may take a tag for data, or a value of another type for an untagged one.
+        """
+        if self.has_untagged or not other.tagged <= self.tagged:
+            own_types = self.parts().found
+            for (part, field), theirs in other.parts().found.items():
+                ours = own_types.get((part, field))
+                misses_tag = ours is not None and part in other.tagged and part not in self.tagged
+                if misses_tag or (self.has_untagged and ours and theirs and ours != theirs):
+                    return f"has a value of another type in {_shown(field)}"
         return ""
 
     def _check(self, term: int, plain: Any, place: str) -> None:  # noqa: C901  # one case for each kind of term
         """``place``: the innermost field, as `` in Class.field``."""
         kind = classes.type_of(plain)
-        match self.terms[term]:
+        match self._terms[term]:
+            case _ if term in self._leaves:
+                try:
+                    self._leaves[term].structure(plain, None)
+                except Exception:  # The decoders raise many kinds.
+                    raise Lack(f"has a value of another type{place}") from None
             case ["primitive", name] if kind.__name__ == name:
                 pass
-            case ["union", members] if kind is list and len(plain) == 2 and plain[0].__class__ is str:
-                self._check_member(members, plain[0], plain[1], place)
-            case ["union", members] if kind in PRIMITIVES and kind.__name__ in members:
-                self._check(members[kind.__name__], plain, place)
+            case ["union", members]:
+                self._check_union(term, members, plain, place)
             case ["class", name, fields, required, derived] if kind is dict:
+                if plain.keys() != fields.keys():
+                    self._check_other_keys(term, plain, place)
                 self._check_fields(name, fields, plain, required)
                 if OTHER_ATTRIBUTES in plain:
                     self._check_fields(name, fields | derived, plain[OTHER_ATTRIBUTES], ())
             case ["methods", methods] if kind is list:
                 self._check_call(methods, *plain)
-            case ["values", name, values] if plain not in values:
-                raise Lack(f"has the {name} {reprlib.repr(plain[0] if kind is list else plain)}{place}")
-            case ["flags", name, bits] if plain > 0 and plain & ~bits:
-                raise Lack(f"has the {name} {plain & ~bits}{place}")
+            # True and 1.0 are equal to 1.
+            case ["values", name, values] if plain not in values or type(values[values.index(plain)]) is not kind:
+                raise Lack(f"has the {name} {reprlib.repr(plain[0] if kind is list and plain else plain)}{place}")
+            case ["flags", name, bits] if kind is int:
+                if unknown := (plain if plain >= 0 else plain + (1 << bits.bit_length())) & ~bits:
+                    raise Lack(f"has the {name} {unknown}{place}")
             case ["list", item] if kind is list:
                 self._check_all(item, plain, place)
             case ["tuple", items] if kind is list and len(plain) == len(items):
@@ -87,15 +158,31 @@ class Vocabulary:
             case ["dict", key, item] if kind is dict:
                 self._check_all(key, plain.keys(), place)
                 self._check_all(item, plain.values(), place)
-            case ["primitive" | "union" | "class" | "list" | "tuple" | "dict" | "methods", *_]:
+            case ["primitive" | "flags" | "class" | "list" | "tuple" | "dict" | "methods", *_]:
                 raise Lack(f"has a value of another type{place}")
             case _:
                 pass
 
-    def _check_member(self, members: dict[str, int], name: str, plain: Any, place: str) -> None:
-        if name not in members:
-            raise Lack(f"has the class {_shown(name)}{place}")
-        self._check(members[name], plain, place)
+    def _check_union(self, term: int, members: dict[str, int], plain: Any, place: str) -> None:
+        kind = classes.type_of(plain)
+        only = self._optionals.get(term)
+        if only is not None and is_untagged(plain, _class_named(self._types.get(only, ""))):
+            self.has_untagged = True
+            self._check(only, plain, place)
+        elif kind is list and len(plain) == 2 and plain[0].__class__ is str:
+            if plain[0] not in members or plain[0] in _PRIMITIVE_NAMES:
+                raise Lack(f"has the class {_shown(plain[0])}{place}")
+            self.tagged.add(id(plain))
+            self._check(members[plain[0]], plain[1], place)
+        elif kind in PRIMITIVES and kind.__name__ in members:
+            self._check(members[kind.__name__], plain, place)
+        else:
+            raise Lack(f"has a value of another type{place}")
+
+    def _check_other_keys(self, term: int, plain: dict[Any, Any], place: str) -> None:
+        permitted = _OTHER_KEYS.get(self._types.get(term, ""), ())
+        if not all(key.__class__ is str or key in permitted for key in plain):
+            raise Lack(f"has a value of another type{place}")
 
     def _check_call(self, methods: dict[str, Any], method: str, arguments: dict[Any, Any]) -> None:
         if method not in methods:
@@ -124,15 +211,44 @@ class Vocabulary:
     def _check_all(self, term: int, items: Any, place: str) -> None:
         if len(items) > BULK and self._depends_only_on_type(term):
             # The bound on a command's steps counts little for these, so one of each type stands for all.
-            items = dict(zip(map(classes.type_of, items), items, strict=True)).values()
+            by_type = dict(zip(map(classes.type_of, items), items, strict=True))
+            items = by_type.values() if by_type.keys() <= PRIMITIVES.keys() else items
         for item in items:
             self._check(term, item, place)
 
     def _depends_only_on_type(self, term: int) -> bool:
-        kind, *details = self.terms[term]
+        kind, *details = self._terms[term]
         if kind == "union":
-            return all(self.terms[member][0] == "primitive" for member in details[0].values())
-        return kind in ("any", "primitive")
+            return all(map(self._depends_only_on_type, details[0].values()))
+        return kind in ("any", "primitive") and self._types.get(term, _JSON) == _JSON
+
+
+class _Parts(Reading):
+    """Also notes the type that each part gets, which is slower."""
+
+    def __init__(self, vocabulary: Vocabulary, plain: Any) -> None:
+        self.found: dict[tuple[int, str], str] = {}
+        """By the part's ``id`` and its field.  A name is empty if the terms do not tell."""
+        super().__init__(vocabulary, plain)
+
+    def _check(self, term: int, plain: Any, place: str) -> None:
+        name = self._types.get(term, "")
+        sort = self._terms[term][:2]
+        stays_plain = name == _JSON if name else sort[0] == "primitive" or sort == ["values", "value"]
+        self.found[id(plain), place.rpartition(".")[2]] = plain.__class__.__name__ if stays_plain else name
+        super()._check(term, plain, place)
+
+
+@lru_cache(256)
+def _class_named(name: str) -> Any:
+    """None if its package is not loaded."""
+    package, _, title = name.rpartition(".")
+    return getattr(sys.modules.get(package or "builtins"), title, None)
+
+
+def _leaf_shape(name: str) -> Shape | None:
+    kind = _class_named(name)
+    return JSON if name == _JSON else SCALARS.get(kind) or library_shape(kind)
 
 
 def _shown(name: str) -> str:
@@ -140,7 +256,7 @@ def _shown(name: str) -> str:
 
 
 class Describer(Resolver):
-    """Makes the terms of a type.  It takes the same turns as ``Shapes``."""
+    """Makes the terms of a type.  It takes the same turns as ``Shapes``.  Outlines store them, so they must stay."""
 
     def __init__(self, kind: Any, *, is_state: bool = False) -> None:
         super().__init__()
@@ -176,10 +292,12 @@ class Describer(Resolver):
         literals = [value for each in hints if each.origin is Literal for value in get_args(each.kind)]
         for kind in dict.fromkeys(map(classes.type_of, literals)):
             if kind.__name__ not in members:
-                values = [value for value in literals if type(value) is kind]
-                is_plain = kind in PRIMITIVES and (kind is not int or all(abs(each) < 1 << 63 for each in values))
-                members[kind.__name__] = self._add(["values", "value", values]) if is_plain else self._of(Hint(kind))
+                members[kind.__name__] = self._literal(kind, [value for value in literals if type(value) is kind])
         return ["union", members] if is_named or len(members) > 1 else self.terms[next(iter(members.values()))]
+
+    def _literal(self, kind: Any, values: list[Any]) -> int:
+        is_plain = kind in PRIMITIVES and (kind is not int or all(abs(each) < 1 << 63 for each in values))
+        return self._add(["values", "value", values]) if is_plain else self._of(Hint(kind))
 
     def _single(self, hint: Hint) -> Term:
         kind, arguments = hint.origin, hint.arguments
@@ -224,6 +342,49 @@ class Describer(Resolver):
 
     def _fields(self, hint: Hint, fields: Iterable[classes.Field]) -> dict[str, int]:
         return {field.name: self._of(hint.field(field.name, field.kind)) for field in fields}
+
+
+class _ExactDescriber(Describer):
+    """Also names the types.  Earlier releases do not read that, so the other terms say as much as they can."""
+
+    def __init__(self, kind: Any) -> None:
+        super().__init__(kind)
+        types = [[position, name] for hints, position in self._positions if (name := _type_name(hints))]
+        if types:
+            self.terms.append(["types", types])
+
+    def _literal(self, kind: Any, values: list[Any]) -> int:
+        whole = super()._literal(kind, values)  # This also puts an enum among the types.
+        if not issubclass(kind, enum.Enum) or _enum_term(kind) is _ANY:
+            return whole
+        return self._add(["values", kind.__name__, [enum_shape(kind).encode(each, Budget()) for each in values]])
+
+    def _single(self, hint: Hint) -> Term:
+        kind = hint.origin
+        term = super()._single(hint)
+        if (shape := SCALARS.get(kind) or library_shape(kind)) and shape.stored_as:
+            return ["primitive", shape.stored_as.__name__]
+        if term is _ANY and isinstance(kind, enum.EnumType) and issubclass(hint.kind, enum.Flag):
+            return ["primitive", "int"]
+        if (term[0] == "dict" or kind in (set, frozenset)) and _type_name(self.members(hint.arguments[0])) == _JSON:
+            term[1] = self._of(Hint(Shapes.loose_keys if term[0] == "dict" else _HASHABLE_JSON))
+        return term
+
+
+def _type_name(hints: list[Hint]) -> str:
+    """Empty if the term says it all.  The program's own classes may be renamed, so they have the name of their sort."""
+    kind = hints[0].origin
+    if any(each.kind in (Any, object) for each in hints):
+        return _JSON
+    if len(hints) > 1 or kind in PRIMITIVES or not isinstance(kind, type):
+        return ""
+    if kind in SCALARS or library_shape(kind):
+        return f"{kind.__module__.partition('.')[0]}.{kind.__name__}"
+    if issubclass(kind, enum.Enum):
+        return "enum"
+    if classes.is_record(kind):
+        return "model" if classes.is_model(kind) else "named tuple" if classes.is_named_tuple(kind) else "record"
+    return "dict" if classes.is_typed_dict(kind) else _tag(kind)
 
 
 def _tag(kind: Any) -> str:

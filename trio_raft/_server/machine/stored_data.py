@@ -1,8 +1,8 @@
 """This module shows a host what the node has found at its start, so that it can refuse data that does not fit."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 import attrs
 
@@ -48,6 +48,8 @@ class StoredData:
     """For the machine's commands."""
     part_of: Callable[[Iterable[bytes]], Iterable[bytes] | None] = iter
     """Gives the machine's part of a snapshot, if it has one."""
+    call_in: Callable[[Any], Any] = lambda plain: plain
+    """Gives the machine's part of a command's plain data; None if it has none."""
     applied_index: LogIndex | None = None
     """Of a machine with its own storage."""
     accept_replay: int = 0
@@ -71,8 +73,13 @@ class StoredData:
         has_grown = log.configurations or (self.snapshot is not None and self.snapshot.meta.configuration.index)
         return is_only_founder and not has_grown and log.term > 0 and log.voted_for is None
 
-    async def decode_log(self, *, after: int = 0, check_no_op: Callable[[bytes], None] | None = None) -> bool:
-        """Decode each command after the snapshot and ``after``.  True if there is one.  Raises ValueError."""
+    async def decode_log(
+        self, *, after: int = 0, stored_through: int = 0, check_no_op: Callable[[bytes], None] | None = None
+    ) -> bool:
+        """Decode each command after the snapshot and ``after``.  True if there is one.  Raises ValueError.
+
+        Like a replay, this skips only the commands of sessions among those that a machine has ``stored_through``.
+        """
         has_commands = False
         last = self._last_to_read()
         index = max(after, self.recovered.base.index, self.snapshot.position.index if self.snapshot else 0)
@@ -80,6 +87,9 @@ class StoredData:
             plan = self.log.plan_read(LogIndex(index + 1), last, max_bytes=READ_BYTES)
             entries = await self.run_blocking(Worker.READ, self.log.execute_read, plan)
             wanted = [entry for entry in entries if not self.rejected.has(entry.index, entry.term)]
+            wanted = [
+                each for each in wanted if each.index > stored_through or each.kind is not EntryKind.SESSION_COMMAND
+            ]
             has_commands |= await self.run_blocking(Worker.READ, _decode_all, wanted, self.decode, check_no_op)
             index = entries[-1].index
         return has_commands
@@ -98,12 +108,17 @@ class StoredData:
 
     def _read_snapshot(self, snapshot: StoredSnapshot, read: Callable[[Iterable[bytes]], object]) -> None:
         with closing(self.snapshots.read(snapshot)) as reader:
-            pieces: Iterable[bytes] = reader.state()
-            if snapshot.meta.has_sessions:
-                _, pieces = take_sessions(cast("Any", pieces))
-            part = self.part_of(pieces)
-            if part is not None:
-                read(part)
+            self.read_part(reader.state(), read, has_sessions=snapshot.meta.has_sessions)
+
+    def read_part(
+        self, pieces: Iterator[bytes], read: Callable[[Iterable[bytes]], object], *, has_sessions: bool
+    ) -> None:
+        """Call the function with the machine's part of any snapshot, if there is one."""
+        if has_sessions:
+            _, pieces = take_sessions(pieces)
+        part = self.part_of(pieces)
+        if part is not None:
+            read(part)
 
 
 def _decode_all(

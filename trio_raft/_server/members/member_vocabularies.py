@@ -7,7 +7,7 @@ member that is down, also after its own restart.
 A member of an earlier release announces nothing.  It is taken to know ``StateMachine.earlier_command_type``, and
 without that, every command.
 
-House rule: no command enters the log at which a member is known to stop.
+House rule: no command enters the log at which a member is known to stop, or to misread a union.
 """
 
 import logging
@@ -15,17 +15,18 @@ import zlib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
+from itertools import permutations
 from typing import Any
 
 import msgpack
 
-from trio_raft._calls.command_codec import PREFIXES
+from trio_raft._calls.command_codec import plain_of
 from trio_raft._calls.machine_types import declared_command_type
 from trio_raft._server.members.member_facts import MemberFacts
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import COMMAND_ID_BYTES, EntryKind, sequence_of
 from trio_raft._types.messages import ServerId
-from trio_raft._values.vocabulary import Vocabulary
+from trio_raft._values.vocabulary import Describer, Reading, Vocabulary
 from trio_raft.abc import StateMachine
 
 MOST_BYTES, MOST_UNPACKED_BYTES = 16 << 10, 256 << 10
@@ -68,10 +69,11 @@ class MemberVocabularies(MemberFacts[bytes]):
         if kind is bytes:
             return
         self.is_used, self._machine, self._own = True, machine, Vocabulary.of(kind)
-        terms = msgpack.packb(self._own.terms)
-        if len(terms) <= MOST_UNPACKED_BYTES and len(announcement := zlib.compress(terms)) <= MOST_BYTES:
-            self.announcement = announcement
-        else:
+        self.announcement = _announcement_of(self._own)
+        if not self.announcement:
+            self._own = Vocabulary(Describer(kind).terms)  # It may fit without its types.
+            self.announcement = _announcement_of(self._own)
+        if not self.announcement:
             logging.getLogger("trio_raft").warning(
                 "the commands of %s have too many names to announce, so the leader cannot refuse a command that %s "
                 "lacks. Upgrade all members before you propose a new class or field",
@@ -108,7 +110,8 @@ class MemberVocabularies(MemberFacts[bytes]):
         announcement = self.told.get(member, b"")
         if not self.is_used or (announcement and announcement == self.announcement):
             return None
-        return self._refusal([(_vocabulary_in(announcement), [member])], data, kind)
+        own: _Readers = [(self._own, [self._own_id])] if self._own.types else []
+        return self._refusal([(_vocabulary_in(announcement), [member]), *own], data, kind)
 
     def _update(self, configuration: Configuration) -> None:
         if configuration is self._configuration:
@@ -146,13 +149,18 @@ class MemberVocabularies(MemberFacts[bytes]):
             return None  # What opens or closes a session has no command.
         command = data if kind is EntryKind.COMMAND else data[COMMAND_ID_BYTES:]
         try:
-            plain = msgpack.unpackb(command[4:] if command[:4] in PREFIXES else command, strict_map_key=False)
+            plain = plain_of(command)
         except (ValueError, TypeError, msgpack.UnpackException):
             return None  # It has no names.
-        lacks = [(lack, members) for vocabulary, members in known if (lack := vocabulary.lack(plain))]
+        readings = [(Reading(vocabulary, plain), members) for vocabulary, members in known]
+        lacks = [(reading.lack, members) for reading, members in readings if reading.lack] or [
+            (lack, members)
+            for (one, members), (other, _) in permutations(readings, 2)
+            if (lack := one.misreading(other))
+        ]
         if not lacks:
             return None
-        names = ", ".join(sorted(member for _, members in lacks for member in members))
+        names = ", ".join(sorted({member for _, members in lacks for member in members}))
         return ValueError(
             f"the command {lacks[0][0]}, so {names} cannot decode it. First start {names} with a version of the "
             f"program that can, or remove a member that will not return"
@@ -163,6 +171,13 @@ class MemberVocabularies(MemberFacts[bytes]):
         if kind is not self._earlier[0]:
             self._earlier = kind, None if kind is None else Vocabulary.of(kind)
         return self._earlier[1]
+
+
+def _announcement_of(vocabulary: Vocabulary) -> bytes:
+    """Empty if it is too large."""
+    terms = msgpack.packb(vocabulary.terms)
+    announcement = zlib.compress(terms)
+    return announcement if len(terms) <= MOST_UNPACKED_BYTES and len(announcement) <= MOST_BYTES else b""
 
 
 @lru_cache(16)

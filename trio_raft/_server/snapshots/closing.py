@@ -9,7 +9,7 @@ House rule: a snapshot that fails, or is not finished in time, is left out.  The
 """
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -25,6 +25,7 @@ from trio_raft._server.applying.history import MachineHistory
 from trio_raft._server.applying.replay import has_entry
 from trio_raft._server.machine.copying import Capture
 from trio_raft._server.machine.restoring import ClosingSnapshot
+from trio_raft._server.machine.stored_data import StoredData
 from trio_raft._server.notes import CLOSING_NOTES, Notes
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.snapshots.capturing import capture_pieces, meta_at, next_step
@@ -148,6 +149,18 @@ class ClosingSnapshots:
 
     def _warn(self, what: str, error: Exception) -> None:
         logging.getLogger("trio_raft").warning("%s %s: %s", self._server.node_id, what, log_text(error))
+
+
+def last_readable_close(stored: StoredData, read: Callable[[Iterable[bytes]], object]) -> int:
+    """The index of the newest closing snapshot that the function accepts; 0 if there is none.  Blocks."""
+    last = 0
+    for name in CLOSING_NOTES:
+        with suppress(ValueError, RaftError):
+            first, *pieces = stored.notes(name).read()
+            header = _Header(*first)
+            stored.read_part(iter(pieces), read, has_sessions=header.has_sessions)
+            last = max(last, header.last_index)
+    return last
 
 
 def _worth(code: int, place: _Place) -> tuple[bool, int]:

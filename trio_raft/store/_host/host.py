@@ -22,6 +22,7 @@ from trio_raft._guest import (
 from trio_raft._types.figure import amount_text
 from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.commands_v1 import StoreWatchV1
+from trio_raft.store._format.own import OwnMachineCommand
 from trio_raft.store._host.blocks import Blocks
 from trio_raft.store._host.housekeeping import Housekeeping
 from trio_raft.store._machine.apply import PlainStore
@@ -145,7 +146,7 @@ class StoreWithOwnHost(StoreHost):
         self._own.require_new()
 
     async def prepare(self, stored: "StoredData") -> None:
-        await self._own.prepare(attrs.evolve(stored, part_of=self._with_own.guest_state))
+        await self._own.prepare(attrs.evolve(stored, part_of=self._with_own.guest_state, call_in=_own_call_in))
 
     def code(self) -> Code:
         return attrs.evolve(self._own.code(), latest_format=PlainStore.state_version)
@@ -202,3 +203,8 @@ class StoreWithOwnHost(StoreHost):
     def digest_version(self) -> int:
         """It changes with either machine."""
         return 1000 * (self._with_own._guest.digest_version + 1) + DIGEST_VERSION
+
+
+def _own_call_in(command: Any) -> Any:
+    name, fields = command
+    return fields["command"] if name == OwnMachineCommand.__name__ else None
