@@ -14,7 +14,7 @@ import attrs
 from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
 from trio_raft._classes import first_format
 from trio_raft._log_text import log_text, with_log_text
-from trio_raft._state import fitting, writing
+from trio_raft._state import computing, fitting, writing
 from trio_raft._state.approximations import Approximations
 from trio_raft._state.building import Unreadable, build
 from trio_raft._state.declared import Declared
@@ -22,6 +22,7 @@ from trio_raft._state.graph import HEADER, THIRD_HEADER, Damaged, Graph, read_gr
 from trio_raft._state.pieces import Pieces
 from trio_raft._values.classes import are_alike
 from trio_raft._values.hints import Hint
+from trio_raft.abc import SavedState
 
 T = TypeVar("T")
 
@@ -169,7 +170,8 @@ class DeclaredState:
             graph = to_the_end(read_graph(chain([start[len(HEADER) :]], rest), constants.original_of))
             if start.startswith(HEADER):
                 constants.put_texts_into(graph)
-            return self._build(graph if graph.terms is None else fitting.fitted(graph, self.declared))
+            fitted = graph if graph.terms is None else fitting.fitted(graph, self.declared)
+            return self._build(fitted, is_restore=isinstance(pieces, SavedState))
         except Damaged as error:
             raise with_log_text(ValueError(f"the snapshot of {self._name} is damaged: {error}")) from None
         except Unreadable as error:
@@ -182,7 +184,11 @@ class DeclaredState:
         # It has a list where a deque is declared now.
         return self._build(fitting.converted(self._graph_of(state), self.declared, converts=True))
 
-    def _build(self, graph: Graph) -> dict[str, Any]:
-        state = build(graph, self.declared)
+    def _build(self, graph: Graph, *, is_restore: bool = False) -> dict[str, Any]:
+        """Only a restore warns, because checks read the same snapshot before it."""
+        computed: set[str] = set()
+        state = build(graph, self.declared, computed)
+        if computed and is_restore:
+            computing.warn_of(computed)
         deque(graph.free(), maxlen=0)
         return state

@@ -4,6 +4,7 @@
 1. Make all leaves, and all mutable objects, still empty.
 2. Make the tuples and frozen sets (``sealing.py``).
 3. Set the attributes, and fill the collections.  Those whose keys are objects come last, because they need hashes.
+4. Run the constructors that make what is not stored.  They may change all that they reach, so put that back.
 
 Of the program's code it runs ``__hash__`` and ``__eq__`` of keys, ``_missing_`` of a flag, the default of a new field,
 and the constructor of a record with a new field (``computing.py``) or an attribute that cannot be saved.  Python runs
@@ -24,24 +25,29 @@ from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._state import computing
 from trio_raft._state.constants import stored_constants
 from trio_raft._state.declared import SENTINEL, Declared
-from trio_raft._state.graph import CHUNK, PLAIN, ROOT, Block, Column, Damaged, Graph
+from trio_raft._state.graph import CHUNK, PLAIN, ROOT, Block, Column, Damaged, Graph, Kind
 from trio_raft._state.hash_costs import require_hashable_keys
 from trio_raft._state.layouts import RAW, Layout
+from trio_raft._state.leaves import LEAVES
 from trio_raft._state.paths import parts_in
 from trio_raft._state.sealing import UNBUILT, Later, Needed, seal
 from trio_raft._values import classes
 from trio_raft._values.defaults import varying_defaults
 
 _MODEL_SLOTS = "__pydantic_"
+_IMMUTABLE = {*PLAIN, *LEAVES} - {bytearray}
 
 
 class Unreadable(ValueError):
     """The graph is whole, but does not fit the class.  The text has none of the program's data."""
 
 
-def build(graph: Graph, declared: Declared) -> dict[str, Any]:
-    """The attributes that the graph has.  Raises Unreadable and Damaged."""
-    builder = _Builder(graph, declared)
+def build(graph: Graph, declared: Declared, computed: set[str] | None = None) -> dict[str, Any]:
+    """The attributes that the graph has.  Raises Unreadable and Damaged.
+
+    ``computed``: gets the titles of the new fields whose values are no constant defaults.
+    """
+    builder = _Builder(graph, declared, set() if computed is None else computed)
     try:
         builder.require_hashable_keys()
         root: object = builder.run(_constants_in(graph, declared))[0]
@@ -62,7 +68,7 @@ def _constants_in(graph: Graph, declared: Declared) -> dict[Block, list[Any]]:
         if block.kind.label == SENTINEL
     }
     marked = [block for block in graph.blocks if block.kind.constant and block not in known]
-    copies = _Builder(stored_constants(graph), declared).run(known) if marked else []
+    copies = _Builder(stored_constants(graph), declared, set()).run(known) if marked else []
     for block in marked:
         stored = [copies[number] for number in block.numbers]
         originals = [declared.constants.original_of(block.kind.constant, each) for each in stored]
@@ -107,9 +113,10 @@ def is_passed_over(block: Block, place: int, layout: Layout, declared: Declared)
 class _Builder:
     """Makes the objects of one graph, block by block: first empty, and then with their parts."""
 
-    def __init__(self, graph: Graph, declared: Declared) -> None:
+    def __init__(self, graph: Graph, declared: Declared, computed: set[str]) -> None:
         self._declared = declared
         self._graph = graph
+        self._computed = computed
         self._objects: list[Any] = [UNBUILT] * graph.count
         self.label = ROOT
         """Of the block that is being built, for errors."""
@@ -146,8 +153,8 @@ class _Builder:
             self._seal_the_rest()
         self._fill(self._blocks)
         self._fill_keyed()
-        self._rebuild()
-        self._compute()
+        self._construct(_unsaved_names, _rebuild)
+        self._construct(computing.new_fields, self._compute)
         return self._objects
 
     def _each(self, blocks: Iterable[tuple[Block, Layout]]) -> Iterator[tuple[Block, Layout]]:
@@ -199,11 +206,12 @@ class _Builder:
 
     def _seal_the_rest(self) -> None:
         """Their items may need attributes for their hashes.  Stand-ins take the places of what is not made yet."""
-        self._fill(each for each in self._blocks if not each[1].is_sealed)
+        self._fill([each for each in self._blocks if not each[1].is_sealed])
         for number in self._later:
             self._objects[number] = seal(self._objects[number], self._objects)
         for block, layout in self._each(self._blocks):
-            _forget_caches(self._objects_of(block), layout)
+            for each in self._objects_of(block) if layout.cached_properties else ():
+                _delete(each, layout.cached_properties)  # What a hash has cached may hold a stand-in.
 
     def _sealed_items(self, block: Block, layout: Layout) -> tuple[Column, list[int]]:
         """Those of all objects, and how many each has."""
@@ -219,32 +227,37 @@ class _Builder:
 
     # ------------------------------------------------------------------------------------ attributes and items
 
-    def _fill(self, blocks: Iterable[tuple[Block, Layout]]) -> None:
+    def _fill(self, blocks: list[tuple[Block, Layout]]) -> None:
         """All but the collections whose keys are objects.  It may run again."""
         for block, layout in self._each(blocks):
             if block.kind.names or layout.fields:
                 self._set_attributes(block, layout)
             if block.lengths and not layout.is_sealed and not layout.needs_hashes(block):
                 self._add_items(block, layout)
+        for block, layout in self._each(reversed(blocks)):  # A default's factory may read the record's parts.
+            if block.kind.label != ROOT and not layout.is_sealed:
+                self._set_defaults(block, layout)
 
     def _set_attributes(self, block: Block, layout: Layout) -> None:
-        kind = block.kind
         objects = self._objects_of(block)
         for place, put in self._setters(block, layout):
             with suppress(Needed):  # An exception reads its ``args``.  They are set again, without stand-ins.
                 _run(map(put, objects, self._values(block.fields[place])))
         if layout.caches_hash:
             _run(map(object.__setattr__, objects, repeat("_attrs_cached_hash"), repeat(None)))
-        if kind.label == ROOT or layout.is_sealed:
-            return
         if classes.is_model(layout.cls):
-            _complete_models(objects, layout, kind.names)
+            _complete_models(objects, layout, block.kind.names)
+
+    def _set_defaults(self, block: Block, layout: Layout) -> None:
+        kind = block.kind
         for name, field in layout.fields.items():
             is_new = name not in kind.fields and name not in kind.names and name not in kind.rebuilt
             # The constructor of a dataclass leaves it to the class, if it does not take the field.
             is_set = field.parameter or (field.default and (name in layout.slots or not hasattr(layout.cls, name)))
             if is_new and is_set and (put_default := layout.setter(name)):
-                for record in objects:
+                if name not in layout.defaults:
+                    self._computed.add(f"{layout.cls.__name__}.{name}")
+                for record in self._objects_of(block):
                     with suppress(Needed):
                         put_default(record, _default(layout, name, layout.attributes(record)))
 
@@ -278,48 +291,55 @@ class _Builder:
 
     # ------------------------------------------------------------------------------------ constructors
 
-    def _rebuild(self) -> None:
-        """Run the constructors that make what could not be saved.  Then put back all else that they have changed."""
-        records = {
-            id(record): (record, layout, given)
-            for block, layout in self._each(self._blocks)
-            if any(map(layout.is_rebuildable, block.kind.rebuilt))
-            for record, given in zip(self._objects_of(block), self._indirect_values(block, layout), strict=False)
-        }
-        if not records:
-            return
-        kept: list[tuple[Any, Any, Any]] = []
-        # A constructor may use what that of an inner record makes.
-        ordered = _parts_first([record for record, _, _ in records.values()], self._declared)
-        for record, layout, given in [records[id(each)] for each in ordered if id(each) in records]:
-            self.label = layout.cls.__name__
-            same = _construct(record, layout, given)
-            kept += [(put, record, value) for name, value in same.items() if (put := layout.setter(name))]
-        self._fill(self._blocks)
-        self._fill_keyed()
-        for put, record, value in kept:
-            put(record, value)
-
-    def _compute(self) -> None:
-        """Run the constructors that compute new fields.  Then put back all else that they have changed."""
+    def _construct(self, names_of: Callable[[Kind, Layout], list[str]], make: Callable[..., dict[str, Any]]) -> None:
+        """Run the constructors of the records that lack some attributes.  ``make`` runs one, and returns new fields."""
         records = {
             id(record): (record, layout, names, given)
             for block, layout in self._each(self._blocks)
-            if (names := computing.new_fields(block.kind, layout))
+            if (names := names_of(block.kind, layout))
             for record, given in zip(self._objects_of(block), self._indirect_values(block, layout), strict=False)
         }
         if not records:
             return
         results: list[tuple[Any, Layout, dict[str, Any]]] = []
-        ordered = _parts_first([each[0] for each in records.values()], self._declared)
-        for record, layout, names, given in [records[id(each)] for each in ordered if id(each) in records]:
+        # A constructor may use what that of an inner record makes.
+        reached = list(map(id, _parts_first([each[0] for each in records.values()], self._declared)))
+        for record, layout, names, given in [records[each] for each in reached if each in records]:
             self.label = layout.cls.__name__
-            results.append((record, layout, _computed(record, layout, names, given)))
+            results.append((record, layout, make(record, layout, names, given)))
+        self._put_back(set(reached), results)
+
+    def _compute(self, record: Any, layout: Layout, names: list[str], given: dict[str, Any]) -> dict[str, Any]:
+        try:
+            return computing.computed(record, layout, names, given, self._computed)
+        except computing.NotComputable as error:
+            name, cause = error.args
+            raise Unreadable(
+                f"a value lacks the field {name!r} of {layout.cls.__name__}, because older code wrote it, and the "
+                f"constructor {cause}. {computing.SAFE_WAYS}"
+            ) from error
+
+    def _put_back(self, reached: set[int], results: list[tuple[Any, Layout, dict[str, Any]]]) -> None:
+        """Undo all that the constructors have done to stored values.  ``reached``: the ids of their records' parts."""
+        remade = [each for block, layout in self._each(self._blocks) for each in self._remade(block, layout)]
+        for block, layout in self._each(self._blocks):
+            if not reached.isdisjoint(map(id, self._objects_of(block))):
+                _reset(self._objects_of(block), block, layout)
         self._fill(self._blocks)
-        self._fill_keyed()
         for result in results:
             computing.put(*result)
         self._fill_keyed()  # A new field may count for a hash.
+        for put, record, made, stored in remade:
+            if _may_replace(made, stored):
+                put(record, made)
+
+    def _remade(self, block: Block, layout: Layout) -> Iterator[tuple[Callable[[Any, Any], object], Any, Any, Any]]:
+        """What an unsaved attribute may refer to: each value with its setter and its record, and the stored value."""
+        for place, put in self._setters(block, layout) if _unsaved_names(block.kind, layout) else ():
+            name = block.kind.names[place]
+            if block.fields[place].mask and not (name in layout.fields and layout.fields[name].parameter):
+                for record, stored in zip(self._objects_of(block), self._values(block.fields[place]), strict=True):
+                    yield put, record, layout.attributes(record).get(name), stored
 
     def _indirect_values(self, block: Block, layout: Layout) -> Iterator[dict[str, Any]]:
         """For each record.  Its descriptors may not work before the constructor has run."""
@@ -344,12 +364,10 @@ def _new_objects(block: Block, layout: Layout) -> Iterator[Any]:
     return map(layout.new, repeat(layout.cls, len(block.numbers)))
 
 
-def _forget_caches(objects: list[Any], layout: Layout) -> None:
-    """What a hash has cached may hold a stand-in."""
-    for name in layout.cached_properties:
-        for each in objects:
-            with suppress(AttributeError):
-                object.__delattr__(each, name)
+def _delete(owner: object, names: Iterable[str]) -> None:
+    for name in names:
+        with suppress(Exception):  # It has no value, and a descriptor may say so in any way.
+            object.__delattr__(owner, name)
 
 
 def _default(layout: Layout, name: str, others: dict[str, Any]) -> Any:
@@ -406,26 +424,36 @@ def _parts_first(objects: list[Any], declared: Declared) -> Iterator[Any]:
             stack += [(value, True), *((part, False) for _, _, part in parts)]
 
 
-def _construct(record: Any, layout: Layout, given: dict[str, Any]) -> dict[str, Any]:
-    """Returns the attributes that came out as they were saved.  They stay, because a rebuilt one may refer to them."""
+def _unsaved_names(kind: Kind, layout: Layout) -> list[str]:
+    return list(filter(layout.is_rebuildable, kind.rebuilt))
+
+
+def _rebuild(record: Any, layout: Layout, _names: list[str], given: dict[str, Any]) -> dict[str, Any]:
+    """Make the attributes that could not be saved.  No stored value replaces them, so there is nothing to return."""
     saved = layout.attributes(record) | given
     arguments = {field.parameter: saved[name] for name, field in layout.fields.items() if field.parameter}
     layout.cls.__init__(record, **arguments)
-    made = layout.attributes(record)
-    derived = [name for name in saved if name in made and not (name in layout.fields and layout.fields[name].parameter)]
-    return {name: made[name] for name in derived if _are_same(made[name], saved[name])}
+    return {}
 
 
-def _computed(record: Any, layout: Layout, names: list[str], given: dict[str, Any]) -> dict[str, Any]:
-    try:
-        return computing.computed(record, layout, names, given)
-    except computing.NotComputable as error:
-        name, cause = error.args
-        raise Unreadable(
-            f"a value lacks the field {name!r} of {layout.cls.__name__}, because older code wrote it, and the "
-            f"constructor {cause}. Make the field a property; or give it a default, and set it in switch_version"
-        ) from error
+def _reset(objects: list[Any], block: Block, layout: Layout) -> None:
+    """Undo what filling these objects again would leave: changed bytes, added attributes, and stale caches.
+
+    A record whose own constructor runs keeps its undeclared attributes, because they may be new in its class.
+    """
+    kind = block.kind
+    if layout.cls is bytearray:
+        for each, data in zip(objects, block.content[0].values, strict=True):
+            each[:] = data
+    is_constructed = _unsaved_names(kind, layout) or computing.new_fields(kind, layout)
+    kept = {*kind.names, *kind.rebuilt, *(layout.fields.keys() - kind.fields)}
+    for each in objects if layout.has_dict or layout.slots else ():
+        names = {*(kind.fields if is_constructed else layout.attributes(each))}
+        _delete(each, (names - kept) | layout.cached_properties)
 
 
-def _are_same(made: Any, saved: Any) -> bool:
+def _may_replace(made: Any, saved: Any) -> bool:
+    """Equal numbers and times may still differ, as 0 and 0.00 do.  Nothing depends on their identity."""
+    if type(made) in _IMMUTABLE:
+        return False
     return classes.are_alike(made, saved) and (not issubclass(type(made), dict) or list(made) == list(saved))

@@ -5,6 +5,7 @@ doubled the stored one before, and would compute from the wrong value.
 """
 
 import copy
+import logging
 from collections import deque
 from collections.abc import Collection
 from typing import Any
@@ -14,6 +15,8 @@ from trio_raft._state.layouts import Layout
 from trio_raft._values import classes
 
 _PRIVATE = "__pydantic_private__"
+
+SAFE_WAYS = "Make the field a property; or give it a constant default, and set it only from switch_version on"
 
 
 class NotComputable(Exception):
@@ -29,10 +32,11 @@ def new_fields(kind: Kind, layout: Layout) -> list[str]:
     return [name for name in layout.computed_fields if name not in stored]
 
 
-def computed(record: Any, layout: Layout, names: Collection[str], given: dict[str, Any]) -> dict[str, Any]:
+def computed(record: Any, layout: Layout, names: list[str], given: dict[str, Any], titles: set[str]) -> dict[str, Any]:
     """The values of these new fields.  The caller must put back all else.  Raises NotComputable.
 
     The record has its stored attributes, and the defaults of the new ones.  ``given``: those behind descriptors.
+    ``titles``: gets those of the fields that do not keep their defaults.
     """
     before = _values_of(record, layout) | given
     names = [name for name in names if name in layout.fields or name not in before]
@@ -53,7 +57,18 @@ def computed(record: Any, layout: Layout, names: Collection[str], given: dict[st
     derived = [name for name in made if name not in defaults or not classes.are_alike(made[name], defaults[name])]
     if changed and derived:
         raise NotComputable(derived[0], f"would change the stored field {changed[0]!r} once more")
+    titles.update(f"{layout.cls.__name__}.{name}" for name in derived)
     return made
+
+
+def warn_of(titles: Collection[str]) -> None:
+    """After a restore that has computed these fields."""
+    logging.getLogger("trio_raft").warning(
+        "a restore has computed %s, which older code did not store. If a command changes what such a field is "
+        "computed from, members may compute different values and be fenced. %s",
+        ", ".join(sorted(titles)),
+        SAFE_WAYS,
+    )
 
 
 def put(record: Any, layout: Layout, values: dict[str, Any]) -> None:
