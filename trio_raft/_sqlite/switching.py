@@ -14,6 +14,7 @@ import re
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 
 import attrs
 
@@ -97,8 +98,7 @@ class Switch:
                 self._migrate([number])
                 if number == self.numbers[-1]:
                     migrations.check_foreign_keys(self.writer.db, number)
-                with repeats.watching(number + 1):
-                    self._call_hook(number, number + 1)
+                repeats.watch(number + 1, partial(self._call_hook, number, number + 1))
             if repeats.warning:
                 self.warn(repeats.warning)
             self._end()

@@ -8,15 +8,22 @@ House rule: a repetition may be meant, so it is only worth a warning.
 """
 
 import inspect
+import sys
 import traceback
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from types import FrameType
 
 from trio_raft._sqlite.connections.write_connection import MOST_STATEMENTS, WriteConnection
 
+_OWN_FRAMES = 4
+"""At least so many of the innermost frames are this package's, up to the caller of ``end_statement``."""
+
 Callers = tuple[str, ...]
 """The files and lines outside this package, the innermost first."""
+
+Site = tuple[int, ...]
+"""Stands for a statement and its callers, and is quick enough to find for each row of a backfill."""
 
 
 class RepeatedWrites:
@@ -27,17 +34,9 @@ class RepeatedWrites:
         self._earlier: set[tuple[tuple[Callers, int], int]] = set()
         self.warning = ""
 
-    @contextmanager
-    def watching(self, version: int) -> Iterator[None]:
-        """The block calls the hook for this version."""
-        checksums = Counter[tuple[Callers, int]]()
-
-        def note(checksum: int) -> None:
-            if len(checksums) < MOST_STATEMENTS:
-                checksums[_callers(), self._db.statement] += checksum
-
-        with self._db.reporting_writes(note):
-            yield
+    def watch(self, version: int, call_hook: Callable[[], object]) -> None:
+        """Call the hook for this version."""
+        checksums = self._checksums_of(call_hook)
         if repeated := self._earlier.intersection(checksums.items()):
             (callers, _), _ = min(repeated)
             self.warning = (
@@ -45,6 +44,31 @@ class RepeatedWrites:
                 f"each version. Guard each of its steps with self.state_version < N <= entry.version"
             )
         self._earlier.update(checksums.items())
+
+    def _checksums_of(self, call_hook: Callable[[], object]) -> Counter[tuple[Callers, int]]:
+        checksums = Counter[tuple[Callers, int]]()
+        keys: dict[Site, tuple[Callers, int]] = {}
+        outermost = inspect.currentframe()
+
+        def note(checksum: int) -> None:
+            if len(keys) < MOST_STATEMENTS:
+                site = _site_of(self._db.statement, outermost)
+                if (key := keys.get(site)) is None:
+                    key = keys[site] = _callers(), self._db.statement
+                checksums[key] += checksum
+
+        with self._db.reporting_writes(note):
+            call_hook()
+        return checksums
+
+
+def _site_of(statement: int, outermost: FrameType | None) -> Site:
+    site = [statement]
+    frame: FrameType | None = sys._getframe(_OWN_FRAMES)  # noqa: SLF001
+    while frame is not None and frame is not outermost:
+        site += id(frame.f_code), frame.f_lasti
+        frame = frame.f_back
+    return tuple(site)
 
 
 def _callers() -> Callers:
