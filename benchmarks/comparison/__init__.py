@@ -17,6 +17,7 @@ In reading order:
 * ``replicated_size``, ``sqlite_size``: the large states of ``replicated`` and ``sqlite``.
 * ``overview``: ``store`` and ``writes`` in one run and one table.
 * ``monitoring``: what scrapes cost, for ``throughput.py``.
+* ``cpu_turns``: two checkouts that take turns, for ``sqlite_cpu.py`` and ``class_cpu.py``.
 * ``measures``: the list of the measurements, with their defaults.
 * ``tables``, ``program``: tables, options and signals.
 """
