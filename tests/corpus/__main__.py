@@ -37,7 +37,7 @@ def report(name, releases, go_back):
         except NotInRelease as reason:
             print(f"{name}: {reason}")
     if way_back.RELEASE in found:
-        found[way_back.COMPARISON] = go_back(module_of(name))
+        found |= go_back(module_of(name))
     for comparison, differences in found.items():
         if differences:
             print(f"{name}, {comparison}: {[each.number for each in differences]} differ, first {differences[0]}")

@@ -4,6 +4,7 @@ A run returns the lines of its ``Record``.  Trouble of a member is an observatio
 """
 
 import functools
+import itertools
 import logging
 import math
 from contextlib import contextmanager
@@ -13,7 +14,7 @@ import trio
 import trio_raft
 from tests.corpus import plain
 from tests.corpus.members import open_members
-from tests.corpus.program import Record, Script, follow
+from tests.corpus.program import Record, Script, follow, note_updates
 from trio_raft import testing
 
 RUN_SECONDS = 300
@@ -147,13 +148,15 @@ async def on_new_members(program, record):
 
 @recorded
 async def through_a_rolling_deploy(program, record):
-    """What ``use_next`` observes.  One member replays its log with the second version, and two restore a snapshot."""
+    """What a deploy and ``use_next`` observe.  One new member replays its log, and two restore a snapshot."""
     async with open_members(program.MACHINE, "n1", "n2", "n3") as members:
         await play(program, program.use, members, Record())
         await trio.sleep(RECORDING_SECONDS)
         members.machine_class = program.NEXT
         await members.restart("n1", members.kill)
+        await play_in_turns(program, members, ["n1", "n2"], record)
         await members.restart("n2", members.close)
+        await play_in_turns(program, members, ["n3", "n2"], record)
         await verify(members, record)
         await members.restart("n3", members.close)
         await play(program, program.use_next, members, record)
@@ -185,12 +188,40 @@ async def play(program, use, members, record, after_each=None):
     script = Script(use, record)
     for number, call in enumerate(script, 1):
         name = members.newest
-        script.answer(await outcome_of(call, members.nodes[name]))
+        await make_call(program, script, call, members.nodes[name], record)
         if after_each is not None:
             await after_each(number, call)
             await wait_ready(members)
         if hasattr(program, "follow"):
             followed = await read_feed(program, members.nodes[name], followed, record)
+
+
+async def play_in_turns(program, members, names, record):
+    """``use`` during a deploy.  These members take turns, and each makes its call with its own class."""
+    for node in members.nodes.values():
+        await node.wait_leader()
+        await node.read_index()
+    script = Script(program.use, record, is_in_deploy=True)
+    for call, name in zip(script, itertools.cycle(names)):
+        node = members.nodes[name]
+        await make_call(program, script, in_class_of(node, call), node, record)
+
+
+def in_class_of(node, call):
+    return getattr(type(node.machine), type(call).__name__)(**vars(call))
+
+
+async def make_call(program, script, call, node, record):
+    if not hasattr(program, "SUBSCRIPTION") or isinstance(call, trio_raft.Query):
+        script.answer(await outcome_of(call, node))
+        return
+    query, *topics = program.SUBSCRIPTION
+    async with node.subscribe(in_class_of(node, query), *topics) as updates:
+        await anext(updates)  # The state before the call.
+        script.answer(await outcome_of(call, node))
+        with trio.move_on_after(0.01):
+            async for update in updates:
+                note_updates([update], record)
 
 
 async def wait_ready(members):

@@ -10,7 +10,8 @@ import sqlite3
 from contextlib import closing, contextmanager, nullcontext
 
 import trio_raft
-from tests.corpus.program import FEED, TIME, Record, Script, follow, is_database
+from tests.corpus.program import FEED, SUBSCRIBER, TIME, Record, Script, follow, is_database, note_updates
+from trio_raft import testing
 from trio_raft.testing._world.sqlite_clock import replace_clock
 
 
@@ -24,25 +25,30 @@ def run(program):
 
 
 def count_calls(program):
-    return sum(not line.startswith(FEED) for line in run(program))
+    return sum(not line.startswith((FEED, SUBSCRIBER)) for line in run(program))
 
 
 def run_next(program):
-    """What ``use_next`` observes.  The second version runs the earlier calls too, so its own code makes its state."""
+    """What a deploy and ``use_next`` observe.  The second version runs all calls, so its own code makes its state."""
     record = Record()
     with opened(program.NEXT) as plain:
         plain.switch(program.MACHINE)
         play(program, program.use, plain, Record())
+        for _ in range(2):  # With one new member, and with two.
+            play(program, program.use, plain, record, is_in_deploy=True)
         plain.switch(program.NEXT)
         play(program, program.use_next, plain, record)
     return record.lines
 
 
-def play(program, use, plain, record):
-    script = Script(use, record)
+def play(program, use, plain, record, *, is_in_deploy=False):
+    script = Script(use, record, is_in_deploy=is_in_deploy)
     for call in script:
         script.answer(plain.call(call))
-        if isinstance(call, trio_raft.Command):
+        if hasattr(program, "SUBSCRIPTION"):
+            _, *topics = program.SUBSCRIPTION
+            note_updates([each for each in plain.take_messages() if each.topic in topics], record)
+        if isinstance(call, trio_raft.Command) and not is_in_deploy:
             follow(program, plain.entry_of(call), record)
 
 
@@ -59,6 +65,7 @@ class PlainObject:
     def __init__(self, machine):
         self._machine = machine
         self._index = 0
+        self._taken = 0
         self._caller_class = type(machine)
         self._set_version(1)
 
@@ -82,6 +89,11 @@ class PlainObject:
             return refusal
         except Exception as error:
             return trio_raft.MethodFailed(name, type(error).__name__, str(error))
+
+    def take_messages(self):
+        messages = testing.published(self._machine)[self._taken :]
+        self._taken += len(messages)
+        return messages
 
     def entry_of(self, call):
         return trio_raft.Committed(self._index, 1, call, TIME, self._machine.state_version)

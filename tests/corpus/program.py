@@ -13,6 +13,7 @@ TIME = 1_800_000_000.0
 """The log time of every run."""
 
 FEED = "the feed"
+SUBSCRIBER = "a subscriber"
 
 UUID = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}")
 
@@ -49,9 +50,13 @@ class Record:
 
 
 class Script:
-    """Iterates over the calls of ``use`` or ``use_next``.  Each needs an ``answer`` before the next."""
+    """Iterates over the calls of ``use`` or ``use_next``.  Each needs an ``answer`` before the next.
 
-    def __init__(self, use, record):
+    ``is_in_deploy``: either version may answer a query, with its own records.  So only commands are observed.
+    """
+
+    def __init__(self, use, record, *, is_in_deploy=False):
+        self._is_in_deploy = is_in_deploy
         self._calls = use()
         self._record = record
         self._call = ""
@@ -62,12 +67,18 @@ class Script:
 
     def __next__(self):
         call = self._calls.send(self._outcome)
-        self._call = describe_call(call)
+        self._call = "" if self._is_in_deploy and isinstance(call, trio_raft.Query) else describe_call(call)
         return call
 
     def answer(self, outcome):
-        self._record.add(f"{self._call} -> {describe(outcome)}")
+        if self._call:
+            self._record.add(f"{self._call} -> {describe(outcome)}")
         self._outcome = outcome
+
+
+def note_updates(updates, record):
+    for update in updates:
+        record.add(f"{SUBSCRIBER} -> {describe(update)}")
 
 
 def follow(program, change, record):

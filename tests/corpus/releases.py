@@ -20,7 +20,7 @@ from tests.support.releases import ROOT, directory_of
 RELEASES = {"0.8.0": "9445ab2f", "0.7.0": "ef95b71f"}
 """The last two.  Each name is that of a comparison."""
 
-MISSING_NAME = re.compile(r"(module 'trio_raft'|'Committed' object) has no attribute '\w+'")
+MISSING_NAME = re.compile(r"(module 'trio_raft'|'(Committed|Node)' object) has no attribute '\w+'")
 
 PROCESS_SECONDS = 600
 

@@ -20,6 +20,7 @@ from tests.corpus.descriptions import describe
         ("SeesItsIndex", "plain", "index() -> "),
         ("SeesItsConnection", "plain", "is_plain() -> False"),
         ("FollowsIndexes", "plain", "the feed -> "),
+        ("PublishesIndexes", "plain", "a subscriber -> "),
         ("KeepsStateAside", "close", "add_unsaved() -> 1"),
         ("KeepsStateAside", "snapshot", "add_unsaved() -> 3"),
         ("KeepsStateAside", "new member", "add_unsaved() -> 1"),
@@ -27,6 +28,7 @@ from tests.corpus.descriptions import describe
         ("DivergesUnseen", "new member", "these members differ"),
         ("ChangesThePast", "deploy", "add() -> 8"),
         ("ChangesThePast", "deploy", "would change what was acknowledged"),
+        ("DiffersDuringTheDeploy", "deploy", "a node logs the error"),
     ],
 )
 def test_a_wrong_program_differs(program, comparison, actual):

@@ -23,4 +23,4 @@ def test_each_entry_of_the_list_is_whole():
         assert keys_of[entry["kind"]] == set(entry), entry
         assert all(entry.values()), entry
         assert entry["program"] in NAMES
-        assert set(entry["comparisons"]) <= {*RUNS, *RELEASES, way_back.COMPARISON}
+        assert set(entry["comparisons"]) <= {*RUNS, *RELEASES, way_back.COMPARISON, way_back.UPGRADE}

@@ -1,7 +1,8 @@
-"""The last release opens what a program has stored with this checkout, and the program observes the same there.
+"""The last release opens what a program has stored with this checkout, and the reverse.  The program observes the same.
 
 A running program cannot move to another process.  So both versions make the same run, which stops its node a few
-times.  At each stop this checkout saves the node's files, and the release later takes them in place of its own.
+times.  At each stop a run saves the node's files, and takes those of the run before it in their place.  This checkout
+runs first, then the release, and then this checkout again.
 """
 
 import itertools
@@ -24,11 +25,12 @@ from tests.corpus.releases import options_for
 
 RELEASE = "0.8.0"
 COMPARISON = f"back to {RELEASE}"
+UPGRADE = f"from {RELEASE}"
 
 
 @contextmanager
 def open_comparison():
-    """Yields ``compare(module)``: how the release differs from this checkout.  One process serves all programs."""
+    """Yields ``compare`` without its first parameter.  One process serves all programs."""
     command = [sys.executable, "-m", "tests.corpus.way_back"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(command, text=True, **pipes, **options_for(RELEASE)) as release:
@@ -38,30 +40,31 @@ def open_comparison():
             release.kill()
 
 
-def compare(release, module):
+def compare(release, module, *, upgrades=True):
+    """By comparison, how the runs on the other version's files differ from the first run."""
+    program = pkgutil.resolve_name(module)
     with tempfile.TemporaryDirectory(prefix="corpus-", dir=IN_MEMORY) as directory:
-        lines = with_stops(pkgutil.resolve_name(module), Path(directory), give)
+        lines = with_stops(program, Path(directory), shutil.copytree)
         print(json.dumps([module, directory]), file=release.stdin, flush=True)
-        actual = json.loads(release.stdout.readline())
+        runs = {COMPARISON: json.loads(release.stdout.readline())}
+        if upgrades:
+            runs[UPGRADE] = with_stops(program, Path(directory), swap)
     # Trouble that both versions have must not pass as agreement.
     expected = [f"no trouble, but here {line}" if line.startswith(on_nodes.TROUBLE) else line for line in lines]
-    return differences_between(expected, actual)
+    return {comparison: differences_between(expected, actual) for comparison, actual in runs.items()}
 
 
 def serve():
     for request in sys.stdin:
         module, directory = json.loads(request)
-        lines = with_stops(pkgutil.resolve_name(module), Path(directory), take)
+        lines = with_stops(pkgutil.resolve_name(module), Path(directory), swap)
         print(json.dumps(lines), flush=True)  # noqa: T201
 
 
-def give(home, image):
-    shutil.copytree(home, image)
-
-
-def take(home, image):
-    shutil.rmtree(home)
+def swap(home, image):
+    own = shutil.move(home, image.with_suffix(".own"))
     shutil.move(image, home)
+    shutil.move(own, image)
 
 
 @on_nodes.recorded

@@ -38,6 +38,10 @@ class Careless(trio_raft.Replicated):
         return self.entry.index
 
     @trio_raft.command
+    def publish_index(self) -> None:
+        self.publish("indexes", self.entry.index)
+
+    @trio_raft.command
     def uuid(self) -> str:
         return str(self.entry.uuid())
 
@@ -52,6 +56,13 @@ class Doubling(Careless):
     @trio_raft.command
     def add(self) -> int:
         self.total += 2
+        return self.total
+
+
+class Hasty(Careless):
+    @trio_raft.command
+    def add(self) -> int:
+        self.total += 1 if self.total < 6 else 2
         return self.total
 
 
@@ -96,3 +107,17 @@ class ChangesThePast(repeating(Careless.add)):
     @staticmethod
     def use_next():
         yield Doubling.add()
+
+
+class DiffersDuringTheDeploy(repeating(Careless.add)):
+    """Both versions agree on all calls before it."""
+
+    NEXT = Hasty
+
+    @staticmethod
+    def use_next():
+        yield Hasty.add()
+
+
+class PublishesIndexes(repeating(Careless.publish_index)):
+    SUBSCRIPTION = Careless.package(), "indexes"

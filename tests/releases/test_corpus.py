@@ -18,6 +18,9 @@ pytestmark = pytest.mark.xdist_group("corpus")
 SEES_ITS_PACKAGE = "tests.corpus.wrong_programs:SeesItsPackage"
 STORES_ITS_PACKAGE = "tests.corpus.wrong_programs:StoresItsPackage"
 
+UPGRADED = extent([name for name in NAMES if name.startswith("next_")], NAMES)
+"""These go on from the release's files.  With a second version, they change their class and the release at once."""
+
 
 @functools.cache
 def release_named(name):
@@ -55,13 +58,17 @@ def test_a_program_that_sees_the_release_differs(release):
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_program_observes_the_same_after_going_back(go_back, name):
+def test_a_program_observes_the_same_after_going_back_and_forward(go_back, name):
     if module_of(name) not in release_named(way_back.RELEASE).running:
         assert not complaint(name, way_back.COMPARISON, [], read_list())
         pytest.skip(f"it does not run on {way_back.RELEASE}")
-    assert not (found := complaint(name, way_back.COMPARISON, go_back(module_of(name)), read_list())), found
+    found = go_back(module_of(name), upgrades=name in UPGRADED)
+    complaints = [complaint(name, comparison, differences, read_list()) for comparison, differences in found.items()]
+    assert not any(complaints), "\n".join(filter(None, complaints))
 
 
-def test_the_release_refuses_files_that_it_replays_differently(go_back):
-    """So it does open the files of this checkout, and not its own."""
-    assert any("accept_replay" in each.actual for each in go_back(STORES_ITS_PACKAGE))
+def test_each_version_refuses_files_that_it_replays_differently(go_back):
+    """So it does open the files of the other, and not its own."""
+    found = go_back(STORES_ITS_PACKAGE)
+    for comparison in way_back.COMPARISON, way_back.UPGRADE:
+        assert any("accept_replay" in each.actual for each in found[comparison]), comparison

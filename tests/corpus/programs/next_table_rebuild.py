@@ -13,6 +13,7 @@ CREATE TABLE "new_authors" ("id" INTEGER PRIMARY KEY AUTOINCREMENT, "name" TEXT 
 INSERT INTO "new_authors" ("id", "name") SELECT "id", "name" FROM "authors";
 DROP TABLE "authors";
 ALTER TABLE "new_authors" RENAME TO "authors";
+UPDATE "authors" SET "name" = "name" || "id" WHERE "id" NOT IN (SELECT min("id") FROM "authors" GROUP BY "name");
 CREATE UNIQUE INDEX "authors_name_key" ON "authors" ("name");
 PRAGMA foreign_key_check;
 PRAGMA foreign_keys=ON;
