@@ -45,6 +45,7 @@ PROCESSES = ("tests/processes", "tests/releases")
 SLOW = (
     *PROCESSES,
     "tests/corpus",
+    "tests/deploys",
     "tests/scenarios",
     "tests/simulation",
     *files("examples", "chat lock_service"),
@@ -66,6 +67,7 @@ SLOW = (
 )
 COMPUTING = (
     "tests/corpus",
+    "tests/deploys",
     "tests/scenarios",
     "tests/search",
     "tests/simulation",

@@ -17,9 +17,8 @@ IN_CALLS = [(PARAMETER,), (PARAMETER,), (PARAMETER, RESULT), (RESULT,)]
 IN_STATE = [*[(STATE,)] * 7, (STATE, PARAMETER), (STATE, PARAMETER), (STATE, PARAMETER, RESULT)]
 
 
-def draw(seed, change=None, places=None):
-    """With ``change`` and ``places``, the deploy has only that change, in those places."""
-    return Drawing(seed).deploy() if change is None else Drawing(seed).deploy_of(change, places)
+def draw(seed):
+    return Drawing(seed).deploy()
 
 
 class Drawing:
@@ -38,9 +37,6 @@ class Drawing:
         if self._happens(0.25):
             deploy = self._with_change(deploy, WRONG, places, reuse=0.9)
         return self._with_steps(deploy)
-
-    def deploy_of(self, change, places):
-        return self._with_steps(self._with_change(Deploy((), False, (), ()), change, [places]))
 
     def _happens(self, chance):
         return self._random.random() < chance

@@ -259,9 +259,16 @@ class Trial:
             verification = await leader.verify()
             self._judge_verification(verification, states.values())
             if self._must_pass and len(self._versions) > 1 and not self._case.converted:
-                problems = (await leader.status()).problems
-                if degrading := [each for each in problems if each.degrades]:
-                    raise End(Fault.UNHEALTHY, degrading)
+                await self._wait_healthy(leader)
+
+    async def _wait_healthy(self, node):
+        """A changed result degrades the status until the next comparison of digests."""
+        for _ in range(4):
+            problems = [each for each in (await node.status()).problems if each.degrades]
+            if not problems:
+                return
+            await trio.sleep(5)
+        raise End(Fault.UNHEALTHY, problems)
 
     # ------------------------------------------------------------------------------------ judgements
 

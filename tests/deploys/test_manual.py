@@ -1,0 +1,84 @@
+"""The guide's table of changes says what the generator sees, and the reference has each exception."""
+
+import pytest
+
+from tests.deploys import trial
+from tests.deploys.changes import CHANGES
+from tests.deploys.drawing import CLIENT
+from tests.deploys.exceptions import EXCEPTIONS
+from tests.deploys.model import PARAMETER, RESULT, STATE, Deploy, Mark, Slot, Step, Type
+from tests.deploys.source import NEW, case_of
+from tests.support.manual import DOCS, section
+
+DATE = Type("date")
+RECORD = Type("dataclass", (DATE,), "Order", ("field1",))
+
+WORKS = None
+CALLS_WAIT = "a call is refused"
+REFUSED = "the new class is refused"
+
+ROWS = {
+    "change what a command does": [("change a command in a new version", DATE, (STATE,), WORKS)],
+    "convert the state": [("convert the state in a new version", DATE, (STATE,), WORKS)],
+    "add a command, or a parameter with a default": [
+        ("add a command", DATE, (PARAMETER,), CALLS_WAIT),
+        ("add a parameter", DATE, (PARAMETER,), CALLS_WAIT),
+    ],
+    "make a parameter, or a field of an argument, optional": [("make optional", DATE, (PARAMETER,), CALLS_WAIT)],
+    "add a query": [("add a query", DATE, (STATE,), WORKS)],
+    "add a field to an argument's class": [("add a field", RECORD, (PARAMETER,), CALLS_WAIT)],
+    "add an attribute, or a field in the state or a result": [
+        ("add an attribute", DATE, (STATE,), WORKS),
+        ("add a field", RECORD, (STATE, RESULT), WORKS),
+    ],
+    "add a field that is computed from others": [
+        ("add a computed field", RECORD, (STATE,), trial.Fault.COMPUTED_DIFFERS)
+    ],
+    "widen an attribute's type, as to a union": [("widen to a union", DATE, (STATE,), WORKS)],
+    "rename, remove or retype a command, parameter or attribute": [
+        ("rename a command", DATE, (PARAMETER,), REFUSED),
+        ("rename a parameter", DATE, (PARAMETER,), REFUSED),
+        ("rename an attribute", DATE, (STATE,), REFUSED),
+        ("retype", RECORD, (STATE,), REFUSED),
+        ("turn a TypedDict into a dataclass", RECORD._replace(kind="TypedDict"), (STATE,), WORKS),
+    ],
+}
+"""For each row: a change, the type and the places that get it, and the first trouble of its deploy."""
+
+
+def steps(*, has_snapshot):
+    yield Step("write", ("n1", "put", "orders", 1))
+    if has_snapshot:
+        yield Step("snapshot")
+    yield Step("restart", ("n1", NEW, "close"))
+    yield Step("write", ("n1", "put", "orders", 3))
+    yield Step("write", ("n2", "edit", "orders", 2))
+    yield Step("restart", ("n2", NEW, "close"))
+    yield Step("restart", ("n3", NEW, "kill"))
+    yield Step("write", ("n1", "put", "orders", 3))
+    yield Step("write", (CLIENT, "put", "orders", 4))
+
+
+def test_each_row_of_the_guide_has_its_changes():
+    lines = section("deploying-versions", "What you may change").splitlines()
+    _, *rows = [line.split(" | ")[0].removeprefix("| ") for line in lines if line.startswith("| ")]
+    assert sorted(ROWS) == sorted(rows)
+
+
+@pytest.mark.parametrize(
+    ("change", "kind", "places", "expected"),
+    [pytest.param(*each, id=f"{each[0]} ({each[2][0]})") for row in ROWS.values() for each in row],
+)
+def test_a_change_goes_as_the_guide_says(change, kind, places, expected):
+    mark = Mark(change, Type("str"), 2)
+    slot = Slot("orders", kind, places, is_keyed=True)
+    slot = slot._replace(type=kind._replace(mark=mark)) if CHANGES[change].apply else slot._replace(mark=mark)
+    case = case_of(Deploy((slot,), False, (), tuple(steps(has_snapshot=STATE in places))))
+    _, outcome = trial.run(case)
+    assert expected == (outcome.fault or next((each.partition(":")[0] for each in outcome.setbacks), WORKS)), outcome
+    assert case.is_allowed == (expected in (WORKS, CALLS_WAIT))
+
+
+@pytest.mark.parametrize("known", EXCEPTIONS, ids=lambda known: known.name)
+def test_the_reference_has_each_exception(known):
+    assert known.reference in " ".join((DOCS / "class-guarantees.md").read_text(encoding="utf-8").split())
