@@ -13,7 +13,7 @@ class Known(NamedTuple):
     name: str
     faults: tuple[Fault, ...]
     applies: Callable
-    """Gets the deploy and the outcome."""
+    """Gets the deploy and the fault's detail."""
     reference: str
     """Words of its sentence in ``docs/class-guarantees.md``."""
 
@@ -27,5 +27,5 @@ EXCEPTIONS = [
 ]
 
 
-def exception_for(deploy, outcome):
-    return next((each for each in EXCEPTIONS if outcome.fault in each.faults and each.applies(deploy, outcome)), None)
+def exception_for(deploy, fault, detail):
+    return next((each for each in EXCEPTIONS if fault in each.faults and each.applies(deploy, detail)), None)

@@ -75,7 +75,8 @@ def test_a_change_goes_as_the_guide_says(change, kind, places, expected):
     slot = slot._replace(type=kind._replace(mark=mark)) if CHANGES[change].apply else slot._replace(mark=mark)
     case = case_of(Deploy((slot,), False, (), tuple(steps(has_snapshot=STATE in places))))
     _, outcome = trial.run(case)
-    assert expected == (outcome.fault or next((each.partition(":")[0] for each in outcome.setbacks), WORKS)), outcome
+    troubles = [*outcome.faults, *(each.partition(":")[0] for each in outcome.setbacks)]
+    assert expected == next(iter(troubles), WORKS), outcome
     assert case.is_allowed == (expected in (WORKS, CALLS_WAIT))
 
 

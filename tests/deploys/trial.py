@@ -1,7 +1,7 @@
 """Runs the steps of a case as an operator would, and judges each by the rules.
 
-A trial ends at its first fault.  It also ends, without one, where an operator would give up: at a refusal that its
-advice does not cure, or when members rightly differ.
+A trial ends where an operator would give up: when a member stops or differs, rightly or not, or at a refusal that its
+advice does not cure.
 """
 
 import enum
@@ -53,8 +53,8 @@ class Fault(enum.StrEnum):
 class Outcome(NamedTuple):
     """Of one trial.  It survives JSON."""
 
-    fault: str
-    detail: str
+    faults: dict[str, str]
+    """The first detail of each ``Fault``."""
     setbacks: list[str]
     """What has rightly not worked: refused starts and calls, and members that differ."""
     has_oracle: bool
@@ -62,13 +62,11 @@ class Outcome(NamedTuple):
 
     @property
     def has_worked(self):
-        return self.has_oracle and not self.fault and not self.setbacks
+        return self.has_oracle and not self.faults and not self.setbacks
 
 
 class End(Exception):
-    def __init__(self, fault="", detail=""):
-        self.fault = fault
-        self.detail = str(detail)
+    """Its arguments, if any, are a fault and its detail."""
 
 
 def run(case):
@@ -78,7 +76,7 @@ def run(case):
         with loaded(case) as programs:
             return [testing.run(_run_steps, case, programs, *plan, seed=0) for plan in plans]
     except Exception:
-        return [Outcome(Fault.CRASH, traceback.format_exc(), [], has_oracle=False) for _ in plans]
+        return [Outcome({Fault.CRASH: traceback.format_exc()}, [], has_oracle=False) for _ in plans]
 
 
 async def _run_steps(case, programs, names, steps):
@@ -89,13 +87,17 @@ async def _run_steps(case, programs, names, steps):
             for action, arguments in [("found", ()), *steps, ("check", ())] if steps else []:
                 await trial.take(action, arguments)
         except End as end:
-            return Outcome(end.fault, f"at {action}{tuple(arguments)}: {end.detail}", trial.setbacks, has_oracle=False)
-        return Outcome("", "", trial.setbacks, bool(oracle.valid))
+            if end.args:
+                trial.note(*end.args)
+            return Outcome(trial.faults, trial.setbacks, has_oracle=False)
+        return Outcome(trial.faults, trial.setbacks, bool(oracle.valid))
 
 
 class Trial:
     def __init__(self, case, members, oracle, *, is_database):
+        self.faults = {}
         self.setbacks = []
+        self._step = ""
         self._case = case
         self._members = members
         self._nodes = members.nodes
@@ -114,7 +116,11 @@ class Trial:
         """Must all checks of the data pass?"""
         return self._oracle.are_equal or (self._case.is_allowed and self._oracle.agree)
 
+    def note(self, fault, detail):
+        self.faults.setdefault(fault, f"at {self._step}: {detail}")
+
     async def take(self, action, arguments):
+        self._step = f"{action}{tuple(arguments)}"
         try:
             with trio.fail_after(STEP_SECONDS):
                 await getattr(self, action)(*arguments)
@@ -155,7 +161,7 @@ class Trial:
         except ValueError as error:
             is_promised = version == OLD and self._case.is_allowed
             if len(involved) == 1 or is_promised or not self._case.changes_calls:
-                raise End(Fault.CALL_REFUSED, error) from None
+                self.note(Fault.CALL_REFUSED, error)
             self.setbacks.append(f"a call is refused: {error}")
             return
         except TypeError as error:
@@ -258,7 +264,7 @@ class Trial:
             leader = self._nodes[await self._nodes[min(states)].wait_leader()]
             verification = await leader.verify()
             self._judge_verification(verification, states.values())
-            if self._must_pass and len(self._versions) > 1 and not self._case.converted:
+            if self._must_pass and len(self._versions) > 1 and not verification.missing:
                 await self._wait_healthy(leader)
 
     async def _wait_healthy(self, node):
@@ -287,7 +293,7 @@ class Trial:
         elif not isinstance(error, trio_raft.ConfigurationError | trio_raft.IncompatibleVersion) and not has_missed:
             raise End(Fault.STOPPED, error)
         elif self._case.is_allowed and self._oracle.agree and (version == NEW or not self._has_new_calls):
-            raise End(Fault.CHANGE_REFUSED, error)
+            self.note(Fault.CHANGE_REFUSED, error)
         self.setbacks.append(f"the {version} class is refused: {error}")
 
     def _judge_past(self, before, after, how):
@@ -307,7 +313,7 @@ class Trial:
         warnings = "\n".join(self._members.log.messages(logging.WARNING))
         for field in re.findall(rf"{COMPUTED}\d+", str(self._oracle.view(stored, unset=()))):
             if field not in warnings and self._oracle.are_equal:
-                raise End(Fault.SILENT_COMPUTING, field)
+                self.note(Fault.SILENT_COMPUTING, field)
 
     def _judge_state(self, name, state):
         oracle = self._oracle
@@ -335,7 +341,7 @@ class Trial:
         different = differing([oracle.shared_view(state) for state in states])
         if verification.missing:
             if not self._case.converted or len(self._versions) == 1:
-                raise End(Fault.UNNOTICED if different else Fault.NOT_COMPARED, detail)
+                self.note(Fault.UNNOTICED if different else Fault.NOT_COMPARED, detail)
         elif different - {*self._case.skippable}:
             raise End(Fault.UNNOTICED, detail)
         else:
@@ -346,7 +352,7 @@ class Trial:
     def _require_named(self, attributes, detail):
         for name in attributes:
             if not any(re.search(rf"\b{name}\b", each) for each in self._members.log.messages(logging.INFO)):
-                raise End(Fault.SILENT_SKIP, detail)
+                self.note(Fault.SILENT_SKIP, detail)
 
 
 def differing(views):

@@ -51,7 +51,7 @@ class Judge:
         outcomes = self._run(case)
         earlier = self._on_release(case, *outcomes) if self._run_on_release else outcomes
         parts = deploy._replace(rolling_steps=()), deploy._replace(lone_steps=())
-        found = [*filter(None, map(self._failure, parts, outcomes, earlier))]
+        found = [each for some in map(self._failures, parts, outcomes, earlier) for each in some]
         is_advised = any(
             UNION_ADVICE in each and each.startswith("the new") for one in outcomes for each in one.setbacks
         )
@@ -71,14 +71,13 @@ class Judge:
             case = case._replace(rolling_steps=())
         return self._run_on_release(case)
 
-    def _failure(self, deploy, outcome, earlier):
+    def _failures(self, deploy, outcome, earlier):
         if earlier.has_worked and not outcome.has_worked:
-            return Failure(deploy, Fault.REGRESSION, f"{outcome.fault} {outcome.detail} {outcome.setbacks}")
-        if known := exception_for(deploy, outcome):
-            self.counts[f"trials meet the exception: {known.name}"] += 1
-        elif outcome.fault:
-            return Failure(deploy, outcome.fault, outcome.detail)
-        else:
-            setbacks = {f"trials in which {each.partition(':')[0]}" for each in outcome.setbacks}
-            self.counts.update(setbacks or ["trials without a setback"])
-        return None
+            yield Failure(deploy, Fault.REGRESSION, "\n".join([*outcome.faults.values(), *outcome.setbacks]))
+        for fault, detail in outcome.faults.items():
+            if known := exception_for(deploy, fault, detail):
+                self.counts[f"trials meet the exception: {known.name}"] += 1
+            else:
+                yield Failure(deploy, fault, detail)
+        self.counts["trials"] += 1
+        self.counts.update({f"trials in which {each.partition(':')[0]}" for each in outcome.setbacks})
