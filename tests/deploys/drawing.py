@@ -5,7 +5,7 @@ import random
 from contextlib import suppress
 
 from tests.deploys import model
-from tests.deploys.changes import CHANGES, WRONG, Inapplicable
+from tests.deploys.changes import CHANGES, WRONG, Inapplicable, marks_of
 from tests.deploys.model import NOVEL, PARAMETER, RESULT, STATE, Deploy, Mark, Slot, Step, Type
 from tests.deploys.source import NEW, OLD, versions_of
 
@@ -134,7 +134,8 @@ class Drawing:
         yield from self._first_writes(deploy, ["n1"])
         for version in NEW, OLD:
             yield Step("restart", ("n1", version, self._random.choice(["close", "kill"])))
-            yield from self._writes(deploy, ["n1", "n1", CLIENT], novelty=0.1)
+            yield from self._puts(deploy, "n1")
+            yield from self._writes(deploy, ["n1", CLIENT], novelty=0.1)
 
     def _rolling(self, deploy):
         order = self._random.sample(MEMBERS, 3)
@@ -149,6 +150,7 @@ class Drawing:
             yield Step("restart", (name, version, self._random.choice(["close", "kill"]), *missed))
             if self._happens(0.3):
                 yield Step("lead", (name,))
+            yield from self._puts(deploy, name)
             yield from self._writes(deploy, [name, self._random.choice([*others, *others, CLIENT])], novelty=0.04)
 
     def _first_writes(self, deploy, members):
@@ -159,10 +161,14 @@ class Drawing:
             yield Step("snapshot")
         yield from self._writes(deploy, self._random.choices(members, k=2), novelty=0.1)
 
+    def _puts(self, deploy, caller):
+        changed = [slot for slot in deploy.slots if marks_of(slot)]
+        return [Step("write", (caller, "put", slot.name, self._random.randrange(1, 5))) for slot in changed]
+
     def _writes(self, deploy, callers, *, novelty):
         return [self._write(deploy, caller, novelty=novelty) for caller in callers]
 
     def _write(self, deploy, caller, *, novelty):
-        verb = self._random.choice(["put", "put", "put", "edit", "drop"])
+        verb = self._random.choice(["put", "put", "edit", "drop"])
         number = NOVEL if self._happens(novelty) else self._random.randrange(5)
         return Step("write", (caller, verb, self._random.choice(deploy.slots).name, number))
