@@ -39,8 +39,7 @@ BATCH = 500
 """Items that are hashed together."""
 
 _MATRIX = struct.Struct(">4Q")
-_FIRST = struct.Struct(">Q24x")
-"""Both read a hash.  The second gives what ``hash_of`` does."""
+"""Reads a hash."""
 
 _Steps = Generator[None, None, None]
 _Weight = tuple[int, int]
@@ -204,7 +203,7 @@ class _Walk:
             edge, has_records = yield from self._prints.of_key(key, is_exact=False)
             edges.append(edge)
             if self._heights[key]:
-                self._arrive(place, b"k" + edge, key, weight)
+                self._arrive(place, b"k" + edge, *self._view.graph.find(key), weight)
             if has_records:
                 exact_key, _ = yield from self._prints.of_key(key, is_exact=True)
                 exact_value, _ = yield from self._prints.of_key(values.at(at), is_exact=True)
@@ -229,13 +228,14 @@ class _Walk:
             if block in prints.leaves:
                 place.total += weight[0] * hash_of(edge + prints.leaves[block][row])
             if self._heights[value]:
-                self._arrive(place, edge, value, weight)
+                self._arrive(place, edge, block, row, weight)
 
-    def _arrive(self, place: Sum, edge: bytes, number: int, owner: _Weight) -> None:
+    def _arrive(self, place: Sum, edge: bytes, block: Block, row: int, owner: _Weight) -> None:
         """Add one step from an owner to the weight of an object."""
         a, b, c, d = _MATRIX.unpack(blake2s(edge).digest())
         first = owner[0] * a + owner[1] * b
         second = owner[0] * c + owner[1] * d
+        number = block.numbers[row]
         height = self._heights[number]
         if height == ENDLESS and self._placed[number] >= 0:
             place.total += first * self._placed[number]
@@ -243,10 +243,11 @@ class _Walk:
         if height not in self._levels:
             self._levels[height] = defaultdict(dict)
             heapq.heappush(self._turns, -height)
-        block, row = self._view.graph.find(number)
         weights = self._levels[height][place, block]
-        earlier = weights.get(row, (0, 0))
-        weights[row] = (earlier[0] + first) % PRIME, (earlier[1] + second) % PRIME
+        if row in weights:
+            first += weights[row][0]
+            second += weights[row][1]
+        weights[row] = first % PRIME, second % PRIME
 
 
 def _batches(view: View, block: Block, weights: dict[int, _Weight]) -> Iterator[_Items]:
@@ -267,6 +268,7 @@ def _batches(view: View, block: Block, weights: dict[int, _Weight]) -> Iterator[
 
 def _weighted(weights: Iterable[_Weight], data: Iterable[bytes]) -> int:
     """The sum of each weight times ``hash_of`` its data."""
-    hashes = _FIRST.iter_unpack(b"".join(map(blake2s.digest, map(blake2s, data))))
-    total: int = sum(map(mul, map(itemgetter(0), weights), map(itemgetter(0), hashes)))
+    starts = array("Q", b"".join(map(blake2s.digest, map(blake2s, data))))[::4]
+    hashes = struct.unpack(f">{len(starts)}Q", starts)
+    total: int = sum(map(mul, map(itemgetter(0), weights), hashes))
     return total

@@ -9,6 +9,7 @@ import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Generator, Iterator, Mapping
 from itertools import chain, islice
+from operator import countOf
 
 from trio_raft._state.graph import CHUNK, Block, Column, Form
 from trio_raft._state.topology import View
@@ -57,14 +58,15 @@ class Survey:
         """Some at a time.  The names in a namespace may be data, so they share a place."""
         for each in self._view.attributes(block, rows):
             yield each.name if self._view.sort_of(block).layout.fields else "+", each.values
-        places = chain.from_iterable(map(block.places, rows))
-        while block.lengths and (some := list(islice(places, CHUNK))):
-            yield from ((f"{way}/{at}", column.take(some)) for at, column in enumerate(block.content))
+        for at, column in enumerate(block.content):
+            yield from ((f"{way}/{at}", some) for some in _items(block, rows, column))
 
     def _note(self, level: int, above: frozenset[str], way: str, values: Column) -> None:
         place = len(above), way
-        classes = list(map(type, values.values))
-        self._counts[place].update({exact_sort(cls): classes.count(cls) for cls in {*classes} & {str, bytes}})
+        classes = set(map(type, values.values))
+        for cls in classes & {str, bytes}:
+            count = len(values.values) if len(classes) == 1 else countOf(map(type, values.values), cls)
+            self._counts[place][exact_sort(cls)] += count
         found = defaultdict[Block, list[int]](list)
         for block, row in map(self._view.graph.find, values.numbers()):
             found[block].append(row)
@@ -84,6 +86,16 @@ class Survey:
             if not self._seen[block.numbers[row]]:
                 self._seen[block.numbers[row]] = True
                 yield row
+
+
+def _items(block: Block, rows: list[int], column: Column) -> Iterator[Column]:
+    """Of these collections, some at a time.  Mostly they are neighbours, and slices will do."""
+    if rows and max(rows) - min(rows) < len(rows):
+        span = range(block.places(min(rows)).start, block.places(max(rows)).stop)
+        parts = (slice(start, min(start + CHUNK, span.stop)) for start in span[::CHUNK])
+        return (Column(column.values[part], column.mask[part]) for part in parts)
+    places = chain.from_iterable(map(block.places, rows))
+    return map(column.take, iter(lambda: list(islice(places, CHUNK)), []))
 
 
 def _period(pattern: bytearray) -> bytes:
