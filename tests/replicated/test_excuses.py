@@ -141,7 +141,7 @@ def skipped(one, other):
     return forwards
 
 
-@pytest.fixture(params=NESTINGS)
+@pytest.fixture(params=["alone", "in a record", "in a TypedDict", pytest.param("in a tuple", marks=pytest.mark.soak)])
 def versions(request, load, case):
     return load(program(*case[:2], request.param)), load(program(*case[2:], request.param))
 

@@ -28,7 +28,7 @@ from trio_raft._state.blanks import Blanks
 from trio_raft._state.declared import Declared
 from trio_raft._state.fingerprints import Fingerprints, hash_of
 from trio_raft._state.graph import Block, Column, Form, read_graph
-from trio_raft._state.held_sorts import Survey
+from trio_raft._state.held_sorts import HeldSorts
 from trio_raft._state.pieces import Pieces
 from trio_raft._state.sums import PRIME, Sum, Summary, Sums, TooManyPaths
 from trio_raft._state.topology import ENDLESS, View, heights_in
@@ -88,7 +88,7 @@ def _traits_in(view: View, blanks: Blanks) -> Generator[None, None, Parts]:
     held = frozenset(exact_sort(view.sort_of(each).layout.cls, each.kind.form) for each in view.graph.blocks[1:])
     parts = dict(declared_traits(view.declared, held))
     for name, _, value, _ in view.attributes(view.graph.blocks[0], [0]):
-        traits = yield from Survey(view, blanks.sample_hashes).run(value)
+        traits = yield from HeldSorts(view, blanks.sample_hashes).run(value)
         parts.update(each.as_part(name) for each in traits)
     return parts
 

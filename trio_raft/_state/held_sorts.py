@@ -23,7 +23,7 @@ _Place = tuple[int, str]
 """How many record classes lead to it, and the way from the last field.  So all levels of a tree share their places."""
 
 
-class Survey:
+class HeldSorts:
     """Visits the objects of one attribute, breadth first, and notes what stands at each place."""
 
     def __init__(self, view: View, samples: Mapping[int, bytes]) -> None:

@@ -19,7 +19,7 @@ from trio_raft._errors import ReplayDiffers
 from trio_raft._server.machine.hashing import capture_now, hash_state
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.trust.digests import Digest
-from trio_raft._server.trust.excuses import data_of, log_skipped, skipped_attributes
+from trio_raft._server.trust.excuses import comparable_parts, log_skipped, skipped_attributes
 from trio_raft._server.trust.outcomes import UNKNOWN
 from trio_raft._server.trust.replay_record import RecordedState, ReplayRecord
 from trio_raft._types.entry import LogIndex, LogPosition
@@ -107,7 +107,7 @@ class ReplayCheck:
             owner = server.versions.code.name
             skipped = skipped_attributes(recorded.digest.parts, digest.parts, is_replay=True)
             log_skipped(f"the check of {server.node_id}'s replay", owner, skipped)
-            before, now = data_of([recorded.digest.parts, digest.parts], without=skipped)
+            before, now = comparable_parts([recorded.digest.parts, digest.parts], without=skipped)
             names = changed_attributes(before, now)
             renamed = _changed_under_new_names(before, now)
             if skipped and not names and not renamed:

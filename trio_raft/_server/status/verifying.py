@@ -134,7 +134,8 @@ class Verifier:
 
     def _log_newly_skipped(self, answers: Answers, index: LogIndex) -> None:
         server = self._server
-        if own := server.digests.by_index.get(index):
+        own = server.digests.by_index.get(index)
+        if own is not None and own.parts:
             others = parts_at(answers, index, own.scheme).values()
             skipped = {name for each in others for name in skipped_attributes(each, own.parts, is_replay=False)}
             log_skipped(f"{server.node_id}'s comparison of digests", server.versions.code.name, skipped - self._skipped)

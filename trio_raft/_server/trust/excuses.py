@@ -14,7 +14,7 @@ House rule: what has equal hashes is compared, whatever the types are.
 """
 
 import logging
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from itertools import combinations
 from typing import TypeVar
@@ -31,7 +31,7 @@ _Traits = dict[_Place, set[bytes]]
 
 def comparable_groups(states: Mapping[K, Parts], *, may_skip: bool = True) -> list[dict[K, Parts]]:
     """The data to compare.  All are in one group, unless a skipped attribute would hide a difference without excuse."""
-    data = dict(zip(states, data_of(states.values()), strict=True))
+    data = dict(zip(states, comparable_parts(states.values()), strict=True))
     if len({*totals(data).values()}) <= 1:
         return [data]
     pairs = list(combinations(states, 2))
@@ -51,7 +51,7 @@ def comparable_groups(states: Mapping[K, Parts], *, may_skip: bool = True) -> li
 
 def skipped_attributes(other: Parts, own: Parts, *, is_replay: bool) -> set[str]:
     """Those that differ with an excuse.  Only a member's own parts have names."""
-    skipped = _differing(*data_of([other, own]))
+    skipped = _differing(*comparable_parts([other, own]))
     if skipped:
         skipped &= _excused(other, own, is_replay=is_replay) | {*map(prefix_of, _retyped_without_traits(other, own))}
     return {name for name in {part.attribute for part in own.values()} if prefix_of(name) in skipped}
@@ -64,8 +64,10 @@ def log_skipped(check: str, owner: str, attributes: Iterable[str]) -> None:
         )
 
 
-def data_of(states: Collection[Parts], *, without: Iterable[str] = ()) -> list[Parts]:
-    """The parts of each that are about data, and cover the same values in all.  ``without``: names of attributes."""
+def comparable_parts(states: Collection[Parts], *, without: Iterable[str] = ()) -> list[Parts]:
+    """Leaves out traits, types that differ, parts whose scopes differ, and the attributes with these names."""
+    types = {(key, part.hash) for parts in states for key, part in parts.items() if part.is_of_type}
+    variants = Counter(key for key, _ in types)
     scopes = [_traits_in(each, Topic.SCOPE) for each in states]
     unlike = {place for one, other in combinations(scopes, 2) for place in _unlike(one, other)}
     skipped = {*map(prefix_of, without)}
@@ -73,7 +75,7 @@ def data_of(states: Collection[Parts], *, without: Iterable[str] = ()) -> list[P
         {
             key: part
             for key, part in _without(parts, skipped).items()
-            if not (part.is_of_type or part.is_trait or (unlike and (key[:2], place_of(key)) in unlike))
+            if not (part.is_trait or variants[key] > 1 or (unlike and (key[:2], place_of(key)) in unlike))
         }
         for parts in states
     ]
