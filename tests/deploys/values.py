@@ -2,7 +2,7 @@
 
 import dataclasses
 import enum
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Mapping, Set
 from datetime import date
 from decimal import Decimal
@@ -35,8 +35,6 @@ def describe(value, *, is_loose=False, without=(), unset=(SPARE, COMPUTED)):
     def text(each):
         if (fields := _fields(each)) is not None:
             return joined("record", pairs(fields))
-        if isinstance(each, OrderedDict):
-            return joined("ordered", pairs(each), is_ordered=True)
         if isinstance(each, Mapping):
             return joined("dict", pairs(each))
         if isinstance(each, Set):
