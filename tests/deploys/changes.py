@@ -90,6 +90,12 @@ def make_enum(kind, mark):
     return Type(("Enum", "StrEnum")[mark.number % 2], name=f"Letter{mark.number}", names=("A", "B", "C"))
 
 
+def name_tuple(kind, mark):
+    if kind.kind != "pair":
+        return None
+    return kind._replace(kind="NamedTuple", name=f"Pair{mark.number}", names=("field_a", "field_b"))
+
+
 def strip_records(kind, _):
     """From ``dict[str, Record]`` to a bare ``dict`` of dicts."""
     if kind.kind not in ("dict", "list") or kind.hides_parts or kind.parts[-1].kind not in model.CLASSES:
@@ -139,8 +145,10 @@ CHANGES = {
         turn(model.MAPPINGS, model.MAPPINGS[:3], declared=["base", "abstract", "Any"]), weight=4
     ),
     "write a factory as a lambda": Change(restyle(["defaultdict"], "lambda")),
-    "parse a text": conversion(parse_text, weight=2),
-    "retype": Change(lambda _, mark: mark.other, converts=True, weight=3),
+    "let a factory make another value": Change(restyle(["defaultdict"], "other value")),
+    "parse a text": conversion(parse_text),
+    "retype": Change(lambda _, mark: mark.other, converts=True, weight=2),
+    "turn a tuple into a named tuple": Change(name_tuple, converts=True),
     "wrap in a list": Change(lambda kind, _: Type("list", (kind,)), converts=True),
     "add an attribute": Change(allowed=EVERYWHERE),
     "add a command": Change(allowed=EVERYWHERE),
@@ -193,7 +201,26 @@ def is_allowed(slot):
             return False
         if any(place in slot.places and place not in change.allowed for place in EVERYWHERE):
             return False
+        if mark.change == "add a field" and PARAMETER in slot.places and _needs_code(mark.other):
+            return False
+    if _changes_factory(slot.type):
+        return False
     return all(_is_declared_alone(slot.type, path) for path, kind in slot.type.walk() if kind.mark)
+
+
+def _needs_code(kind):
+    """A new field of an argument needs a constant default, or a factory like ``list``."""
+    return kind.kind == "bytearray" or (bool(kind.parts) and kind.kind not in ("list", "dict"))
+
+
+def _changes_factory(root):
+    """That of an attribute is a part of its default."""
+    old, new = (type_in(root, is_new=is_new) for is_new in (False, True))
+    if not old.kind == new.kind == "defaultdict":
+        return False
+    if model.has_lambda(old) or model.has_lambda(new):
+        return model.has_lambda(old) != model.has_lambda(new)
+    return old.parts[1].kind in model.FACTORIES and old.parts[1].kind != new.parts[1].kind
 
 
 def _is_declared_alone(root, path):
@@ -213,7 +240,12 @@ def _excuse_of_type(kind):
         return Excuse.CONVERSION
     old = type_in(kind, is_new=False)
     new = type_in(kind, is_new=True)
-    if old.kind != new.kind and "defaultdict" in (old.kind, new.kind) and {old.kind, new.kind} <= {*model.MAPPINGS}:
+    kinds = {old.kind, new.kind}
+    if (
+        "defaultdict" in kinds
+        and kinds <= {*model.MAPPINGS}
+        and (len(kinds) > 1 or "other value" in (old.style, new.style))
+    ):
         return Excuse.SKIPPING
     if old.hides_parts != new.hides_parts and any(each.kind in model.CLASSES for _, each in old.walk()):
         return Excuse.CONVERSION  # The dicts in a bare ``dict`` would become records.

@@ -3,27 +3,66 @@
 No exception excuses a deploy that works on the last release.
 """
 
+import re
 from collections.abc import Callable
 from typing import NamedTuple
 
+from tests.deploys.changes import marks_of
+from tests.deploys.source import versions_of
 from tests.deploys.trial import Fault
 
 
 class Known(NamedTuple):
     name: str
-    faults: tuple[Fault, ...]
-    applies: Callable
-    """Gets the deploy and the fault's detail."""
     reference: str
     """Words of its sentence in ``docs/class-guarantees.md``."""
+    faults: tuple[Fault, ...] = ()
+    """Those that it excuses.  It has none if the generator does not draw the case, or sees a changed behaviour in it."""
+    applies: Callable | None = None
+    """Gets the deploy and the fault's detail."""
 
 
 def edits_records(deploy, _):
     return "'edit'" in repr(deploy.rolling_steps)
 
 
+def changes_a_factory(deploy, _):
+    return any(mark.change == "let a factory make another value" for slot in deploy.slots for mark in marks_of(slot))
+
+
+def hides_a_default(deploy, detail):
+    def hidden(slot):
+        return [path for path, kind in slot.type.walk() if kind.hides_parts]
+
+    return any(
+        re.search(rf"the default of App.{old.name} was|the stored App.{old.name} does not fit its type, ", detail)
+        for old, new in zip(*versions_of(deploy), strict=True)
+        if hidden(old) != hidden(new)
+    )
+
+
 EXCEPTIONS = [
-    Known("the source of a new computed field changes", (Fault.COMPUTED_DIFFERS,), edits_records, "constructor"),
+    Known(
+        "the source of a new computed field changes",
+        "A new field that a constructor computes",
+        (Fault.COMPUTED_DIFFERS,),
+        edits_records,
+    ),
+    Known(
+        "a factory makes another value", "If a factory makes another value", (Fault.REPLAY_REFUSED,), changes_a_factory
+    ),
+    Known(
+        "an annotation no longer tells the class of a default",
+        "If an annotation becomes `Any`",
+        (Fault.CHANGE_REFUSED,),
+        hides_a_default,
+    ),
+    Known("a tuple becomes a named tuple", "A named tuple is a record"),
+    Known("a new computed field counts for a hash", "If the field counts for the record's hash"),
+    Known("a constructor sets an undeclared attribute", "keeps an undeclared attribute that its constructor sets"),
+    Known("a constructor makes a lock and a shared part", "the record keeps the new object"),
+    Known("one place has values of several kinds", "If one place mixes kinds"),
+    Known("a class has very many fields", "more than about 150 fields"),
 ]
 
 

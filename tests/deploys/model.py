@@ -166,6 +166,8 @@ def _is_valid(kind, *, is_attribute):
         return is_attribute or not has_lambda(kind)
     if kind.kind in UNIONS:
         classes = {class_of(each) for each in kind.parts}
+        if {"list", "tuple"} <= classes or len(classes & {*MAPPINGS}) > 1:
+            return all(each.declared == "exactly" for each in (kind, *kind.parts))
         return len(classes) == len(kind.parts) and classes.isdisjoint(UNIONS) and kind.declared != "NewType"
     if kind.kind in RECORDS and kind.kind not in WITH_CONSTRUCTORS:
         unset = (COMPUTED,) if kind.kind in CLASSES else (COMPUTED, SPARE)

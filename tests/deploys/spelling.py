@@ -85,7 +85,8 @@ def _collection(kind, number):
 
 def _factory(kind):
     made = kind.parts[1]
-    return f"lambda: {value(made, '0')}" if model.has_lambda(kind) else made.name or made.kind
+    number = "1" if kind.style == "other value" else "0"
+    return f"lambda: {value(made, number)}" if model.has_lambda(kind) else made.name or made.kind
 
 
 def _record(kind, number):
