@@ -88,6 +88,12 @@ def code_of(declaration: Declaration) -> bytes:
     return msgpack.packb(list(outline))
 
 
+def has_other_first_state(declaration: Declaration, earlier: bytes) -> bool:
+    """Then that outline is of a class with another ``code_of``."""
+    first_state, _ = _first_state(declaration)
+    return first_state != _outline_in(earlier).first_state
+
+
 def exact_types(declaration: Declaration) -> bytes:
     """The vocabulary of the commands, and the labels of the classes that each place in the state permits."""
     labels = [sorted(term) for term in declaration.state.declared.terms]

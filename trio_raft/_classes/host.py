@@ -102,7 +102,7 @@ class ClassHost(MachineHost):
             if stored.snapshot is not None and after < stored.snapshot.position.index:
                 await stored.read_snapshot(self.require_restorable)
             has_data = has_commands or stored.snapshot is not None
-            if outline != earlier and not (earlier and has_data and self._continues(earlier, calls)):
+            if outline != earlier and not (earlier and has_data and await self._continues(stored, earlier, calls)):
                 outline = evolution.outline_of(self._declaration, b"")
         except ValueError as error:
             # A shift may also leave a stored value without a member.
@@ -119,15 +119,24 @@ class ClassHost(MachineHost):
             return stored.applied_index
         return await stored.run_blocking(Worker.SNAPSHOT, last_readable_close, stored, self.require_restorable)
 
-    def _continues(self, earlier: bytes, calls: evolution.LoggedCalls) -> bool:
+    async def _continues(self, stored: "StoredData", earlier: bytes, calls: evolution.LoggedCalls) -> bool:
         """Raises ValueError if it does not, unless the earlier class has stopped at the log, and so binds no other."""
         try:
             evolution.require_same_defaults(self._declaration, earlier)
         except ValueError:
-            if calls.have_stopped_earlier:
+            if calls.have_stopped_earlier or await self._has_served_last(stored, earlier):
                 return False
             raise
         return True
+
+    async def _has_served_last(self, stored: "StoredData", earlier: bytes) -> bool:
+        """Has this class made the recorded state?  Another that refuses its replay has noted its outline by then."""
+        from trio_raft._server.notes import RECORD_NOTES  # noqa: PLC0415  # Not in a client.
+        from trio_raft._server.trust.replay_record import ReplayRecord  # noqa: PLC0415
+
+        record = await stored.run_blocking(Worker.JOURNAL, ReplayRecord.read, stored.notes(RECORD_NOTES))
+        is_own = record.state is not None and record.state.code == self.code_key
+        return is_own and evolution.has_other_first_state(self._declaration, earlier)
 
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
         self._declaration.state.read(pieces)

@@ -7,6 +7,7 @@ answer now.  A member of an earlier release announces the first version.
     finds that all announce a higher version    waits until each has answered once more
     has these answers                           appends the switch
     and its class or database migrates          first tries the switch (``switch_trial.py``)
+    is alone, and still replays its log         first waits for the check of that replay, as a trial does
     hears of a failed trial, or other scripts   waits for a deploy, or for the operator
     and its members know a later format         does the same, with that format in the switch
     knows of no committed entry                 holds commands back until all have answered, or for heartbeat_timeout
@@ -94,13 +95,21 @@ class VersionSwitch:
         return versions.newest if len(scripts) > 1 or failed_at > retry_at else lowest
 
     def _needs_trial(self, version: int) -> bool:
+        return bool(self._server.versions.code.scripts) and self._closes_way_back(version)
+
+    def _closes_way_back(self, version: int) -> bool:
         """A new database has no earlier version that could stay in force."""
-        versions = self._server.versions
-        return bool(versions.code.scripts) and version > versions.newest and not self._leadership.needs_switch
+        return version > self._server.versions.newest and not self._leadership.needs_switch
+
+    def _awaits_replay(self, version: int) -> bool:
+        """If a lone node refuses its replay, only the earlier code can reach its state."""
+        server = self._server
+        is_unchecked = server.host.guards_state and server.state.last_applied < server.start_index
+        return is_unchecked and server.is_alone and self._closes_way_back(version)
 
     def _switch(self) -> None:
         server = self._server
-        if not self._needs_trial(self._agreed):
+        if not self._needs_trial(self._agreed) and not self._awaits_replay(self._agreed):
             index = server.append_no_op(self._leadership, switch_to(self._agreed, self._format))
             if self._agreed > server.versions.newest:
                 self._leadership.switch_index = index
@@ -118,9 +127,9 @@ class VersionSwitch:
         with trial.holding_commands():
             await trial.wait_for_state()
             # The entries of an earlier leader may have decided it.
-            if version != self._agreed_version() or not self._needs_trial(version) or trial.is_void():
+            if version != self._agreed_version() or not self._closes_way_back(version) or trial.is_void():
                 return
-            failure = await trial.run(version)
+            failure = await trial.run(version) if self._needs_trial(version) else b""
             if server.leadership is not leadership or not self._may_append():
                 return
             if failure:
