@@ -148,7 +148,7 @@ class Drawing:
             others = [each for each in MEMBERS if each != name]
             missed = [self._write(deploy, others[0], novelty=0.1).arguments] if self._happens(0.2) else []
             yield Step("restart", (name, version, self._random.choice(["close", "kill"]), *missed))
-            if self._happens(0.3):
+            if self._happens(0.5):
                 yield Step("lead", (name,))
             yield from self._puts(deploy, name)
             yield from self._writes(deploy, [name, self._random.choice([*others, *others, CLIENT])], novelty=0.04)

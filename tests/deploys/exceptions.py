@@ -8,8 +8,11 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from tests.deploys.changes import marks_of
+from tests.deploys.model import STATE, class_of
 from tests.deploys.source import versions_of
 from tests.deploys.trial import Fault
+
+PRIMITIVES = ("int", "float", "str", "bytes")
 
 
 class Known(NamedTuple):
@@ -17,7 +20,7 @@ class Known(NamedTuple):
     reference: str
     """Words of its sentence in ``docs/class-guarantees.md``."""
     faults: tuple[Fault, ...] = ()
-    """Those that it excuses.  It has none if the generator does not draw the case, or sees a changed behaviour in it."""
+    """Those that it excuses.  None, if the generator does not draw the case, or sees a changed behaviour in it."""
     applies: Callable | None = None
     """Gets the deploy and the fault's detail."""
 
@@ -41,6 +44,13 @@ def hides_a_default(deploy, detail):
     )
 
 
+def unites_one_encoding(deploy, _):
+    """As from ``Decimal`` to ``Decimal | str``, in which an old call's value is a ``str``."""
+    sent = [kind for slot in deploy.slots if slot.places != (STATE,) for _, kind in slot.type.walk()]
+    widened = [kind for kind in sent if kind.mark and kind.mark.change == "widen to a union" and not kind.parts]
+    return any(class_of(kind) not in PRIMITIVES and class_of(kind.mark.other) in PRIMITIVES for kind in widened)
+
+
 EXCEPTIONS = [
     Known(
         "the source of a new computed field changes",
@@ -57,6 +67,14 @@ EXCEPTIONS = [
         (Fault.CHANGE_REFUSED,),
         hides_a_default,
     ),
+    Known(
+        "two types of a parameter have one encoding",
+        "Types with one encoding pass for each other",
+        (Fault.WRONG_STATE, Fault.WRONG_RESULT, Fault.FENCED, Fault.REPLAY_REFUSED, Fault.RESTORE_CHANGED),
+        unites_one_encoding,
+    ),
+    Known("an old list looks like a union's value", "looks like a union's value"),
+    Known("an announcement does not tell all that a decoder refuses", "The leader misses a few changes of type"),
     Known("a tuple becomes a named tuple", "A named tuple is a record"),
     Known("a new computed field counts for a hash", "If the field counts for the record's hash"),
     Known("a constructor sets an undeclared attribute", "keeps an undeclared attribute that its constructor sets"),

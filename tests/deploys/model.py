@@ -165,6 +165,8 @@ def _is_valid(kind, *, is_attribute):
     if kind.kind == "defaultdict":
         return is_attribute or not has_lambda(kind)
     if kind.kind in UNIONS:
+        if kind.kind != "optional" and any(each.declared == "Any" for each in kind.parts):
+            return False
         classes = {class_of(each) for each in kind.parts}
         if {"list", "tuple"} <= classes or len(classes & {*MAPPINGS}) > 1:
             return all(each.declared == "exactly" for each in (kind, *kind.parts))

@@ -225,10 +225,9 @@ class Trial:
             await trio.sleep(1)
             if self._refused_replays(logged) or not self._oracle.agree:
                 break
-        for message in self._refused_replays(logged) if name in self._nodes else []:
-            if self._must_pass:
-                raise End(Fault.REPLAY_REFUSED, message)
-            self._give_up(f"a replay is refused: {message}")
+        if name in self._nodes and (refusals := self._refused_replays(logged)):
+            await members.close(name)
+            return refusals[0]
         return members.errors.get(name)
 
     def _refused_replays(self, since):
@@ -236,7 +235,7 @@ class Trial:
 
     async def _has_caught_up(self, name):
         node = self._nodes[name]
-        with suppress(trio_raft.RaftError, trio.ClosedResourceError):
+        with trio.move_on_after(STEP_SECONDS / 3), suppress(trio_raft.RaftError, trio.ClosedResourceError):
             await node.wait_leader()
             await node.wait_applied(await node.read_index())
             return True
