@@ -16,13 +16,13 @@ from tests.support.releases import NoHistory
 @pytest.fixture(scope="module")
 def on_release():
     try:
-        with open_release() as run:
+        with open_release("0.8.0") as run:
             yield run
     except NoHistory as error:
         (pytest.fail if os.environ.get("CI") else pytest.skip)(str(error))
 
 
-FAULTS_OF_RELEASE = {2706: Fault.STOPPED, 3963: Fault.PAST_CHANGED, 441: Fault.FENCED}
+FAULTS_OF_RELEASE = {3518: Fault.STOPPED, 3963: Fault.PAST_CHANGED, 441: Fault.FENCED}
 """In these seeds, a date becomes optional, a dict gets its types, and a defaultdict becomes a Counter."""
 
 
