@@ -27,6 +27,9 @@ STEP_SECONDS = 120
 
 REFUSED_REPLAY = "would change what was acknowledged"
 
+AFTER_DIFFERENCE = (trio_raft.MethodFailed, trio_raft.NoLeader, trio_raft.TransferFailed)
+"""What a step may raise if the versions really behave differently."""
+
 
 class Fault(enum.StrEnum):
     STOPPED = "rule 1: a member has stopped"
@@ -130,7 +133,7 @@ class Trial:
                 await trio.sleep(3)
                 await self.check()
             self._require_running()
-            if isinstance(error, trio_raft.MethodFailed | trio_raft.NoLeader) and not self._must_pass:
+            if isinstance(error, AFTER_DIFFERENCE) and not self._must_pass:
                 self._give_up(f"a call fails: {error!r}")
             raise End(Fault.STUCK, repr(error)) from None
 
