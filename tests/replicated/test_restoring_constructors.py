@@ -47,6 +47,7 @@ class Door:
 @dataclasses.dataclass
 class Hall:
     count: int = 0
+    was_empty: bool | None = None
     bits: bytearray = dataclasses.field(default_factory=lambda: bytearray(3))
     recent: deque[int] = dataclasses.field(default_factory=lambda: deque([7], maxlen=1))
     rows: Any = dataclasses.field(default_factory=lambda: defaultdict(set))
@@ -220,6 +221,42 @@ def test_a_restore_names_the_field_that_it_has_computed(record, caplog):
 def test_a_record_keeps_the_undeclared_attribute_of_its_new_constructor():
     [post] = after_restore([Post("jam")], Measured)
     assert post.initial == "j"
+
+
+@dataclasses.dataclass
+class Thread:
+    title: Any
+    note: str = ""
+
+    def __post_init__(self):
+        self.title.thread = self
+
+
+def test_a_part_keeps_the_link_that_its_owners_new_constructor_sets():
+    [thread] = after_restore([Post(Hall())], Thread)
+    assert thread.title.thread is thread
+
+
+def test_the_factory_of_a_new_field_may_read_a_new_field_of_the_records_owner():
+    def version(number):
+        @attrs.define
+        class Line:
+            order: Any
+            if number == 2:
+                currency: str = attrs.Factory(lambda self: self.order.currency, takes_self=True)
+
+        @attrs.define
+        class Order:
+            lines: list[Line]
+            if number == 2:
+                currency: str = "EUR"
+
+        order = Order([])
+        order.lines.append(Line(order))
+        return order
+
+    [order] = after_restore([version(1)], type(version(2)))
+    assert order.lines[0].currency == "EUR"
 
 
 async def test_a_start_warns_once(one_node, caplog):

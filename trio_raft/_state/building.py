@@ -234,7 +234,9 @@ class _Builder:
                 self._set_attributes(block, layout)
             if block.lengths and not layout.is_sealed and not layout.needs_hashes(block):
                 self._add_items(block, layout)
-        for block, layout in self._each(reversed(blocks)):  # A default's factory may read the record's parts.
+        # A default's factory may read the record's parts, and the constant defaults of other records.
+        parts_first = reversed(blocks)
+        for block, layout in self._each(sorted(parts_first, key=lambda each: _computes_defaults(*each))):
             if block.kind.label != ROOT and not layout.is_sealed:
                 self._set_defaults(block, layout)
 
@@ -370,6 +372,10 @@ def _delete(owner: object, names: Iterable[str]) -> None:
             object.__delattr__(owner, name)
 
 
+def _computes_defaults(block: Block, layout: Layout) -> bool:
+    return not layout.fields.keys() <= {*block.kind.fields, *layout.defaults}
+
+
 def _default(layout: Layout, name: str, others: dict[str, Any]) -> Any:
     """Of a field that older code did not have."""
     default = layout.fields[name].default
@@ -439,16 +445,15 @@ def _rebuild(record: Any, layout: Layout, _names: list[str], given: dict[str, An
 def _reset(objects: list[Any], block: Block, layout: Layout) -> None:
     """Undo what filling these objects again would leave: changed bytes, added attributes, and stale caches.
 
-    A record whose own constructor runs keeps its undeclared attributes, because they may be new in its class.
+    A record keeps its undeclared attributes, because new code may need them, as a part needs the link to its owner.
     """
     kind = block.kind
     if layout.cls is bytearray:
         for each, data in zip(objects, block.content[0].values, strict=True):
             each[:] = data
-    is_constructed = _unsaved_names(kind, layout) or computing.new_fields(kind, layout)
-    kept = {*kind.names, *kind.rebuilt, *(layout.fields.keys() - kind.fields)}
+    kept = {*kind.names, *kind.rebuilt}
     for each in objects if layout.has_dict or layout.slots else ():
-        names = {*(kind.fields if is_constructed else layout.attributes(each))}
+        names = {*(kind.fields if classes.is_record(layout.cls) else layout.attributes(each))}
         _delete(each, (names - kept) | layout.cached_properties)
 
 
