@@ -6,6 +6,8 @@ import types
 import pytest
 import trio
 
+from tests.replicated.graphs import restored
+from tests.replicated.node_snapshots import node_snapshot
 from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._classes.snapshots import to_the_end
 from trio_raft._server.machine.host import host_of
@@ -81,6 +83,7 @@ SKIPPED = [
     ("dict", "{'a': str(n)}", "dict[str, Decimal]", "{'a': Decimal(n)}"),
     ("dict", "{date.min: n}", "dict[str, int]", "{'0001-01-01': n}"),
     ("dict[str, str]", "dict(name='a', price='1')", "Row", "Row(name='a', price=Decimal(1))"),
+    ("Any", "{n}", "deque", "deque([n])"),
     ("list", "[(n,)]", "list[Item]", "[Item(n)]"),
     ("list[str]", "['a']", "list[Path]", "[Path('a')]"),
     ("Sequence[int]", "[n]", "frozenset[int]", "frozenset([n])"),
@@ -176,6 +179,21 @@ def test_members_of_one_class_still_compare_a_converted_attribute(load):
     assert hashes_by_group(parts(old), parts(new), parts(old), may_skip=False) == [1, 1]
 
 
+def test_an_attribute_without_a_type_may_hold_what_another_has_converted(load):
+    sharing = "        self.last = self.data[n]\n    last: Any = None"
+    old, new = load(program("dict", "{'n': n}") + sharing), load(program("Item", "Item(n)") + sharing)
+    assert hashes_by_group(parts(old), parts(new)) == [1]
+    assert hashes_by_group(parts(old), parts(new, income=1)) == [2]
+
+
+def test_a_hidden_entry_deep_in_a_tree_is_an_excuse(load):
+    tree = "@dataclass\nclass Tree:\n    counts: {}[str, int] | None\n    below: list['Tree']"
+    value = "Tree(None, [" * 20 + "Tree({}, [])" + "])" * 20
+    old = load(tree.format("defaultdict") + program("Tree", value.format("defaultdict(int, a=0)")))
+    new = load(tree.format("dict") + program("Tree", value.format("dict(a=0)")))
+    assert skipped(parts(old), parts(new)) == {"data"}
+
+
 def test_a_digest_without_traits_is_excused_by_its_declared_types(load):
     old = without_traits(parts(load(program("int", "n"))))
     assert hashes_by_group(old, parts(load(program("int | str", "n")))) == [1]
@@ -230,6 +248,18 @@ class App(trio_raft.Replicated):
             each.points += 5
         return [each.points for each in found]
 """
+
+
+def test_a_factory_of_records_does_not_become_one_of_empty_dicts(load):
+    old = load(ACCOUNTS)
+    new = load(
+        "class App(trio_raft.Replicated):\n"
+        "    accounts: dict[str, dict[str, int]] = defaultdict(lambda: {'points': 0})\n"
+        "    @trio_raft.command\n"
+        "    def earn(self, name: str) -> None: ..."
+    )
+    with pytest.raises(ValueError, match="Account"):
+        restored(new(), list(node_snapshot(old())))
 
 
 @pytest.mark.parametrize("rest", ["", "@dataclass\nclass Account: ..."], ids=["gone", "its name stays"])

@@ -322,7 +322,7 @@ class _Fitter:
         return fields, at_default
 
     def _new_factory(self, value: Any, old: Places, new: Places) -> Number | None:
-        """A record that is the factory of a dict becomes what the dict's values do.  None if the factory stays."""
+        """A record that is the factory of a dict is renamed with the dict's values.  None if the factory stays."""
         if value.__class__ is not Number:
             return None
         block, row = self._graph.find(value)
@@ -330,7 +330,7 @@ class _Fitter:
         label = self._renamed.get(name)
         if label is None and name in self._old_places:
             label = self._label_for(name, Form.RECORD, old.get("value", ANY), new.get("value", ANY))
-        return None if label in (None, name) else self._new_leaf(FACTORY, Form.NAME, label)
+        return self._new_leaf(FACTORY, Form.NAME, label) if label != name and label in self._new_places else None
 
     def _settings(self, layout: Layout, length: int, place: _Place) -> dict[str, Any]:
         """What a collection of this class has beside its items.  A replay would have begun with the default."""

@@ -6,7 +6,7 @@ House rule: one more entry that is like the others changes no trait.  Otherwise 
 """
 
 import math
-from collections import Counter, defaultdict, deque
+from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator, Mapping
 from itertools import chain, islice
 from operator import countOf
@@ -16,10 +16,14 @@ from trio_raft._state.topology import View
 from trio_raft._state.type_sorts import CONVERTIBLE, exact_sort
 from trio_raft._values.digest_parts import Topic, Trait
 
-DEEPEST = 12
+DEEPEST = 100
 """Levels that have traits."""
 
-_Place = tuple[int, str]
+LONGEST_WAY = 12
+"""Collections that are nested deeper share a place."""
+
+_Way = tuple[str | int, ...]
+_Place = tuple[int, _Way]
 """How many record classes lead to it, and the way from the last field.  So all levels of a tree share their places."""
 
 
@@ -31,37 +35,37 @@ class HeldSorts:
         self._view = view
         self._samples = samples
         self._seen = bytearray(view.graph.count)
-        self._pending = deque[tuple[int, frozenset[str], str, Block, list[int]]]()
-        """Objects to look into, after their level, the labels of the records above them, and their way."""
+        self._pending = defaultdict[tuple[frozenset[str], _Way, Block], list[int]](list)
+        """The rows of the next level, by the labels of the records above them, their way and their block."""
         self._counts = defaultdict[_Place, Counter[str]](Counter)
         self._hiding = defaultdict[_Place, bytearray](bytearray)
         """For each dict, whether it would hide a blank entry."""
         self._traits: set[Trait] = set()
 
     def run(self, value: Column) -> Generator[None, None, set[Trait]]:
-        self._note(0, frozenset(), "", value)
-        while self._pending:
-            level, above, way, block, rows = self._pending.popleft()
-            if block.kind.form is Form.RECORD:
-                above |= {block.kind.label}
-            for further, values in self._parts(way, block, rows):
-                self._note(level + 1, above, further, values)
-                if self._view.pace.is_due(20 + len(values.values) // 10 + len(values.mask) // 2):
-                    yield
+        self._note(frozenset(), (), value)
+        for _ in range(DEEPEST):
+            level, self._pending = self._pending, defaultdict(list)
+            for (above, way, block), rows in level.items():
+                owners = above | {block.kind.label} if block.kind.form is Form.RECORD else above
+                for further, values in self._parts(way, block, rows):
+                    self._note(owners, further[:LONGEST_WAY], values)
+                    if self._view.pace.is_due(20 + len(values.values) // 10 + len(values.mask) // 2):
+                        yield
         for place, counts in self._counts.items():
             for family in CONVERTIBLE:
                 if unit := math.gcd(*(counts[sort] for sort in family)):
                     self._traits.add(Trait(Topic.HELD, (place, family), tuple(counts[sort] // unit for sort in family)))
         return self._traits | {Trait(Topic.HIDING, place, _period(each)) for place, each in self._hiding.items()}
 
-    def _parts(self, way: str, block: Block, rows: list[int]) -> Iterator[tuple[str, Column]]:
+    def _parts(self, way: _Way, block: Block, rows: list[int]) -> Iterator[tuple[_Way, Column]]:
         """Some at a time.  The names in a namespace may be data, so they share a place."""
         for each in self._view.attributes(block, rows):
-            yield each.name if self._view.sort_of(block).layout.fields else "+", each.values
+            yield (each.name if self._view.sort_of(block).layout.fields else "+",), each.values
         for at, column in enumerate(block.content):
-            yield from ((f"{way}/{at}", some) for some in _items(block, rows, column))
+            yield from (((*way, at), some) for some in _items(block, rows, column))
 
-    def _note(self, level: int, above: frozenset[str], way: str, values: Column) -> None:
+    def _note(self, above: frozenset[str], way: _Way, values: Column) -> None:
         place = len(above), way
         classes = set(map(type, values.values))
         for cls in classes & {str, bytes}:
@@ -72,8 +76,8 @@ class HeldSorts:
             found[block].append(row)
         for block, rows in found.items():
             self._counts[place][exact_sort(self._view.sort_of(block).layout.cls, block.kind.form)] += len(rows)
-            if not block.kind.form.is_leaf and level < DEEPEST:
-                self._pending.append((level, above, way, block, list(self._unseen(block, rows))))
+            if not block.kind.form.is_leaf and (unseen := list(self._unseen(block, rows))):
+                self._pending[above, way, block] += unseen
         if dicts := {block.numbers[row] for block in found if block.kind.form is Form.PAIRS for row in found[block]}:
             samples = list(map(self._samples.get, filter(dicts.__contains__, values.numbers())))
             self._hiding[place].extend(map(bool, samples))
@@ -90,7 +94,7 @@ class HeldSorts:
 
 def _items(block: Block, rows: list[int], column: Column) -> Iterator[Column]:
     """Of these collections, some at a time.  Mostly they are neighbours, and slices will do."""
-    if rows and max(rows) - min(rows) < len(rows):
+    if max(rows) - min(rows) < len(rows):
         span = range(block.places(min(rows)).start, block.places(max(rows)).stop)
         parts = (slice(start, min(start + CHUNK, span.stop)) for start in span[::CHUNK])
         return (Column(column.values[part], column.mask[part]) for part in parts)

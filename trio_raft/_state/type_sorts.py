@@ -52,7 +52,7 @@ def declared_traits(declared: Declared, held: frozenset[str]) -> Parts:
             if {*held, "text", "bytes", "number"}.isdisjoint(sorts):
                 traits.clear()
             if not sorts or any(not form.is_leaf and (home != path or not places) for form, places in term.values()):
-                traits.append(Trait(Topic.DECLARED, (path, home)))  # It stands for what has no path below this one.
+                traits.append(Trait(Topic.DECLARED, (path, home, bool(sorts))))  # For what has no path below this one.
             parts.update(each.as_part(step.removeprefix(".")) for each in traits)
     return parts
 

@@ -5,6 +5,7 @@ Equal data may have different hashes.  The *traits* of the digests (``_values/di
     at one place in an attribute                                                the check skips
     each class declares a sort of value that the other does not                 the attribute
     the values have other sorts, and the types differ by more than additions    the attribute
+    the values have other sorts, and another attribute is converted             the attribute, between members
     one side hides a blank entry, and their dicts hide by other rules           the attribute
     other dicts are ordered, or other texts and numbers are members of enums    only that order, or that enum's name
 
@@ -90,12 +91,15 @@ def _excused(one: Parts, other: Parts, *, is_replay: bool) -> set[bytes]:
     before, after = both(Topic.DECLARED)
     retyped = {each for each in _unlike(before, after) if before[each] - after[each] and after[each] - before[each]}
     reshaped = _prefixes(before.keys() - after.keys()) & _prefixes(after.keys() - before.keys())
-    converted = reshaped & _prefixes(_unlike(*both(Topic.HELD)))
+    with_other_sorts = _prefixes(_unlike(*both(Topic.HELD)))
+    converted = _prefixes(retyped) | (reshaped & with_other_sorts)
+    if converted and not is_replay:  # An attribute of any type may hold the same objects.
+        converted |= with_other_sorts
     hiding = _unlike(*both(Topic.HIDING))
     if not is_replay:  # A factory that makes another value may change the past.
         hiding |= _unlike(*both(Topic.SAMPLE))
     hidden = {place for each in both(Topic.HIDDEN) for place in each}
-    return _prefixes(retyped) | converted | _prefixes(hiding & hidden)
+    return converted | _prefixes(hiding & hidden)
 
 
 def _retyped_without_traits(one: Parts, other: Parts) -> set[str]:
