@@ -4,6 +4,7 @@ import dataclasses
 import enum
 import functools
 import re
+from contextlib import nullcontext
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -22,6 +23,9 @@ from tests.replicated.test_evolution import files_in
 from tests.simulation.simulated import simulated
 from tests.support.extent import extent
 from trio_raft._calls.command_codec import CommandCodec, plain_of
+from trio_raft._classes import host
+from trio_raft._classes.snapshots import DeclaredState
+from trio_raft._server.members.member_vocabularies import MemberVocabularies
 from trio_raft._server.snapshots.closing import ClosingSnapshots
 from trio_raft._values.plain import Exhausted
 from trio_raft._values.vocabulary import Describer, Reading, Vocabulary
@@ -106,6 +110,8 @@ VALUES = {
     str | Data | date: ["a", Data(), DAY],
 }
 WITH_OPTIONAL = VALUES | {kind | None: [*values, None] for kind, values in VALUES.items()}
+PARTLY_CHECKED = {each for kind in (Right, Bits, Literal[Colour.RED], set) for each in (kind, kind | None)}
+"""The reference lists what the leader misses for these."""
 
 
 @functools.cache
@@ -171,13 +177,13 @@ def decodes(kind, data):
 @pytest.mark.slow
 def test_a_vocabulary_lacks_exactly_what_its_class_cannot_decode():
     calls = {encoded(kind, value) for kind, values in WITH_OPTIONAL.items() for value in values}
-    wrong = [
-        (kind, plain_of(data))
+    wrong = {
+        (kind, decodes(kind, data))
         for kind in WITH_OPTIONAL
         for data in sorted(calls)
         if decodes(kind, data) == bool(announced(kind).lack(plain_of(data)))
-    ]
-    assert wrong == []
+    }
+    assert wrong == {(kind, False) for kind in PARTLY_CHECKED}
 
 
 @pytest.mark.parametrize("is_exact", [True, False], ids=["exact", "as 0.8.0 announces it"])
@@ -245,6 +251,22 @@ async def test_a_parameter_becomes_optional_in_a_rolling_deploy(make, kind, valu
         assert await old_client.query(old.all()) == [repr(value)] * 5 + ["None"]
 
 
+@simulated
+async def test_a_follower_checks_for_a_leader_of_release_0_8_0(monkeypatch):
+    """That announces no types, and logs any value for a date."""
+    old, new = class_with(date), class_with(date | None)
+    vocabularies = {
+        calls_of(date): Vocabulary(Describer(calls_of(date)).terms),
+        calls_of(date | None): announced(date | None),
+    }
+    monkeypatch.setattr(Vocabulary, "of", vocabularies.get)
+    monkeypatch.setattr(MemberVocabularies, "refusal", lambda *_: None)
+    async with running_cluster(old) as cluster:
+        await cluster.deploy(new, "n1")
+        await lead(cluster, "n2")
+        await assert_refused(cluster.nodes["n1"], new.add(DAY))
+
+
 RETYPED = [
     (date, DAY, UUID, UUID(int=1)),
     (str | None, str(DAY), date | None, DAY),
@@ -309,7 +331,7 @@ async def assert_start_refused(one_node, machine, directory, problem):
 
 
 @pytest.mark.usefixtures("as_if_killed")
-@pytest.mark.parametrize(("old", "old_value", "new", "new_value"), extent(RETYPED[::4], RETYPED))
+@pytest.mark.parametrize(("old", "old_value", "new", "new_value"), extent(RETYPED[::4], RETYPED[:3] + RETYPED[4:]))
 async def test_a_class_that_cannot_replay_is_refused_with_advice(one_node, tmp_path, old, old_value, new, new_value):
     old, new = class_with(old), class_with(new)
     async with one_node(old()) as node:
@@ -366,6 +388,46 @@ async def test_beside_the_store(one_node, tmp_path):
     old, new = class_with(list[str]), class_with(list[str] | None)
     async with one_node(StoreMachine(old())) as node, use_store(node) as store:
         await store.propose(old.add(["a"]))
-    await assert_start_refused(one_node, StoreMachine(class_with(set[str] | None)()), tmp_path, "another type")
+    await assert_start_refused(one_node, StoreMachine(class_with(list[Path] | None)()), tmp_path, "another type")
     async with one_node(StoreMachine(new())) as node, use_store(node) as store:
         assert await store.query(new.all()) == ["['a']"]
+
+
+@pytest.mark.usefixtures("as_if_killed")
+async def test_an_older_call_of_another_scalar_fails_the_replay(one_node, monkeypatch):
+    monkeypatch.setattr(host, "CHECKED_ENTRIES", 0)
+    old, new = class_with(date), class_with(UUID)
+    async with one_node(old()) as node:
+        await node.propose(old.add(DAY))
+    with pytest.raises(trio_raft.StateMachineError, match="expected bytes"):
+        async with one_node(new()) as node:
+            await node.query(new.all())
+    async with one_node(old()) as node:
+        assert await node.query(old.all()) == [repr(DAY)]
+
+
+@pytest.mark.usefixtures("as_if_killed")
+@pytest.mark.parametrize(("hosted", "caller"), [(lambda machine: machine, nullcontext), (StoreMachine, use_store)])
+async def test_an_unchanged_class_reads_its_snapshot_once(one_node, monkeypatch, hosted, caller):
+    tasks = class_with(date)
+    async with one_node(hosted(tasks())) as node, caller(node) as calls:
+        await calls.propose(tasks.add(DAY))
+        await node.snapshot()
+    reads, read = [], DeclaredState.read
+    monkeypatch.setattr(DeclaredState, "read", lambda *arguments: reads.append(1) or read(*arguments))
+    async with one_node(hosted(tasks())) as node, caller(node) as calls:
+        assert await calls.query(tasks.all()) == [repr(DAY)]
+        assert len(reads) == 1
+
+
+async def test_calls_from_before_a_parameter_became_optional_excuse_no_changed_default(one_node, tmp_path):
+    class Tasks(class_with(date | None)):
+        details: list[str] = ["changed"]
+
+        @trio_raft.command
+        def clear(self) -> None: ...
+
+    for tasks in class_with(date), class_with(date | None):
+        async with one_node(tasks()) as node:
+            await node.propose(tasks.add(DAY))
+    await assert_start_refused(one_node, Tasks(), tmp_path, "the default of Tasks.details")

@@ -8,11 +8,12 @@ So a node keeps an *outline* of the class that last opened its directory (``host
 state, and each command's parameters, with the defaults of those added later.  The group ``(enums)`` has each enum's
 names and values, and ``(defaults)`` the defaults that the first format cannot hold.
 
-To an outline, types such as ``date`` and ``UUID`` are alike.  Earlier releases compare its bytes, so the *exact types*
-are noted beside it.
+To an outline, types such as ``date`` and ``UUID`` are alike.  It must stay so: earlier releases compare its bytes.
 """
 
+from collections.abc import Iterable
 from contextlib import suppress
+from itertools import chain, islice
 from typing import Any, NamedTuple, cast
 
 import msgpack
@@ -21,6 +22,7 @@ from trio_raft._classes import first_format
 from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.defaults import Group, unpacked
 from trio_raft._classes.enums import StoredEnums
+from trio_raft._state.graph import TYPES
 from trio_raft._values.classes import are_alike
 from trio_raft._values.vocabulary import Describer, Reading, Vocabulary
 
@@ -94,29 +96,30 @@ def has_other_first_state(declaration: Declaration, earlier: bytes) -> bool:
     return first_state != _outline_in(earlier).first_state
 
 
-def exact_types(declaration: Declaration) -> bytes:
-    """The vocabulary of the commands, and the labels of the classes that each place in the state permits."""
-    labels = [sorted(term) for term in declaration.state.declared.terms]
-    return msgpack.packb([Vocabulary.of(declaration.command_type).terms, labels])
+def read_if_retyped(declaration: Declaration, pieces: Iterable[bytes]) -> None:
+    """Read a snapshot, unless its header is followed by this class's own types.  Raises ValueError."""
+    rest = iter(pieces)
+    start = b"".join(islice(rest, 2))
+    if msgpack.packb([TYPES, declaration.state.declared.terms]) not in start:
+        declaration.state.read(chain([start], rest))
 
 
 class LoggedCalls:
     """Compares how a class and the one before it read the calls in the log."""
 
-    def __init__(self, types: bytes, earlier_outline: bytes, earlier_types: bytes) -> None:
-        if not earlier_types:
-            earlier_types = _outline_in(earlier_outline).types if earlier_outline else types
-        self._own = Vocabulary(unpacked(types)[0])
-        self._earlier = Vocabulary(unpacked(earlier_types)[0])
+    def __init__(self, own: Vocabulary, earlier: bytes) -> None:
+        self._own = own
+        self._earlier = Vocabulary(unpacked(_outline_in(earlier).types)[0]) if earlier else own
         self.have_stopped_earlier = False
         """Then that class has not written the log."""
 
     def compare(self, plain: Any) -> None:
         """Raises ValueError for a parameter that has become optional, and has changed its type too."""
-        if self._own.terms != self._earlier.terms:
+        if self._own.terms[: len(self._earlier.terms)] != self._earlier.terms:
             own = Reading(self._own, plain)
             earlier = Reading(self._earlier, plain)
-            self.have_stopped_earlier |= bool(earlier.lack and not own.lack)
+            # An outline does not tell whether its class could read untagged values.
+            self.have_stopped_earlier |= bool(earlier.lack and not own.lack and not own.has_untagged)
             if own.has_untagged and not earlier.lack and (problem := own.misreading(earlier)):
                 raise ValueError(f"the command {problem}")
 

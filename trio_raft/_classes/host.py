@@ -1,7 +1,8 @@
 """This module hosts a replicated class.  Above all, it refuses one that would break the stored data (C8).
 
 The node keeps an outline of the class in its notes.  If that has changed, it decodes its snapshot and its log once,
-before it serves.  So a method or an attribute may go as soon as no stored data has it, and not before.
+before it serves.  So a method or an attribute may go as soon as no stored data has it, and not before.  An outline
+hides some changes of type, so any other start checks what it will restore and replay, where that may have one.
 """
 
 import math
@@ -33,15 +34,20 @@ from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
 from trio_raft._types.messages import Problem, ServerId
 from trio_raft._values import classes
 from trio_raft._values.digest_parts import Rules, StateInParts
+from trio_raft._values.vocabulary import Vocabulary
 from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
     from trio_raft._runtime.pulse import Pulse
     from trio_raft._server.machine.stored_data import StoredData
+    from trio_raft._server.notes import Notes
     from trio_raft._server.raft.core.server import Server
     from trio_raft._server.requests.in_caller import CallerReads
 
 T = TypeVar("T")
+
+CHECKED_ENTRIES = 2000
+"""A start with the same outline decodes the newest so many.  All would add almost half to the time of a replay."""
 
 
 class ClassHost(MachineHost):
@@ -89,20 +95,19 @@ class ClassHost(MachineHost):
         await self._recall_failed_switch(stored)
 
     async def _require_readable(self, stored: "StoredData") -> None:
-        earlier, earlier_types = await stored.run_blocking(Worker.JOURNAL, _read_notes, stored)
+        notes = stored.notes("class")
+        earlier = await stored.run_blocking(Worker.JOURNAL, _read_outline, notes)
         outline = evolution.outline_of(self._declaration, earlier)
-        types = evolution.exact_types(self._declaration)
-        if (outline, types) == (earlier, earlier_types):
-            return
-        calls = evolution.LoggedCalls(types, earlier, earlier_types)
+        vocabulary = Vocabulary.of(self._declaration.command_type)
         try:
-            # With the same outline, only what this start reads must fit.
-            after = await self._replays_after(stored) if outline == earlier else 0
-            has_commands = await _decode_log(stored, calls, after)
-            if stored.snapshot is not None and after < stored.snapshot.position.index:
-                await stored.read_snapshot(self.require_restorable)
+            if outline == earlier:
+                await self._require_startable(stored, vocabulary)
+                return
+            calls = evolution.LoggedCalls(vocabulary, earlier)
+            has_commands = await _decode_log(attrs.evolve(stored, decode=partial(_compare, stored, calls)))
+            await stored.read_snapshot(self.require_restorable)
             has_data = has_commands or stored.snapshot is not None
-            if outline != earlier and not (earlier and has_data and await self._continues(stored, earlier, calls)):
+            if not (earlier and has_data and await self._continues(stored, earlier, calls)):
                 outline = evolution.outline_of(self._declaration, b"")
         except ValueError as error:
             # A shift may also leave a stored value without a member.
@@ -110,14 +115,19 @@ class ClassHost(MachineHost):
             problem = f"{type(self.machine).__name__} does not fit the stored data, which was left as it is: {cause}"
             raise ConfigurationError("", problem) from None
         with suppress(RaftError):  # Then the next start checks again.
-            await stored.run_blocking(Worker.JOURNAL, _write_notes, stored, outline, types)
+            await stored.run_blocking(Worker.JOURNAL, notes.replace, [outline])
 
-    async def _replays_after(self, stored: "StoredData") -> int:
+    async def _require_startable(self, stored: "StoredData", vocabulary: Vocabulary) -> None:
+        """With the same outline, only what this start reads must fit.  Raises ValueError."""
         from trio_raft._server.snapshots.closing import last_readable_close  # noqa: PLC0415  # Not in a client.
 
-        if stored.applied_index is not None:
-            return stored.applied_index
-        return await stored.run_blocking(Worker.SNAPSHOT, last_readable_close, stored, self.require_restorable)
+        read = partial(evolution.read_if_retyped, self._declaration)
+        closed_at = await stored.run_blocking(Worker.SNAPSHOT, last_readable_close, stored, read)
+        if self._declaration.attributes and stored.snapshot is not None and closed_at < stored.snapshot.position.index:
+            await stored.read_snapshot(read)
+        if vocabulary.leaves:
+            after = max(closed_at, stored.recovered.last_index - CHECKED_ENTRIES)
+            await _decode_log(stored, after=after, stored_through=stored.applied_index or 0)
 
     async def _continues(self, stored: "StoredData", earlier: bytes, calls: evolution.LoggedCalls) -> bool:
         """Raises ValueError if it does not, unless the earlier class has stopped at the log, and so binds no other."""
@@ -302,17 +312,16 @@ class ClassHost(MachineHost):
             applying.reset(token)
 
 
-async def _decode_log(stored: "StoredData", calls: evolution.LoggedCalls, after: int) -> bool:
+def _compare(stored: "StoredData", calls: evolution.LoggedCalls, command: bytes) -> None:
+    stored.decode(command)
+    if (call := stored.call_in(plain_of(command))) is not None:
+        calls.compare(call)
+
+
+async def _decode_log(stored: "StoredData", *, after: int = 0, stored_through: int = 0) -> bool:
     """An orderly close is not enough for a command to go, because other members and ``changes`` still read the log."""
-
-    def decode(command: bytes) -> None:
-        stored.decode(command)
-        if (call := stored.call_in(plain_of(command))) is not None:
-            calls.compare(call)
-
-    log = attrs.evolve(stored, decode=decode)
     try:
-        return await log.decode_log(after=after if stored.applied_index is None else 0, stored_through=after)
+        return await stored.decode_log(after=after, stored_through=stored_through)
     except ValueError as error:
         raise ValueError(
             f"{error}. A command may go or change once a snapshot covers its calls: with the earlier code, stop "
@@ -321,17 +330,8 @@ async def _decode_log(stored: "StoredData", calls: evolution.LoggedCalls, after:
         ) from None
 
 
-def _read_notes(stored: "StoredData") -> tuple[bytes, bytes]:
-    """The outline and the exact types.  Either may be empty: an earlier release replaces only the outline."""
-    outline = b""
+def _read_outline(notes: "Notes") -> bytes:
     with suppress(RaftError, ValueError):
-        [outline] = stored.notes("class").read()
-        checksum, types = stored.notes("types").read()
-        if checksum == zlib.crc32(outline):
-            return outline, types
-    return outline, b""
-
-
-def _write_notes(stored: "StoredData", outline: bytes, types: bytes) -> None:
-    stored.notes("class").replace([outline])
-    stored.notes("types").replace([zlib.crc32(outline), types])
+        [outline] = notes.read()
+        return cast("bytes", outline)
+    return b""

@@ -24,10 +24,7 @@ def _as_text(kind: Any, steps: int, to_plain: Callable[[Any], Any] = str, plain:
         budget.spend(0, steps)
         return text.encode(to_plain(value), budget)
 
-    def structure(value: Any, _: Any) -> Any:
-        return kind(text.structure(value, None))
-
-    return Shape(encode, structure, is_key=True, weigh=costing(steps), stored_as=plain)
+    return Shape(encode, lambda value, _: kind(text.structure(value, None)), is_key=True, weigh=costing(steps))
 
 
 def _encode_pattern(value: Any, budget: Budget) -> Any:

@@ -169,8 +169,6 @@ class Shape:
     """A list of values of these types is its own plain data, which a union only puts behind its name."""
     are_flat: Callable[[list[Any]], bool] | None = None
     """For a row of a table: do all these values hold only primitives of the declared types?"""
-    stored_as: type | None = None
-    """For a scalar: the type of its plain data."""
 
 
 CONVERTER = strict_converter(_NUMBERS, detailed=True)
@@ -233,7 +231,7 @@ def _scalar(kind: type, plain: type, to_plain: Callable[[Any], Any], from_plain:
         require(value, plain)
         return from_plain(value)
 
-    return Shape(encode, structure, is_key=True, weigh=costing(3), stored_as=plain)
+    return Shape(encode, structure, is_key=True, weigh=costing(3))
 
 
 def check_fold(value: datetime.datetime | datetime.time, budget: Budget) -> None:

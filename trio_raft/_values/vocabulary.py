@@ -33,22 +33,16 @@ from trio_raft._values.defaults import varying_defaults
 from trio_raft._values.hints import Hint, Resolver
 from trio_raft._values.library import library_shape
 from trio_raft._values.method_calls import Signature, are_method_calls
-from trio_raft._values.plain import BULK, JSON, PRIMITIVES, SCALARS, Budget, Shape, enum_shape, has_plain_values
+from trio_raft._values.plain import BULK, JSON, PRIMITIVES, SCALARS, Shape, has_plain_values
 from trio_raft._values.records import MODEL_STATE, OTHER_ATTRIBUTES
-from trio_raft._values.shapes import Shapes
 
 Term = list[Any]
 
 _ANY: Term = ["any"]
 _JSON = "JSON"
-_HASHABLE_JSON = str | int | float | bool | None
 _PRIMITIVE_NAMES = frozenset(kind.__name__ for kind in PRIMITIVES)
 
-_OTHER_KEYS: dict[str, Any] = {
-    "record": [OTHER_ATTRIBUTES],
-    "model": [MODEL_STATE],
-    "": [OTHER_ATTRIBUTES, MODEL_STATE],
-}
+_OTHER_KEYS: dict[str, Any] = {"record": [OTHER_ATTRIBUTES], "model": [MODEL_STATE]}
 """What the map of a class may have beside its fields, by its type."""
 
 _MALFORMED = TypeError, ValueError, LookupError, AttributeError, RecursionError
@@ -68,21 +62,17 @@ class Vocabulary:
         """By the positions of their terms.  Empty unless the vocabulary is exact."""
         self.leaves: dict[int, Shape] = {}
         """A type without declared parts has the same decoder on all members, so this member's own is asked."""
-        self.optionals: dict[int, int] = {}
-        """The unions that take an untagged value, and the term of that."""
         with suppress(*_MALFORMED):
             self.types = dict(terms[-1][1]) if terms[-1][0] == "types" else {}
             self.leaves = {term: shape for term, name in self.types.items() if (shape := _leaf_shape(name))}
-            for position, term in enumerate(terms if self.types else ()):
-                if term[0] == "union" and len(term[1]) == 2 and "NoneType" in term[1]:
-                    for tag in term[1].keys() - _PRIMITIVE_NAMES:
-                        self.optionals[position] = term[1][tag]
 
     @classmethod
     def of(cls, kind: Any) -> "Vocabulary":
         """That of a type of commands."""
-        terms = Describer(kind).terms
-        return cls(_ExactDescriber(kind).terms if any(each[0] == "methods" for each in terms) else terms)
+        describer = Describer(kind)
+        terms = describer.terms
+        types = describer.types() if any(each[0] == "methods" for each in terms) else []
+        return cls([*terms, ["types", types]] if types else terms)
 
     def lack(self, plain: Any) -> str:
         """Why the type cannot decode this command, as the text of a ``Lack``; empty if nothing is found."""
@@ -93,10 +83,7 @@ class Reading:
     """Walks through one command as a member with this vocabulary would decode it."""
 
     def __init__(self, vocabulary: Vocabulary, plain: Any) -> None:
-        self._terms = vocabulary.terms
-        self._types = vocabulary.types
-        self._leaves = vocabulary.leaves
-        self._optionals = vocabulary.optionals
+        self._vocabulary = vocabulary
         self.parts = partial(_Parts, vocabulary, plain)
         self.tagged: set[int] = set()
         """The ``id`` of each part that is read as a tag and a value."""
@@ -126,19 +113,17 @@ class Reading:
     def _check(self, term: int, plain: Any, place: str) -> None:  # noqa: C901  # one case for each kind of term
         """``place``: the innermost field, as `` in Class.field``."""
         kind = classes.type_of(plain)
-        match self._terms[term]:
-            case _ if term in self._leaves:
+        match self._vocabulary.terms[term]:
+            case _ if term in self._vocabulary.leaves:
                 try:
-                    self._leaves[term].structure(plain, None)
+                    self._vocabulary.leaves[term].structure(plain, None)
                 except Exception:  # The decoders raise many kinds.
                     raise Lack(f"has a value of another type{place}") from None
             case ["primitive", name] if kind.__name__ == name:
                 pass
             case ["union", members]:
-                self._check_union(term, members, plain, place)
-            case ["class", name, fields, required, derived] if kind is dict:
-                if plain.keys() != fields.keys():
-                    self._check_other_keys(term, plain, place)
+                self._check_union(members, plain, place)
+            case ["class", name, fields, required, derived] if kind is dict and self._takes_keys(term, plain):
                 self._check_fields(name, fields, plain, required)
                 if OTHER_ATTRIBUTES in plain:
                     self._check_fields(name, fields | derived, plain[OTHER_ATTRIBUTES], ())
@@ -148,7 +133,7 @@ class Reading:
             case ["values", name, values] if plain not in values or type(values[values.index(plain)]) is not kind:
                 raise Lack(f"has the {name} {reprlib.repr(plain[0] if kind is list and plain else plain)}{place}")
             case ["flags", name, bits] if kind is int:
-                if unknown := (plain if plain >= 0 else plain + (1 << bits.bit_length())) & ~bits:
+                if unknown := max(plain, 0) & ~bits:
                     raise Lack(f"has the {name} {unknown}{place}")
             case ["list", item] if kind is list:
                 self._check_all(item, plain, place)
@@ -156,17 +141,20 @@ class Reading:
                 for item, each in zip(items, plain, strict=True):
                     self._check(item, each, place)
             case ["dict", key, item] if kind is dict:
-                self._check_all(key, plain.keys(), place)
+                if self._vocabulary.types.get(key) != _JSON:  # For a key, Any also stands for bytes.
+                    self._check_all(key, plain.keys(), place)
                 self._check_all(item, plain.values(), place)
             case ["primitive" | "flags" | "class" | "list" | "tuple" | "dict" | "methods", *_]:
                 raise Lack(f"has a value of another type{place}")
             case _:
                 pass
 
-    def _check_union(self, term: int, members: dict[str, int], plain: Any, place: str) -> None:
+    def _check_union(self, members: dict[str, int], plain: Any, place: str) -> None:
         kind = classes.type_of(plain)
-        only = self._optionals.get(term)
-        if only is not None and is_untagged(plain, _class_named(self._types.get(only, ""))):
+        types = self._vocabulary.types
+        is_optional = types and len(members) == 2 and "NoneType" in members
+        only = next((members[tag] for tag in members.keys() - _PRIMITIVE_NAMES), None) if is_optional else None
+        if only is not None and is_untagged(plain, _class_named(types.get(only, ""))):
             self.has_untagged = True
             self._check(only, plain, place)
         elif kind is list and len(plain) == 2 and plain[0].__class__ is str:
@@ -179,10 +167,9 @@ class Reading:
         else:
             raise Lack(f"has a value of another type{place}")
 
-    def _check_other_keys(self, term: int, plain: dict[Any, Any], place: str) -> None:
-        permitted = _OTHER_KEYS.get(self._types.get(term, ""), ())
-        if not all(key.__class__ is str or key in permitted for key in plain):
-            raise Lack(f"has a value of another type{place}")
+    def _takes_keys(self, term: int, plain: dict[Any, Any]) -> bool:
+        sort = self._vocabulary.types.get(term)
+        return sort is None or all(key.__class__ is str or key in _OTHER_KEYS.get(sort, ()) for key in plain)
 
     def _check_call(self, methods: dict[str, Any], method: str, arguments: dict[Any, Any]) -> None:
         if method not in methods:
@@ -217,10 +204,10 @@ class Reading:
             self._check(term, item, place)
 
     def _depends_only_on_type(self, term: int) -> bool:
-        kind, *details = self._terms[term]
+        kind, *details = self._vocabulary.terms[term]
         if kind == "union":
             return all(map(self._depends_only_on_type, details[0].values()))
-        return kind in ("any", "primitive") and self._types.get(term, _JSON) == _JSON
+        return kind in ("any", "primitive") and self._vocabulary.types.get(term, _JSON) == _JSON
 
 
 class _Parts(Reading):
@@ -232,8 +219,8 @@ class _Parts(Reading):
         super().__init__(vocabulary, plain)
 
     def _check(self, term: int, plain: Any, place: str) -> None:
-        name = self._types.get(term, "")
-        sort = self._terms[term][:2]
+        name = self._vocabulary.types.get(term, "")
+        sort = self._vocabulary.terms[term][:2]
         stays_plain = name == _JSON if name else sort[0] == "primitive" or sort == ["values", "value"]
         self.found[id(plain), place.rpartition(".")[2]] = plain.__class__.__name__ if stays_plain else name
         super()._check(term, plain, place)
@@ -270,6 +257,10 @@ class Describer(Resolver):
         is_named = classes.is_record(hints[0].origin) or classes.is_typed_dict(hints[0].origin)
         self.terms[0] = self._term(hints, is_named=is_named)
 
+    def types(self) -> list[list[Any]]:
+        """The position and the name of each type that its term does not identify."""
+        return [[position, name] for hints, position in self._positions if (name := _type_name(hints))]
+
     def _of(self, hint: Hint) -> int:
         hints = self.members(hint)
         position = next((position for each, position in self._positions if each == hints), None)
@@ -292,12 +283,10 @@ class Describer(Resolver):
         literals = [value for each in hints if each.origin is Literal for value in get_args(each.kind)]
         for kind in dict.fromkeys(map(classes.type_of, literals)):
             if kind.__name__ not in members:
-                members[kind.__name__] = self._literal(kind, [value for value in literals if type(value) is kind])
+                values = [value for value in literals if type(value) is kind]
+                is_plain = kind in PRIMITIVES and (kind is not int or all(abs(each) < 1 << 63 for each in values))
+                members[kind.__name__] = self._add(["values", "value", values]) if is_plain else self._of(Hint(kind))
         return ["union", members] if is_named or len(members) > 1 else self.terms[next(iter(members.values()))]
-
-    def _literal(self, kind: Any, values: list[Any]) -> int:
-        is_plain = kind in PRIMITIVES and (kind is not int or all(abs(each) < 1 << 63 for each in values))
-        return self._add(["values", "value", values]) if is_plain else self._of(Hint(kind))
 
     def _single(self, hint: Hint) -> Term:
         kind, arguments = hint.origin, hint.arguments
@@ -342,33 +331,6 @@ class Describer(Resolver):
 
     def _fields(self, hint: Hint, fields: Iterable[classes.Field]) -> dict[str, int]:
         return {field.name: self._of(hint.field(field.name, field.kind)) for field in fields}
-
-
-class _ExactDescriber(Describer):
-    """Also names the types.  Earlier releases do not read that, so the other terms say as much as they can."""
-
-    def __init__(self, kind: Any) -> None:
-        super().__init__(kind)
-        types = [[position, name] for hints, position in self._positions if (name := _type_name(hints))]
-        if types:
-            self.terms.append(["types", types])
-
-    def _literal(self, kind: Any, values: list[Any]) -> int:
-        whole = super()._literal(kind, values)  # This also puts an enum among the types.
-        if not issubclass(kind, enum.Enum) or _enum_term(kind) is _ANY:
-            return whole
-        return self._add(["values", kind.__name__, [enum_shape(kind).encode(each, Budget()) for each in values]])
-
-    def _single(self, hint: Hint) -> Term:
-        kind = hint.origin
-        term = super()._single(hint)
-        if (shape := SCALARS.get(kind) or library_shape(kind)) and shape.stored_as:
-            return ["primitive", shape.stored_as.__name__]
-        if term is _ANY and isinstance(kind, enum.EnumType) and issubclass(hint.kind, enum.Flag):
-            return ["primitive", "int"]
-        if (term[0] == "dict" or kind in (set, frozenset)) and _type_name(self.members(hint.arguments[0])) == _JSON:
-            term[1] = self._of(Hint(Shapes.loose_keys if term[0] == "dict" else _HASHABLE_JSON))
-        return term
 
 
 def _type_name(hints: list[Hint]) -> str:

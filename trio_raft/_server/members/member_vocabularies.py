@@ -113,6 +113,11 @@ class MemberVocabularies(MemberFacts[bytes]):
         own: _Readers = [(self._own, [self._own_id])] if self._own.types else []
         return self._refusal([(_vocabulary_in(announcement), [member]), *own], data, kind)
 
+    def checks_as_well(self, leader: ServerId) -> bool:
+        """Would it refuse all that ``refusal_for`` does?  Release 0.8.0 passes any value for a type like ``date``."""
+        theirs = _vocabulary_in(self.told.get(leader, b""))
+        return theirs is not None and (bool(theirs.types) or not self._own.types)
+
     def _update(self, configuration: Configuration) -> None:
         if configuration is self._configuration:
             return

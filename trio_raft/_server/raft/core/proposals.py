@@ -284,7 +284,7 @@ class Proposals:
     def check_leader_decodes(self, leader: ServerId, data: bytes, kind: EntryKind) -> None:
         """Raise ValueError before a command is forwarded to a leader that lacks it, and might append it unread (C5)."""
         server = self._server
-        if kind is not _COMMAND and server.vocabularies.told.get(leader):
+        if kind is not _COMMAND and server.vocabularies.checks_as_well(leader):
             return  # This leader checks it, and knows better whether it is a copy.
         refusal = server.vocabularies.refusal_for(leader, data, kind)
         if refusal and (kind is _COMMAND or not server.sessions.was_applied(split_session_command(data)[0])):
