@@ -145,6 +145,8 @@ class Trial:
         await self._settle()
 
     async def lead(self, name):
+        if any(REFUSED_REPLAY in each for each in self.setbacks):
+            await trio.sleep(3)  # The next heartbeats tell the leader that the fence has gone.
         if self._nodes[name].leader != name:
             await self._nodes[name].transfer_leadership(name)
             await self._settle()
