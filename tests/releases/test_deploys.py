@@ -46,6 +46,6 @@ def test_a_failure_shrinks_to_two_small_classes(on_release):
     judge = Judge(on_release)
     [failure] = judge.failures(draw(3963)._replace(rolling_steps=()))
     small = shrink(failure, judge)
-    assert (Fault.PAST_CHANGED, 1, 2) == (small.fault, len(small.deploy.slots), len(small.changes))
-    assert ["write", "restart"] == [step.action for step in small.deploy.lone_steps]
+    assert (small.fault, len(small.deploy.slots), len(small.changes)) == (Fault.PAST_CHANGED, 1, 2)
+    assert [step.action for step in small.deploy.lone_steps] == ["write", "restart"]
     assert str(small).count("class App(") == 2
