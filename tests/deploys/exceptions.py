@@ -80,6 +80,8 @@ EXCEPTIONS = [
     Known("a constructor sets an undeclared attribute", "keeps an undeclared attribute that its constructor sets"),
     Known("a constructor makes a lock and a shared part", "the record keeps the new object"),
     Known("one place has values of several kinds", "If one place mixes kinds"),
+    Known("a type of another kind converts no value", "may be an excuse although it converts no value"),
+    Known("an old call does not fit a type with the same outline", "A start may notice a change of type only"),
     Known("a class has very many fields", "more than about 150 fields"),
 ]
 

@@ -45,7 +45,8 @@ class HeldSorts:
     def run(self, value: Column) -> Generator[None, None, set[Trait]]:
         self._note(frozenset(), (), value)
         for _ in range(DEEPEST):
-            level, self._pending = self._pending, defaultdict(list)
+            level = self._pending.copy()
+            self._pending.clear()
             for (above, way, block), rows in level.items():
                 owners = above | {block.kind.label} if block.kind.form is Form.RECORD else above
                 for further, values in self._parts(way, block, rows):

@@ -262,11 +262,13 @@ def optional_shape(union: Shape, only: Alternative) -> Shape:
     def shape_of(plain: Any) -> Shape:
         return only.shape if is_untagged(plain, only.kind) else union
 
-    return attrs.evolve(
-        union,
-        structure=lambda plain, _: shape_of(plain).structure(plain, None),
-        weigh=lambda plain, budget: shape_of(plain).weigh(plain, budget),
-    )
+    def structure(plain: Any, _: Any) -> Any:
+        return shape_of(plain).structure(plain, None)
+
+    def weigh(plain: Any, budget: Budget) -> None:
+        shape_of(plain).weigh(plain, budget)
+
+    return attrs.evolve(union, structure=structure, weigh=weigh)
 
 
 def is_untagged(plain: Any, kind: Any) -> bool:
