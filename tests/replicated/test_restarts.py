@@ -288,7 +288,10 @@ async def test_a_snapshot_that_takes_too_long_is_left_out(config, caplog):
 
 
 async def test_a_close_whose_time_ends_before_the_snapshot_warns_too(config, caplog, monkeypatch):
-    monkeypatch.setattr(record.Recorder, "at_close", lambda *_: trio.sleep_forever())
+    async def hang(*_):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(record.Recorder, "at_close", hang)
     config = attrs.evolve(config, timeouts=trio_raft.Timeouts(close_timeout=0.2))
     async with trio_raft.open_node(config, OLD()) as node:
         await make_past(node)
