@@ -7,8 +7,8 @@ import re
 from collections.abc import Callable
 from typing import NamedTuple
 
-from tests.deploys.changes import marks_of
-from tests.deploys.model import STATE, class_of
+from tests.deploys.changes import marks_of, type_in
+from tests.deploys.model import SEQUENCES, SETS, STATE, class_of
 from tests.deploys.source import versions_of
 from tests.deploys.trial import Fault
 
@@ -31,6 +31,13 @@ def edits_records(deploy, _):
 
 def changes_a_factory(deploy, _):
     return any(mark.change == "let a factory make another value" for slot in deploy.slots for mark in marks_of(slot))
+
+
+def orders_a_set(deploy, _):
+    """On the way there, or on the way back."""
+    stored = [kind for slot in deploy.slots if STATE in slot.places for _, kind in slot.type.walk()]
+    changes = [{type_in(kind, is_new=False).kind, type_in(kind, is_new=True).kind} for kind in stored]
+    return any(kinds & {*SETS} and kinds & {*SEQUENCES} for kinds in changes)
 
 
 def hides_a_default(deploy, detail):
@@ -61,6 +68,7 @@ EXCEPTIONS = [
     Known(
         "a factory makes another value", "If a factory makes another value", (Fault.REPLAY_REFUSED,), changes_a_factory
     ),
+    Known("a set becomes a sequence", "Before you turn a set into a sequence", (Fault.ORDER_DIFFERS,), orders_a_set),
     Known(
         "an annotation no longer tells the class of a default",
         "If an annotation becomes `Any`",

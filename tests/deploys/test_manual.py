@@ -4,7 +4,7 @@ import pytest
 
 from tests.deploys import trial
 from tests.deploys.changes import CHANGES
-from tests.deploys.drawing import CLIENT
+from tests.deploys.drawing import CLIENT, MEMBERS
 from tests.deploys.exceptions import EXCEPTIONS
 from tests.deploys.model import PARAMETER, RESULT, STATE, Deploy, Mark, Slot, Step, Type
 from tests.deploys.source import NEW, case_of
@@ -78,6 +78,16 @@ def test_a_change_goes_as_the_guide_says(change, kind, places, expected):
     troubles = [*outcome.faults, *(each.partition(":")[0] for each in outcome.setbacks)]
     assert expected == next(iter(troubles), WORKS), outcome
     assert case.is_allowed == (expected in (WORKS, CALLS_WAIT))
+
+
+@pytest.mark.parametrize(("has_writes", "faults"), [(False, []), (True, [trial.Fault.ORDER_DIFFERS])])
+def test_a_set_becomes_a_list_safely_only_without_writes(has_writes, faults):
+    kind = Type("set", (Type("int"),), mark=Mark("change a collection", DATE, 0))
+    write = Step("write", ("n1", "put", "orders", 3))
+    *first, last = (Step("restart", (name, NEW, "close")) for name in MEMBERS)
+    rolling = (write, *first, write, last) if has_writes else (write, *first, last, write)
+    _, outcome = trial.run(case_of(Deploy((Slot("orders", kind, (STATE,)),), False, (), rolling)))
+    assert (list(outcome.faults), outcome.setbacks) == (faults, [])
 
 
 @pytest.mark.parametrize("known", EXCEPTIONS, ids=lambda known: known.name)

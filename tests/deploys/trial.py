@@ -9,6 +9,7 @@ import logging
 import re
 import traceback
 from contextlib import suppress
+from itertools import permutations
 from typing import NamedTuple
 
 import trio
@@ -39,6 +40,7 @@ class Fault(enum.StrEnum):
     NOT_COMPARED = "rule 2: verify skips a member, although no value was converted"
     UNHEALTHY = "rule 2: the status is not healthy"
     COMPUTED_DIFFERS = "rule 2: members differ in a computed field"
+    ORDER_DIFFERS = "rule 2: members differ only in the order of a converted sequence"
     PAST_CHANGED = "rule 3: a replay has silently changed the past"
     UNNOTICED = "rule 3: verify misses a difference"
     SILENT_SKIP = "rule 3: the log does not name a skipped attribute"
@@ -267,7 +269,7 @@ class Trial:
         if verifies and len(states) > 1:
             leader = self._nodes[await self._nodes[min(states)].wait_leader()]
             verification = await leader.verify()
-            self._judge_verification(verification, states.values())
+            self._judge_verification(verification, states)
             if self._must_pass and len(self._versions) > 1 and not verification.missing:
                 await self._wait_healthy(leader)
 
@@ -329,8 +331,9 @@ class Trial:
         if actual != expected:
             raise End(Fault.WRONG_STATE, f"{name}, with the {version} class, has {actual}, not {expected}")
 
-    def _judge_verification(self, verification, states):
+    def _judge_verification(self, verification, by_member):
         oracle = self._oracle
+        states = by_member.values()
         views = [oracle.view(state, is_exact=True, unset=(SPARE,)) for state in states]
         detail = f"diverged: {verification.diverged}; not compared: {verification.missing}; {views}"
         if verification.problems:
@@ -339,6 +342,8 @@ class Trial:
             are_equal = not differing([oracle.view(state, is_exact=True) for state in states])
             if are_equal and differing([view for view in views if COMPUTED in str(view)]):
                 raise End(Fault.COMPUTED_DIFFERS, detail)
+            if self._must_pass and {*verification.diverged} <= self._with_another_order(by_member):
+                raise End(Fault.ORDER_DIFFERS, detail)
             if are_equal or self._must_pass:
                 raise End(Fault.FENCED, detail)
             self._give_up(f"members differ: {detail}")
@@ -352,6 +357,13 @@ class Trial:
             self._require_named(different, detail)
         if different:
             self._give_up(f"a check has skipped a difference: {detail}")
+
+    def _with_another_order(self, states):
+        """The members that differ from another one, but only in the order of sequences."""
+        ordered = {name: self._oracle.view(each, is_exact=True) for name, each in states.items()}
+        unordered = {name: self._oracle.view(each, is_exact=True, has_order=False) for name, each in states.items()}
+        pairs = permutations(states, 2)
+        return {one for one, other in pairs if ordered[one] != ordered[other] and unordered[one] == unordered[other]}
 
     def _require_named(self, attributes, detail):
         for name in attributes:

@@ -16,11 +16,11 @@ def text_of(value):
     return describe(value, is_loose=True)
 
 
-def describe(value, *, is_loose=False, without=(), unset=(SPARE, COMPUTED)):
+def describe(value, *, is_loose=False, has_order=True, without=(), unset=(SPARE, COMPUTED)):
     """Equal for the values that the manual's table of digests calls equal.
 
     ``is_loose``: also for those that a restore converts into each other.  The fields in ``without`` do not count, nor
-    those that begin as one of ``unset``.
+    those that begin as one of ``unset``.  ``has_order``: does the order of a sequence count?
     """
 
     def counts(name):
@@ -40,7 +40,7 @@ def describe(value, *, is_loose=False, without=(), unset=(SPARE, COMPUTED)):
         if isinstance(each, Set):
             return joined("set", map(text, each))
         if isinstance(each, list | tuple | deque):
-            return joined("list", map(text, each), is_ordered=True)
+            return joined("list", map(text, each), is_ordered=has_order)
         return _leaf(each, is_loose=is_loose)
 
     return text(value)
