@@ -7,12 +7,25 @@ import re
 from collections.abc import Callable
 from typing import NamedTuple
 
+from tests.deploys import model
 from tests.deploys.changes import marks_of, type_in
 from tests.deploys.model import SEQUENCES, SETS, STATE, class_of
-from tests.deploys.source import versions_of
+from tests.deploys.source import case_of, versions_of
 from tests.deploys.trial import Fault
 
 PRIMITIVES = ("int", "float", "str", "bytes")
+
+TEXTS = ("str", "Literal", "letter", "StrEnum", "Decimal as text", "date as text", "Path as text")
+LISTS = (*SEQUENCES, "pair")
+DICTS = (*model.MAPPINGS, "TypedDict", "dict of fields")
+ENCODINGS = (
+    {*TEXTS, "Enum", "Decimal", "Path", "IPv4Address", "date", "time", "timedelta", "datetime", "naive datetime"},
+    {"bytes", "bytearray", "UUID"},
+    {"int", "large int", "float", "whole float", "IntEnum"},
+    {*LISTS, *SETS, "Fraction", "Pattern"},
+    {*DICTS, *model.CLASSES},
+)
+"""The kinds that are stored as a text, as bytes, as a number, as a list and as a map."""
 
 
 class Known(NamedTuple):
@@ -45,10 +58,49 @@ def hides_a_default(deploy, detail):
         return [path for path, kind in slot.type.walk() if kind.hides_parts]
 
     return any(
-        re.search(rf"the default of App.{old.name} was|the stored App.{old.name} does not fit its type, ", detail)
+        _refuses_default(old, detail)
         for old, new in zip(*versions_of(deploy), strict=True)
         if hidden(old) != hidden(new)
     )
+
+
+def blurs_a_default(deploy, detail):
+    """As from ``Decimal`` to ``Decimal | str``, of which either may have written the stored default."""
+    refused = [slot for slot in deploy.slots if not slot.is_keyed and _refuses_default(slot, detail)]
+    marked = [kind for slot in refused for _, kind in slot.type.walk() if kind.mark]
+    widened = [kind for kind in marked if kind.mark.change == "widen to a union" and class_of(kind) not in PRIMITIVES]
+    return any({kind.kind, kind.mark.other.kind} <= alike for kind in widened for alike in ENCODINGS)
+
+
+def _refuses_default(slot, detail):
+    return re.search(rf"the default of App.{slot.name} was|the stored App.{slot.name} does not fit its type, ", detail)
+
+
+def mixes_kinds(deploy, detail):
+    """Beside a converted attribute."""
+    skipped = [slot for slot in deploy.slots if f"App.{slot.name}" in detail]
+    return case_of(deploy).converted and all(STATE in slot.places and _is_mixed([slot.type]) for slot in skipped)
+
+
+def _is_mixed(kinds):
+    """Has this place, or one below it, two kinds of value of which a deploy could turn one into the other?"""
+    kinds = [each for kind in kinds for each in (kind.parts if kind.kind in model.UNIONS else [kind])]
+    names = {kind.kind for kind in kinds}
+    others = {*model.LEAVES, *model.ENUMS} - {*TEXTS, "int", "bool", "float", "whole float"}
+    families = (DICTS, model.CLASSES), (LISTS, SETS, model.CLASSES), (TEXTS, *([each] for each in others))
+    if any(sum(not names.isdisjoint(sort) for sort in family) > 1 for family in families):
+        return True
+    parts = [each for kind in kinds for each in _placed_parts(kind)]
+    return any(_is_mixed([part for at, part in parts if at == place]) for place in dict(parts))
+
+
+def _placed_parts(kind):
+    """A dict's keys have the same place as a list's items."""
+    if kind.kind in model.CLASSES:
+        return zip(kind.names, kind.parts, strict=True)
+    if kind.kind in model.RECORDS:
+        return [(0, model.Type("str")), *((1, part) for part in kind.parts)]
+    return enumerate(kind.parts) if kind.kind in model.MAPPINGS else [(0, part) for part in kind.parts]
 
 
 def unites_one_encoding(deploy, _):
@@ -76,6 +128,12 @@ EXCEPTIONS = [
         hides_a_default,
     ),
     Known(
+        "two members of a new union can read a default",
+        "If a new union has two members that can read",
+        (Fault.CHANGE_REFUSED,),
+        blurs_a_default,
+    ),
+    Known(
         "two types of a parameter have one encoding",
         "Types with one encoding pass for each other",
         (Fault.WRONG_STATE, Fault.WRONG_RESULT, Fault.FENCED, Fault.REPLAY_REFUSED, Fault.RESTORE_CHANGED),
@@ -87,7 +145,7 @@ EXCEPTIONS = [
     Known("a new computed field counts for a hash", "If the field counts for the record's hash"),
     Known("a constructor sets an undeclared attribute", "keeps an undeclared attribute that its constructor sets"),
     Known("a constructor makes a lock and a shared part", "the record keeps the new object"),
-    Known("one place has values of several kinds", "If one place mixes kinds"),
+    Known("one place has values of several kinds", "If one place mixes kinds", (Fault.NEEDLESS_SKIP,), mixes_kinds),
     Known("a type of another kind converts no value", "may be an excuse although it converts no value"),
     Known("an old call does not fit a type with the same outline", "A start may notice a change of type only"),
     Known("a class has very many fields", "more than about 150 fields"),

@@ -43,6 +43,7 @@ class Fault(enum.StrEnum):
     ORDER_DIFFERS = "rule 2: members differ only in the order of a converted sequence"
     PAST_CHANGED = "rule 3: a replay has silently changed the past"
     UNNOTICED = "rule 3: verify misses a difference"
+    NEEDLESS_SKIP = "rule 3: verify skips an attribute that no change explains"
     SILENT_SKIP = "rule 3: the log does not name a skipped attribute"
     RESTORE_CHANGED = "rule 4: a restore has changed a stored value"
     SILENT_COMPUTING = "rule 4: a restore computes a field without a warning"
@@ -351,7 +352,10 @@ class Trial:
         if verification.missing:
             if not self._case.converted or len(self._versions) == 1:
                 self.note(Fault.UNNOTICED if different else Fault.NOT_COMPARED, detail)
-        elif different - {*self._case.skippable}:
+        elif unexplained := sorted(different - {*self._case.skippable}):
+            warnings = "\n".join(self._members.log.messages(logging.WARNING))
+            if all(f"skips App.{name}," in warnings for name in unexplained):
+                raise End(Fault.NEEDLESS_SKIP, f"{', '.join(f'App.{name}' for name in unexplained)}; {detail}")
             raise End(Fault.UNNOTICED, detail)
         else:
             self._require_named(different, detail)
