@@ -12,6 +12,7 @@ from tests.deploys.changes import marks_of, type_in
 from tests.deploys.model import SEQUENCES, SETS, STATE, class_of
 from tests.deploys.source import case_of, versions_of
 from tests.deploys.trial import Fault
+from tests.deploys.values import SHIFTED
 
 PRIMITIVES = ("int", "float", "str", "bytes")
 
@@ -51,6 +52,18 @@ def orders_a_set(deploy, _):
     stored = [kind for slot in deploy.slots if STATE in slot.places for _, kind in slot.type.walk()]
     changes = [{type_in(kind, is_new=False).kind, type_in(kind, is_new=True).kind} for kind in stored]
     return any(kinds & {*SETS} and kinds & {*SEQUENCES} for kinds in changes)
+
+
+def shifts_a_hidden_enum(deploy, _):
+    stored = [kind for slot in deploy.slots if STATE in slot.places for _, kind in slot.type.walk()]
+    hidden = [part for kind in stored if type_in(kind, is_new=False).hides_parts for _, part in kind.walk()]
+    return any(kind.mark and kind.mark.change == "shift an enum's values" for kind in hidden)
+
+
+def restores_other_members(deploy, detail):
+    """Of such an enum, while nothing else has changed."""
+    changes = re.findall(r"(\w+) was ([^;]*), and is ([^;]*)", detail.replace(SHIFTED, ""))
+    return shifts_a_hidden_enum(deploy, detail) and {before == after for _, before, after in changes} == {True}
 
 
 def hides_a_default(deploy, detail):
@@ -121,6 +134,18 @@ EXCEPTIONS = [
         "a factory makes another value", "If a factory makes another value", (Fault.REPLAY_REFUSED,), changes_a_factory
     ),
     Known("a set becomes a sequence", "Before you turn a set into a sequence", (Fault.ORDER_DIFFERS,), orders_a_set),
+    Known(
+        "the values of an undeclared enum shift",
+        "an enum that no annotation names",
+        (Fault.RESTORE_CHANGED, Fault.PAST_CHANGED),
+        restores_other_members,
+    ),
+    Known(
+        "only unused members of an undeclared enum shift",
+        "even if only unused members have other values",
+        (Fault.FENCED, Fault.REPLAY_REFUSED),
+        shifts_a_hidden_enum,
+    ),
     Known(
         "an annotation no longer tells the class of a default",
         "If an annotation becomes `Any`",

@@ -10,6 +10,8 @@ from pathlib import Path
 
 from tests.deploys.model import COMPUTED, SPARE
 
+SHIFTED = " under another member's name"
+
 
 def text_of(value):
     """What a command makes of an argument."""
@@ -48,12 +50,18 @@ def describe(value, *, is_loose=False, has_order=True, without=(), unset=(SPARE,
 
 def _leaf(value, *, is_loose):
     if isinstance(value, enum.Enum):
-        return repr(value.value) if is_loose or isinstance(value, int | str) else f"enum({value.value!r})"
+        text = repr(value.value) if is_loose or isinstance(value, int | str) else f"enum({value.value!r})"
+        return text + SHIFTED if not is_loose and _has_shifted(value) else text
     if isinstance(value, Decimal | Path | date):
         return repr(str(value)) if is_loose else f"{type(value).__name__}({value})"
     if isinstance(value, bool | float) and value == int(value):
         return repr(int(value))
     return repr(bytes(value) if isinstance(value, bytearray) else value)
+
+
+def _has_shifted(member):
+    """Drawn enums are in alphabetical order.  A new name is only a renaming."""
+    return member.name in "ABC" and "ABC".index(member.name) != list(type(member)).index(member)
 
 
 def _fields(value):
