@@ -257,3 +257,40 @@ async def test_a_field_that_was_added_later_may_widen_and_go_back(version, one_n
             await node.propose(program.run("self.x.append(Action(1))"))
             found = await node.read(lambda state: state.x.copy())
     assert [each.cost for each in found] == [1] * 4
+
+
+@pytest.mark.parametrize("declaration", ["{0} = {1}", "dict[str, list[{0}]] = {{'a': [{1}]}}"])
+async def test_a_node_goes_back_from_a_float_to_an_equal_default(version, one_node, declaration):
+    for kind, default in ("int", "1"), ("float", "1.0"), ("int", "1"), ("float", "1.0"):
+        program = version(declaration.format(kind, default) + "\n    starts: int = 0")
+        async with one_node(program()) as node:
+            await node.propose(program.run("self.starts += 1"))
+            starts = await node.read(lambda state: state.starts)
+    assert starts == 4
+    for kind, default in ("int", "2"), ("bool", "True"):
+        with pytest.raises(trio_raft.ConfigurationError, match=r"State\.x"):
+            async with one_node(version(declaration.format(kind, default) + "\n    starts: int = 0")()):
+                pass
+
+
+async def test_a_field_that_was_added_later_may_become_a_float_and_go_back(version, one_node):
+    for field in "", "    cost: int = 1", "    cost: float = 1.0", "    cost: int = 1":
+        program = version("list[Action] = []", ACTION + field)
+        async with one_node(program()) as node:
+            await node.propose(program.run("self.x.append(Action(1))"))
+            found = await node.read(lambda state: state.x.copy())
+    assert [repr(each.cost) for each in found] == ["1"] * 4
+
+
+@pytest.mark.parametrize("source", ["snapshot", "close"])
+async def test_a_fraction_is_not_lost_on_the_way_back_from_a_float(version, one_node, source):
+    new = version("float = 0.0", "half = 0.5")
+    async with one_node(new()) as node:
+        await node.propose(new.run("self.x += half"))
+        if source == "snapshot":
+            await node.snapshot()
+    with pytest.raises(trio_raft.RaftError, match=r"State\.x"):
+        async with one_node(version("int = 0", "half = 0")()):
+            pass
+    async with one_node(new()) as node:
+        assert await node.read(lambda state: state.x) == 0.5

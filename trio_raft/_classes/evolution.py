@@ -156,7 +156,9 @@ def require_same_defaults(declaration: Declaration, earlier: bytes) -> None:
     if shift := shift_of_enums(declaration, earlier):
         raise ValueError(shift)
     outline = _outline_in(earlier)
-    first_state = declaration.state.read([outline.first_state])
+    own_state, _ = _first_state(declaration)
+    # On the way back from a float, an int could not read the default 0.0.
+    first_state = declaration.state.read(first_format.with_numbers_of(own_state, outline.first_state))
     if other_defaults := outline.groups.get(_DEFAULTS, {}).get(_DEFAULTS):
         first_state |= declaration.state.read([other_defaults])
     for name, value in first_state.items():
@@ -170,7 +172,7 @@ def require_same_defaults(declaration: Declaration, earlier: bytes) -> None:
         _require_no_renaming(group, outline.groups.get(group.name, {}))
         for name, default in group.packed_defaults().items():
             first = outline.groups.get(group.name, {}).get(name)
-            if first is not None and first != default and not _means(first, group, name):
+            if first is not None and first != default and not _means(first, default, group, name):
                 raise ValueError(
                     f"{group.name} got {name} with the default {unpacked(first)!r:.200}, which is what older data "
                     f"means. Put it back, and pass the new value where you need it"
@@ -187,9 +189,12 @@ def _require_no_renaming(group: Group, earlier: _Names) -> None:
         )
 
 
-def _means(first: bytes, group: Group, name: str) -> bool:
-    """Is that the present default?  Its bytes differ if it is a record that has gained a field, or in a union."""
+def _means(first: bytes, default: bytes, group: Group, name: str) -> bool:
+    """Is that the present default?  Its bytes differ as a float, in a union, or if its record has gained a field."""
     try:
-        return are_alike(group.parts[name].structure(unpacked(first), None), group.defaults[name])
+        plain = unpacked(first)
+        if are_alike(plain, unpacked(default)):
+            return True
+        return are_alike(group.parts[name].structure(plain, None), group.defaults[name])
     except Exception:  # The decoders raise many kinds.
         return False

@@ -84,7 +84,7 @@ class AttributeCodec:
             structure = _StateShapes(self.kind, field_defaults).root.structure
         for data in slices:
             try:
-                value = self._value_in(data[4:] if data.startswith(PREFIXES) else data, structure, field_defaults)
+                value = self._value_in(_without_prefix(data), structure, field_defaults)
             except MemoryError:
                 raise
             except Exception as error:
@@ -217,6 +217,29 @@ def read(owner: str, attributes: Mapping[str, AttributeCodec], pieces: Iterable[
             advice = "If newer code wrote it, upgrade this node. If it was renamed or removed, put it back"
             raise with_log_text(ValueError(f"{problem}. {advice}"))
     return state
+
+
+def with_numbers_of(model: bytes, snapshot: bytes) -> Iterator[bytes]:
+    """The snapshot, but with the model's slices where these differ only as 0 does from 0.0."""
+    twins = {head[0]: slices for head, slices in _attributes_in(model)}
+    yield msgpack.packb(HEADER)
+    for head, slices in _attributes_in(snapshot):
+        twin = twins.get(head[0], slices)
+        is_alike = twin == slices or classes.are_alike(_plain(twin), _plain(slices))
+        yield from map(msgpack.packb, [head, *(twin if is_alike else slices)])
+
+
+def _attributes_in(snapshot: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
+    values = islice(_values_in([snapshot]), 1, None)
+    return ((head, list(islice(values, head[-1]))) for head in values)
+
+
+def _plain(slices: list[Any]) -> list[Any]:
+    return [(unpacked(_without_prefix(data)), marks) for data, marks in slices]
+
+
+def _without_prefix(data: bytes) -> bytes:
+    return data[4:] if data.startswith(PREFIXES) else data
 
 
 def _values_in(pieces: Iterable[bytes]) -> Iterator[Any]:
