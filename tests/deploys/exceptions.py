@@ -47,6 +47,18 @@ def changes_a_factory(deploy, _):
     return any(mark.change == "let a factory make another value" for slot in deploy.slots for mark in marks_of(slot))
 
 
+def changes_a_complex_factory(deploy, _):
+    kinds = [kind for slots in versions_of(deploy) for slot in slots for _, kind in slot.type.walk()]
+    made = [kind.parts[1] for kind in kinds if kind.style == "other value"]
+    return any(part.kind == "complex" for kind in made for _, part in kind.walk())
+
+
+def lacks_a_hidden_class(deploy, detail):
+    kinds = [kind for slots in versions_of(deploy) for slot in slots for _, kind in slot.type.walk()]
+    hidden = {part.name for kind in kinds if kind.hides_parts for _, part in kind.walk()}
+    return any(f"the snapshot has an object of the class {name!r}" in detail for name in hidden)
+
+
 def orders_a_set(deploy, _):
     """On the way there, or on the way back."""
     stored = [kind for slot in deploy.slots if STATE in slot.places for _, kind in slot.type.walk()]
@@ -132,6 +144,15 @@ EXCEPTIONS = [
     ),
     Known(
         "a factory makes another value", "If a factory makes another value", (Fault.REPLAY_REFUSED,), changes_a_factory
+    ),
+    Known(
+        "a factory makes another complex", "If both values hold a `complex`", (Fault.FENCED,), changes_a_complex_factory
+    ),
+    Known(
+        "a snapshot needs an undeclared class",
+        "If you change only a class that no annotation names",
+        (Fault.STOPPED_AT_START,),
+        lacks_a_hidden_class,
     ),
     Known("a set becomes a sequence", "Before you turn a set into a sequence", (Fault.ORDER_DIFFERS,), orders_a_set),
     Known(

@@ -34,6 +34,7 @@ AFTER_DIFFERENCE = (trio_raft.MethodFailed, trio_raft.NoLeader, trio_raft.Transf
 
 class Fault(enum.StrEnum):
     STOPPED = "rule 1: a member has stopped"
+    STOPPED_AT_START = "rule 1: a start stops the member, instead of refusing its class"
     STRANDED = "rule 1: the earlier class does not start again"
     FENCED = "rule 2: a member with equal data is fenced"
     REPLAY_REFUSED = "rule 2: the replay of equal data is refused"
@@ -298,7 +299,7 @@ class Trial:
             if self._must_pass:
                 raise End(Fault.REPLAY_REFUSED, error)
         elif not isinstance(error, trio_raft.ConfigurationError | trio_raft.IncompatibleVersion) and not has_missed:
-            raise End(Fault.STOPPED, error)
+            self.note(Fault.STOPPED_AT_START, error)
         elif self._case.is_allowed and self._oracle.agree and (version == NEW or not self._has_new_calls):
             self.note(Fault.CHANGE_REFUSED, error)
         self.setbacks.append(f"the {version} class is refused: {error}")
