@@ -84,6 +84,14 @@ def _as_advised(old, new):
     )
 
 
+def _as_sent(kind):
+    """The advice is about the state.  In a call, a key cannot be a union, so it keeps its old type."""
+    parts = tuple(map(_as_sent, kind.parts))
+    if kind.kind == "dict" and parts[0].kind == "migrated":
+        parts = parts[0].parts[0], parts[1]
+    return kind._replace(parts=parts)
+
+
 def _names_in(slots):
     records = [kind for slot in slots for _, kind in slot.type.walk() if kind.kind in model.RECORDS]
     tally = ["tally"] if _shares(slots) else []
@@ -150,6 +158,7 @@ class SlotWriter:
         self._slot = slot
         self._twin = twin
         self._type = slot.type
+        self._sent = _as_sent(slot.type)
         self._target = f"self.{_attribute_of(slot)}"
         self._is_keyed = slot.is_keyed or STATE not in slot.places
         self._put = f"store_{slot.name}" if "rename a command" in slot.edits else f"put_{slot.name}"
@@ -183,7 +192,7 @@ class SlotWriter:
     def calls(self):
         """The first argument stands for the machine, whose version some values depend on."""
         slot = self._slot
-        arguments = f"n, {value(self._type, 'n')}" if PARAMETER in slot.places else "n"
+        arguments = f"n, {value(self._sent, 'n')}" if PARAMETER in slot.places else "n"
         put = f"App.{self._put}({arguments})"
         if "add a command" in slot.edits:
             put = f"App.also_{self._put}({arguments}) if n > 2 else {put}"
@@ -204,14 +213,14 @@ class SlotWriter:
             statements.append("n += 0 if self.entry.version < 2 else 1")
         if PARAMETER in slot.places:
             default = " = None" if self._type.kind == "optional" else ""
-            parameters.append(f"value: {annotation(self._type)}{default}")
+            parameters.append(f"value: {annotation(self._sent)}{default}")
         else:
             statements.append(f"value = {value(self._type, 'n')}")
         if "add a parameter" in slot.edits:
             parameters.append("urgent: bool = False")
         statements += self._store("value" if STATE in slot.places else self._as_text())
         statements += ["return value"] if RESULT in slot.places else []
-        result = annotation(self._type) if RESULT in slot.places else "None"
+        result = annotation(self._sent) if RESULT in slot.places else "None"
         return _method("command", f"{name}({', '.join(parameters)}) -> {result}", statements)
 
     def _as_text(self):
