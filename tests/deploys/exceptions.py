@@ -62,8 +62,7 @@ def lacks_a_hidden_class(deploy, detail):
 def orders_a_set(deploy, _):
     """On the way there, or on the way back."""
     stored = [kind for slot in deploy.slots if STATE in slot.places for _, kind in slot.type.walk()]
-    changes = [{type_in(kind, is_new=False).kind, type_in(kind, is_new=True).kind} for kind in stored]
-    return any(kinds & {*SETS} and kinds & {*SEQUENCES} for kinds in changes)
+    return any(kinds & {*SETS} and kinds & {*SEQUENCES} for kinds in map(_kinds_of, stored))
 
 
 def shifts_a_hidden_enum(deploy, _):
@@ -126,6 +125,18 @@ def _placed_parts(kind):
     if kind.kind in model.RECORDS:
         return [(0, model.Type("str")), *((1, part) for part in kind.parts)]
     return enumerate(kind.parts) if kind.kind in model.MAPPINGS else [(0, part) for part in kind.parts]
+
+
+def replays_another_library(deploy, detail):
+    """A model's call has the set of its given fields, for which other records have no place."""
+    sent = [kind for slot in deploy.slots if model.PARAMETER in slot.places for _, kind in slot.type.walk()]
+    changed = [kind for kind in sent if len(_kinds_of(kind) & {*model.CLASSES}) == 2]
+    return any(re.search(rf"failed on entry .* which {kind.name} does not have", detail) for kind in changed)
+
+
+def _kinds_of(kind):
+    """In both versions."""
+    return {type_in(kind, is_new=is_new).kind for is_new in (False, True)}
 
 
 def unites_one_encoding(deploy, _):
@@ -193,7 +204,12 @@ EXCEPTIONS = [
     Known("a constructor makes a lock and a shared part", "the record keeps the new object"),
     Known("one place has values of several kinds", "If one place mixes kinds", (Fault.NEEDLESS_SKIP,), mixes_kinds),
     Known("a type of another kind converts no value", "may be an excuse although it converts no value"),
-    Known("an old call does not fit a type with the same outline", "A start may notice a change of type only"),
+    Known(
+        "an old call does not fit a type with the same outline",
+        "A start may notice a change of type only",
+        (Fault.STOPPED_AT_START,),
+        replays_another_library,
+    ),
     Known("a class has very many fields", "more than about 150 fields"),
 ]
 
