@@ -11,7 +11,7 @@ from tests.deploys import model
 from tests.deploys.changes import marks_of, type_in
 from tests.deploys.model import SEQUENCES, SETS, STATE, class_of
 from tests.deploys.source import case_of, versions_of
-from tests.deploys.trial import Fault
+from tests.deploys.trial import REFUSED_REPLAY, Fault
 from tests.deploys.values import SHIFTED
 
 PRIMITIVES = ("int", "float", "str", "bytes")
@@ -53,6 +53,12 @@ def changes_a_complex_factory(deploy, _):
     return any(part.kind == "complex" for kind in made for _, part in kind.walk())
 
 
+def drops_an_inner_factory(deploy, detail):
+    inner = [kind for slot in deploy.slots if not slot.is_keyed for path, kind in slot.type.walk() if path]
+    has_changed = any(_kinds_of(kind) > {"defaultdict"} for kind in inner)
+    return has_changed and re.search(rf"which gives the factory \(after: .*{REFUSED_REPLAY}", detail)
+
+
 def lacks_a_hidden_class(deploy, detail):
     kinds = [kind for slots in versions_of(deploy) for slot in slots for _, kind in slot.type.walk()]
     hidden = {part.name for kind in kinds if kind.hides_parts for _, part in kind.walk()}
@@ -67,7 +73,8 @@ def orders_a_set(deploy, _):
 
 def shifts_a_hidden_enum(deploy, _):
     stored = [kind for slot in deploy.slots if STATE in slot.places for _, kind in slot.type.walk()]
-    hidden = [part for kind in stored if type_in(kind, is_new=False).hides_parts for _, part in kind.walk()]
+    hiding = [kind for kind in stored for is_new in (False, True) if type_in(kind, is_new=is_new).hides_parts]
+    hidden = [part for kind in hiding for _, part in kind.walk()]
     return any(kind.mark and kind.mark.change == "shift an enum's values" for kind in hidden)
 
 
@@ -164,6 +171,12 @@ EXCEPTIONS = [
         "If you change only a class that no annotation names",
         (Fault.STOPPED_AT_START,),
         lacks_a_hidden_class,
+    ),
+    Known(
+        "an inner defaultdict of a default goes",
+        "If a `defaultdict` inside a default",
+        (Fault.STRANDED,),
+        drops_an_inner_factory,
     ),
     Known("a set becomes a sequence", "Before you turn a set into a sequence", (Fault.ORDER_DIFFERS,), orders_a_set),
     Known(

@@ -4,8 +4,11 @@ import pytest
 
 from tests.deploys import trial
 from tests.deploys.changes import WRONG
+from tests.deploys.members import open_members
 from tests.deploys.model import STATE, Deploy, Mark, Slot, Step, Type
-from tests.deploys.source import NEW, case_of
+from tests.deploys.oracle import loaded
+from tests.deploys.source import NEW, OLD, case_of
+from trio_raft import testing
 
 INT = Type("int")
 FURTHER_CHANGES = {
@@ -24,3 +27,25 @@ def test_the_earlier_class_starts_after_a_refused_replay(change):
     assert outcome.faults == {}
     [refusal] = outcome.setbacks
     assert trial.REFUSED_REPLAY in refusal
+
+
+def test_the_earlier_commands_start_with_the_successor_of_an_inner_defaultdict():
+    counts = Type("defaultdict", (Type("str"), INT), mark=Mark("change a mapping", INT, 2))
+    rooms = Slot("rooms", Type("pair", (counts, INT)), (STATE,))
+    orders = Slot("orders", INT, (STATE,))
+    case = case_of(Deploy((rooms, orders._replace(mark=Mark(WRONG, INT, 1))), False, (), ()))
+    case.sources["mended"] = case_of(Deploy((rooms, orders), False, (), ())).sources[NEW]
+
+    async def deploy(programs):
+        async with open_members(programs, ["n1"]) as members:
+            await members.start("n1", OLD)
+            await members.nodes["n1"].propose(programs[OLD].App.put_rooms(2))
+            await members.nodes["n1"].propose(programs[OLD].App.put_orders(3))
+            await members.kill("n1")
+            await members.start("n1", NEW)
+            assert trial.REFUSED_REPLAY in str(members.errors["n1"])
+            await members.start("n1", "mended")
+            return await members.nodes["n1"].read(lambda app: (app.orders, dict(app.rooms[0])))
+
+    with loaded(case) as programs:
+        assert testing.run(deploy, programs, seed=0) == (3, {"xx": 2, "": 0})
