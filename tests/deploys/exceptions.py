@@ -146,6 +146,13 @@ def _kinds_of(kind):
     return {type_in(kind, is_new=is_new).kind for is_new in (False, True)}
 
 
+def unites_like_collections(deploy, detail):
+    kinds = [kind for slots in versions_of(deploy) for slot in slots for _, kind in slot.type.walk()]
+    unions = [{*map(class_of, kind.parts)} for kind in kinds if kind.kind in model.UNIONS]
+    are_alike = any(each == {"list", "deque"} or len(each & {*model.MAPPINGS}) > 1 for each in unions)
+    return are_alike and "the members of a union must be of classes with different names" in detail
+
+
 def unites_one_encoding(deploy, _):
     """As from ``Decimal`` to ``Decimal | str``, in which an old call's value is a ``str``."""
     sent = [kind for slot in deploy.slots if slot.places != (STATE,) for _, kind in slot.type.walk()]
@@ -208,6 +215,12 @@ EXCEPTIONS = [
         "Types with one encoding pass for each other",
         (Fault.WRONG_STATE, Fault.WRONG_RESULT, Fault.FENCED, Fault.REPLAY_REFUSED, Fault.RESTORE_CHANGED),
         unites_one_encoding,
+    ),
+    Known(
+        "a union has a deque and a list, or two dicts",
+        "In an attribute's union",
+        (Fault.CRASH,),
+        unites_like_collections,
     ),
     Known("an old list looks like a union's value", "looks like a union's value"),
     Known("an announcement does not tell all that a decoder refuses", "The leader misses a few changes of type"),

@@ -91,6 +91,8 @@ class Type(NamedTuple):
     """What a record's constructor does, or how a defaultdict's factory is written."""
     has_defaults: bool = False
     mark: Mark | None = None
+    names_factory: bool = False
+    """Does the annotation of a defaultdict tell pydantic its factory?"""
 
     @property
     def hides_parts(self):

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from tests.deploys import changes, model
 from tests.deploys.changes import VERSIONED, WRONG, Excuse, Inapplicable
 from tests.deploys.model import PARAMETER, RESULT, SPARE, STATE
-from tests.deploys.spelling import annotation, block, definitions, edit, value
+from tests.deploys.spelling import annotation, block, definitions, edit, for_pydantic, value
 
 OLD, NEW = "old", "new"
 
@@ -112,7 +112,7 @@ def _program(slots, twins, is_database):
     methods = [method for writer in writers for method in writer.methods()]
     base = "ReplicatedSQLite" if is_database else "Replicated"
     parts = [
-        *dict.fromkeys(each for slot in slots for each in definitions(slot.type)),
+        *dict.fromkeys(each for slot in slots for each in definitions(for_pydantic(slot.type))),
         block(f"class App(trio_raft.{base}):", [*body, *methods]),
         block("calls = {", [call for writer in writers for call in writer.calls()]) + "\n}",
     ]

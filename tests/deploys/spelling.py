@@ -40,6 +40,8 @@ def annotation(kind):
             return f"{'Mapping' if kind.kind in model.MAPPINGS else 'Sequence'}[{', '.join(parts)}]"
     if kind.kind in LEAVES:
         return LEAVES[kind.kind].annotation
+    if kind.names_factory:
+        parts[1] = f"Annotated[{parts[1]}, pydantic.Field(default_factory={_factory(kind)})]"
     patterns = {
         "dict of fields": "dict",
         "optional": "{} | None",
@@ -98,6 +100,15 @@ def _record(kind, number):
 
 def _fields(kind):
     return zip(kind.names, kind.parts, strict=True)
+
+
+def for_pydantic(kind, *, is_in_model=False):
+    """In a model, pydantic infers a defaultdict's factory only from a plain built-in type."""
+    is_in_model = kind.kind == "model" or (is_in_model and not kind.hides_parts)
+    kind = kind._replace(parts=tuple(for_pydantic(part, is_in_model=is_in_model) for part in kind.parts))
+    if is_in_model and kind.kind == "defaultdict":
+        return kind._replace(names_factory=annotation(kind.parts[1]).partition("[")[0] not in model.FACTORIES)
+    return kind
 
 
 def definitions(kind):
