@@ -231,8 +231,18 @@ def _is_declared_alone(root, path):
 
 
 def excuse_of(slot):
-    changed = [kind for _, kind in slot.type.walk() if kind.mark and STATE in slot.places]
-    return max(map(_excuse_of_type, changed), default=Excuse.NOTHING)
+    stored = [kind for _, kind in slot.type.walk() if STATE in slot.places]
+    excuses = [_excuse_of_type(kind) for kind in stored if kind.mark]
+    if any(kind.kind == "defaultdict" and _changes_constructor(kind.parts[1]) for kind in stored):
+        excuses.append(Excuse.SKIPPING)
+    return max(excuses, default=Excuse.NOTHING)
+
+
+def _changes_constructor(made):
+    """That of a computed field calls a function, so only the other version hides what the factory makes."""
+    if made.mark and made.mark.change == "add a computed field":
+        return True
+    return made.kind not in model.COLLECTIONS and any(map(_changes_constructor, made.parts))
 
 
 def _excuse_of_type(kind):
