@@ -11,6 +11,7 @@ from tests.tasks.calling import WAITING, Call
 from tests.tasks.parts import about, make_server, settle
 from trio_raft import NoLeader
 from trio_raft._calls.machine_types import PROBE_INTERVAL
+from trio_raft._runtime.read_turns import ReadTurns
 from trio_raft._runtime.topics import EVERY_TOPIC
 from trio_raft._server.requests import waiting
 from trio_raft._server.requests.waiters import WOKEN_AT_ONCE, Waiter, Waiters
@@ -93,7 +94,7 @@ def test_a_waiter_is_woken_once_after_the_batch_that_notifies_its_topic(seed):
 @pytest.mark.parametrize("closes", [False, True])
 async def test_a_crowd_is_woken_in_turns_and_the_server_is_not_current_before(autojump_clock, nursery, weight, closes):
     waiters = Waiters()
-    nursery.start_soon(waiters.run, environment.test_environment(1).clock, lambda: True)
+    nursery.start_soon(waiters.run, ReadTurns(environment.test_environment(1).clock, 1))
     await settle()
     in_a_turn = len(range(0, WOKEN_AT_ONCE, weight))
     woken = []
@@ -113,7 +114,7 @@ async def test_a_crowd_is_woken_in_turns_and_the_server_is_not_current_before(au
 
 async def test_a_wait_tells_whether_commands_may_have_been_missed(nursery):
     waiters = Waiters()
-    nursery.start_soon(waiters.run, environment.test_environment(1).clock, lambda: False)
+    nursery.start_soon(waiters.run, ReadTurns(environment.test_environment(1).clock, 1))
     notified, cancelled, closed = (Call(nursery, waiters.wait, (topic,)) for topic in "abc")
     assert await notified.settled() == WAITING
     assert await Call(nursery, partial(waiters.wait, ("d",), is_due=True)).settled() is True
@@ -153,6 +154,6 @@ async def test_other_tasks_run_while_a_crowd_is_woken(nursery):
     for _ in range(10):
         waiters.add(Waiter(("a",), id, WOKEN_AT_ONCE))
     waiters.wake_all()
-    nursery.start_soon(waiters.run, environment.test_environment(1).clock, lambda: False)
+    nursery.start_soon(waiters.run, ReadTurns(environment.test_environment(1).clock, 1))
     await settle(4)
     assert 0 < len(waiters) < 9

@@ -106,10 +106,12 @@ class OutcomeCodec(Generic[ResultT]):
         """The outcome of a command that was applied with this result.  Only with ``longest``, raises AnswerTooLarge."""
         value: Any = result
         kind: Any = type(result)
-        # Short paths for an int, None, and a list of primitives, because this runs for each command.
+        # Short paths for an int, None, bytes and a list of primitives, because this runs for each command and query.
         try:
             if kind is self._usual:
                 return _RESULT + self._pack(value)
+            if type(result) is bytes and self._codec.is_identity and len(result) <= longest:
+                return _RESULT + result
             is_listed = kind is list and self._before_list and self._codec.listed.issuperset(map(type, value))
             if is_listed and (longest == UNLIMITED or _is_short(value, longest)):
                 return self._before_list + msgpack.packb(value)  # ``_pack`` would keep its largest buffer.

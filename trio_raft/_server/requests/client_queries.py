@@ -47,12 +47,16 @@ from trio_raft.events import LoopBlocked
 T = TypeVar("T")
 
 ANSWERING_SECONDS = 0.005
-"""Other tasks run after queries have been answered for this long."""
+"""A client's queries give way after so long: to those of other clients, and in a machine's thread to the commands."""
 
 SHARED_BYTES = 4 << 20
 
 MOST_TOPICS = 4 * MOST_WAITING_QUERIES
 """Topics of all waiting queries of one client.  A few bytes of a query may name a topic, which takes hundreds."""
+
+# Looking up a member of an enum is slow.
+_FOLLOW = ClientAsks.FOLLOW
+_STATE = ClientAsks.STATE
 
 
 class NodeRead(Protocol):
@@ -145,7 +149,9 @@ class Queries:
         self._machine = codecs.machine
         self._bounds = bounds
         self._shared = shared
+        self._turns = server.read_turns
         self._quick_bytes = math.inf if self._codec.is_identity else QUICK_BYTES
+        self._runs_on_loop = server.machine_thread is None
         self._new = deque[_Group]()
         self._new_lot = trio.lowlevel.ParkingLot()
         self._waiting: dict[int, ClientQuery] = {}
@@ -174,7 +180,7 @@ class Queries:
 
     def _go_on(self) -> None:
         """The wait for a round is over.  A small, unbatched query is answered in this step; others by the task."""
-        if self._new_lot and len(self._new) == 1 and self._may_answer_now(self._new[0]):
+        if self._new_lot and len(self._new) == 1 and self._may_answer_now(self._new[0]) and self._turns.take():
             self._answer_now(self._new.pop().queries[0])
         else:
             self._new_lot.unpark_all()
@@ -184,7 +190,7 @@ class Queries:
         is_lone = len(queries) == 1 and len(queries[0].data) <= self._quick_bytes
         # A number that waits already ends the connection, which only its own task may do.
         may_reply = is_lone and queries[0].number not in self._waiting and not self._connection.is_sending
-        return may_reply and isinstance(begun, BegunReads) and begun.are_applied and self._server.machine_thread is None
+        return may_reply and isinstance(begun, BegunReads) and begun.are_applied and self._runs_on_loop
 
     def _answer_now(self, query: ClientQuery) -> None:
         server = self._server
@@ -208,6 +214,7 @@ class Queries:
         """The connection has ended."""
         for group in self._new:
             group.queries.clear()
+        self._woken.clear()
         for number in list(self._waiting):
             self.cancel(number)
 
@@ -271,7 +278,7 @@ class Queries:
         except NOT_HERE as error:
             outcomes = [error] * len(queries)
         # No await until those that must wait are waiters.
-        replies = [reply for pair in zip(queries, outcomes, strict=False) if (reply := self._reply(*pair))]
+        replies = [reply for reply in map(self._reply, queries, outcomes) if reply]
         if replies:
             await self._connection.send(replies)
         return len(outcomes)
@@ -286,13 +293,23 @@ class Queries:
 
     def _ask_machine(self, queries: list[ClientQuery], decode: Callable[[bytes], Any], machine: Any) -> list[Outcome]:
         """The outcomes of the first queries, up to the next large one.  Runs where the machine is called."""
+        token = longest_answer.set(self._connection.longest)
+        try:
+            return self._ask_batch(queries, decode, machine)
+        finally:
+            longest_answer.reset(token)
+
+    def _ask_batch(self, queries: list[ClientQuery], decode: Callable[[bytes], Any], machine: Any) -> list[Outcome]:
         outcomes: list[Outcome] = []
         connection = self._connection
         stopwatch = self._server.environment.clock.stopwatch
         room = CLIENT_BATCH_BYTES
-        ends = stopwatch() + ANSWERING_SECONDS
+        began = now = stopwatch()
         for query in queries:
             if outcomes and len(query.data) > self._quick_bytes:
+                break
+            # The caller has taken the turn of the first.  The others count only if no time can end the batch.
+            if now == began and outcomes and self._runs_on_loop and not self._turns.take(is_next=True):
                 break
             outcome: Outcome
             try:
@@ -305,9 +322,12 @@ class Queries:
             except Exception as error:
                 outcome = connection.failure(query.number, self._cannot_answer(error))
             outcomes.append(outcome)
-            if not isinstance(outcome, Exception):
-                room -= len(outcome.answer if isinstance(outcome, _More) else outcome[4])
-            if room < 0 or stopwatch() > ends:
+            if isinstance(outcome, tuple):
+                room -= len(outcome[4])
+            elif isinstance(outcome, _More):
+                room -= len(outcome.answer)
+            now = stopwatch()
+            if room < 0 or now - began > ANSWERING_SECONDS:
                 break
         return outcomes
 
@@ -319,7 +339,7 @@ class Queries:
         """Raises what the machine raises."""
         connection = self._connection
         answers = self._answers
-        stays_open = query.asks is ClientAsks.FOLLOW and connection.reads_exact and connection.reads_batches
+        stays_open = query.asks is _FOLLOW and connection.reads_exact and connection.reads_batches
         more = self._shared.get(query.data) if stays_open else None
         if more is not None and connection.guard is None:
             return more
@@ -328,16 +348,13 @@ class Queries:
             connection.guard.require(question)
         if more is not None:
             return more
-        cursor = self._server.messages.cursor_of(machine) if query.asks is ClientAsks.STATE else None
-        token = longest_answer.set(connection.longest)
+        cursor = self._server.messages.cursor_of(machine) if query.asks is _STATE else None
         try:
             answer = machine.query(question)
             data = answers.encode(answer, connection.longest)
         except AnswerTooLarge:
             problem = f"{answers.subject} has over {connection.longest} bytes, more than limits.max_frame_body"
             return connection.failure(query.number, TypeError(f"{problem}. Ask for less at once"))
-        finally:
-            longest_answer.reset(token)
         data = data if connection.reads_exact else answers.for_old_client(data)
         data = data if cursor is None else subscriber_codecs().states.encode(StateReply(cursor, data))
         if len(data) > connection.longest:
@@ -350,7 +367,8 @@ class Queries:
             except NotYet as wait:
                 self._shared.add(query.data, more := _More(data, self._codec.encode(later), wait.topics))
                 return more
-        return query.number, DONE, *NOWHERE, data
+        index, term = NOWHERE
+        return query.number, DONE, index, term, data
 
     def _reply(self, query: ClientQuery, outcome: Outcome) -> Reply | None:
         """None if the query goes on waiting, or was cancelled."""
@@ -363,6 +381,8 @@ class Queries:
             self.cancel(number)
         else:
             return None
+        if isinstance(outcome, tuple):
+            return outcome
         if isinstance(outcome, _More):
             query.data = outcome.question
             goes_on = (query.problem or self._begin_wait(query, outcome.topics)) is None
@@ -372,7 +392,7 @@ class Queries:
             if problem is None:
                 return None if has_waited else (number, WAITS, *NOWHERE, b"")
             outcome = problem
-        return connection.failure(number, outcome) if isinstance(outcome, Exception) else outcome
+        return connection.failure(number, outcome)
 
     def _begin_wait(self, query: ClientQuery, topics: tuple[Hashable, ...]) -> Exception | None:
         """Let the query wait, or return why it cannot.  Raises ProtocolError."""

@@ -2,6 +2,9 @@
 
 A subscriber that has read everything is a waiting query, with its topics (``Waiters``).  So it costs nothing while it
 waits, and it is woken if this server is fenced or cut off.
+
+Cursors keep the order of messages, so a client's request needs a read index only to find a server that is cut off or
+far behind.  While ``waiting.py`` shows that this one is neither, it needs none.
 """
 
 from collections.abc import Awaitable, Callable
@@ -19,7 +22,7 @@ from trio_raft._server.requests.bounds import Bounds
 from trio_raft._server.requests.client_connection import NOWHERE, Connection
 from trio_raft._server.requests.client_queries import ClientQuery, Outcome, Queries, SharedAnswers
 from trio_raft._server.requests.forwarding import wait_until_current
-from trio_raft._types.messages import DONE, Reply
+from trio_raft._types.messages import DONE, ClientAsks, Reply
 
 T = TypeVar("T")
 
@@ -68,8 +71,27 @@ class MessageQueries(Queries):
         own = subscriber_codecs()
         codecs = attrs.evolve(codecs, questions=own.requests, answers=own.replies)
         super().__init__(server, codecs, connection, self._read_on_loop, bounds, shared)
+        self._runs_on_loop = True
+        self._now = server.environment.clock.now
+
+    def take(self, number: int, data: bytes, asks: ClientAsks = ClientAsks.MESSAGES) -> None:
+        server = self._server
+        server.waiters.expect_one()  # A subscriber of a busy topic never waits.
+        keeps_up = self._now() < server.waiters.caught_up_at + server.config.timeouts.heartbeat_timeout
+        if keeps_up and server.state.leader is not None:
+            self._wake(ClientQuery(number, data, asks), None)
+        else:
+            super().take(number, data, asks)
+
+    async def _next_current(self) -> list[ClientQuery]:
+        queries = await super()._next_current()
+        if queries and queries[0].problem is None:
+            self._server.waiters.caught_up_at = self._now()
+        return queries
 
     async def _read_on_loop(self, function: Callable[[Any], T]) -> T:
+        if not self._turns.take():
+            await self._turns.wait()
         self._server.check_open()
         return function(None)
 
@@ -87,6 +109,7 @@ class MessageQueries(Queries):
 
     def _reply(self, query: ClientQuery, outcome: Outcome) -> Reply | None:
         """What a subscriber has got from a fenced member may be wrong.  So it must not go on elsewhere from there."""
+        self._woken.pop(query, None)  # ``take`` puts new requests there, too.
         is_fenced = isinstance(outcome, Exception) and not self._server.trust.may.serve
         return super()._reply(query, self._reply_with(query, GAP) if is_fenced else outcome)
 

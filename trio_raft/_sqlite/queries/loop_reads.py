@@ -1,10 +1,10 @@
 """This module runs the queries that are declared quick on the event loop, and keeps them from holding it.
 
-``quick.py`` bounds one query by SQLite's steps.  Many together, and the work that steps do not count, are bounded here:
+``quick.py`` bounds one query by SQLite's steps, and ``ReadTurns`` bounds many callers together.  One caller's loop, and
+the work that steps do not count, are bounded here:
 
     if                                                          then
     those of one turn of the loop have taken ``YIELD_SECONDS``  each further one waits for the next turn
-    they have taken ``TURN_SECONDS``                            further ones run in threads
     one exceeds its budget, or ``loop_blocked_threshold``       its method runs in threads for ``REST_SECONDS``
 
 Pinning a state costs as much as a point query.  So the queries of one turn share a pin, while it has the newest state.
@@ -30,7 +30,6 @@ from trio_raft.events import LoopBlocked
 T = TypeVar("T")
 
 YIELD_SECONDS = 0.002
-TURN_SECONDS = 0.025
 REST_SECONDS = 1.0
 
 _LEAST_SECONDS = 0.00002
@@ -78,7 +77,7 @@ class LoopReads:
     def call(self, method: QuickMethod, function: Callable[[Any], T]) -> T:
         """Raises what the function raises, and NeedsThread."""
         began = self._server.stalls.begin()
-        if began < method.rests_until or self._spent >= TURN_SECONDS:
+        if began < method.rests_until:
             raise NeedsThread
         try:
             return self._run(function, began)

@@ -45,6 +45,7 @@ class DatabaseReads:
         self.running = RunningReads(server)
         self._state = server.state
         self._waiters = server.waiters
+        self._turns = server.read_turns
         self._log_clock = server.log_clock
         self._environment = server.environment
         self._is_closed = False
@@ -66,15 +67,22 @@ class DatabaseReads:
             if may_precede_first_switch(self._server):
                 function = partial(_call_without_tables, function)
         on_loop = self._on_loop
-        if (method := on_loop.methods.get(type(question).__name__)) is not None:
-            if on_loop.must_yield:
-                await trio.lowlevel.cancel_shielded_checkpoint()
+        method = on_loop.methods.get(type(question).__name__)
+        if method is not None and on_loop.must_yield:
+            await trio.lowlevel.cancel_shielded_checkpoint()
+        if not self._turns.take():
+            await self._turns.wait()
+        if method is not None:
             self._require_readable()
             try:
                 return on_loop.call(method, function)
             except NeedsThread:
                 function = partial(on_loop.call_in_thread, function)
-        return await self._call_in_thread(function, subject)
+        value = await self._call_in_thread(function, subject)
+        # Threads may finish many reads during one turn, and the callers decode the answers on the event loop.
+        if not self._turns.take():
+            await self._turns.wait()
+        return value
 
     async def _call_in_thread(self, function: Callable[[Any], T], subject: object) -> T:
         state = self._state

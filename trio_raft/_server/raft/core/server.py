@@ -39,6 +39,7 @@ from trio_raft._rules.state import RaftState, Role
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Environment
 from trio_raft._runtime.event_hub import EventHub
+from trio_raft._runtime.read_turns import ReadTurns
 from trio_raft._runtime.stalls import Stalls
 from trio_raft._server.applying.log_time import RESOLUTION, LogClock
 from trio_raft._server.applying.message_buffer import MessageBuffer
@@ -238,6 +239,8 @@ class Server:
         """Where callers wait for a change that is visible from outside."""
         self.waiters = Waiters()
         """Where queries wait for their topics."""
+        self.read_turns = ReadTurns(self.environment.clock, self.config.timeouts.heartbeat_timeout)
+        """Where reads wait while others fill this turn of the event loop."""
         self.reply_queues: list[ReplyQueue] = []
         """One for each open replication connection of a leader to this server."""
 
