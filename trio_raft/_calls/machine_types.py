@@ -38,7 +38,9 @@ class Asking:
     question: Any
 
     def __call__(self, machine: Any) -> Any:
-        token = longest_answer.set(UNLIMITED)  # A client's query may be the caller.
+        if longest_answer.get() == UNLIMITED:
+            return machine.query(self.question)
+        token = longest_answer.set(UNLIMITED)  # A client's query is the caller.
         try:
             return machine.query(self.question)
         finally:

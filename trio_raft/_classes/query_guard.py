@@ -64,9 +64,10 @@ class QueryGuard:
 
     def _check(self, title: str, state: dict[str, Any], lengths: dict[str, int], saved: ShallowCopy | None) -> None:
         _forget_missing_keys(state, lengths)
-        if saved is not None:
-            saved.forget_missing_keys()
         changed = _differing(lengths, self._lengths(state)) if saved is None else saved.changed_attribute()
+        if changed and saved is not None:
+            saved.forget_missing_keys()
+            changed = saved.changed_attribute()
         if changed:
             if saved is not None:
                 saved.put_back()

@@ -40,7 +40,7 @@ class ReadTurns:
         """Whether each task sleeps.  A woken one keeps its place, because the slice may end before it runs."""
         self._slice_lot = trio.lowlevel.ParkingLot()
 
-    def take(self, *, is_next: bool = False) -> bool:
+    def take(self, is_next: bool = False) -> bool:
         """Count a read that runs in this step, or return False.  ``is_next``: it comes before those in line."""
         if self._line and not is_next:
             return False
