@@ -405,6 +405,7 @@ async def test_the_replies_tell_where_each_command_is(autojump_clock, nursery, s
     draws = random.Random(seed)
     server, network = await make_leader(nursery, max_command_bytes=100)
     leadership = server.leadership
+    leadership.backlog.most_entries = 200  # Nothing is applied here.
     channel = await connect(network, server, Purpose.FORWARD)
     inbox = Inbox(nursery, channel)
     for first in range(1, 151, 5):

@@ -278,7 +278,7 @@ async def test_open_node_cancelled_with_many_callers(parts: NodeParts, autojump_
         async with trio.open_nursery() as callers:
             with trio.CancelScope() as scope:
                 async with parts.open() as node:
-                    await node.wait_leader()
+                    await node.barrier()  # Until a leader has applied an entry, its log takes few commands.
                     workers(parts.environment).stall(Worker.JOURNAL)
                     for _ in range(3 * TOLD_AT_ONCE):
                         callers.start_soon(write, node)

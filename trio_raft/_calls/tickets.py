@@ -19,7 +19,7 @@ from trio_raft._calls.method_results import MethodResult, for_caller_in_thread, 
 from trio_raft._errors import twin_of
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import RunBlocking
-from trio_raft._types.entry import EntryKind, LogIndex, Term
+from trio_raft._types.entry import EntryKind, LogIndex, LogTime, Term, record_size
 
 ResultT = TypeVar("ResultT")
 
@@ -38,7 +38,7 @@ class Ticket(Generic[ResultT]):
 
     index: LogIndex
     """Log index of the command, if it is committed.  0 until a leader has appended it; if that is another node, this
-    takes a moment."""
+    takes a moment, or under overload until the command's turn."""
     term: Term
     """Term of the leader that appended it."""
     settled: bool = False
@@ -158,7 +158,7 @@ class Ticket(Generic[ResultT]):
 
 @attrs.define(eq=False)
 class WaitingCommand:
-    """A command that waits until the leader has room for it (``limits.pending_bytes``)."""
+    """A command that waits until the leader has room for it."""
 
     data: bytes
     kind: EntryKind
@@ -173,6 +173,8 @@ class WaitingCommand:
     is_urgent: bool = False
     refused_at: LogIndex | None = None
     """The end of the log when it was first refused, in a state that may be stale.  Its later copies wait behind it."""
+    held_at: LogTime | None = None
+    """Set if the machine's backlog has held it: the time for its entry, or 0 for that at which it is appended."""
 
     def admit(self, ticket: Ticket[Any] | None, refusal: Exception | None = None) -> None:
         """The command is in the log, or never will be.  Its task goes on."""
@@ -182,34 +184,53 @@ class WaitingCommand:
 
 
 class WaitingCommands:
-    """The commands that wait for room: the urgent ones first, and each kind in arrival order (X5)."""
+    """The commands that wait for room: the urgent ones first, and each kind in arrival order (X5).
+
+    Those that the machine's backlog holds come last, and get room only after ``release``.
+    """
 
     def __init__(self) -> None:
         self._urgent = OrderedDict[WaitingCommand, None]()
         self._others = OrderedDict[WaitingCommand, None]()
+        self.held = OrderedDict[WaitingCommand, None]()
+        self.held_bytes = 0
 
     def __len__(self) -> int:
-        return len(self._urgent) + len(self._others)
+        return len(self._urgent) + len(self._others) + len(self.held)
 
     def __iter__(self) -> Iterator[WaitingCommand]:
-        return chain(self._urgent, self._others)
+        return chain(self._urgent, self._others, self.held)
 
     @property
     def first(self) -> WaitingCommand:
-        """The next command to get room.  The queue must not be empty."""
+        """The next command to get room.  One must wait that is not held."""
         return next(iter(self._urgent or self._others))
 
     def has_before(self, *, urgent: bool) -> bool:
-        """Does any command wait that must get room before a new one?"""
+        """Does any command wait that must get room before a new one?  Held ones do not count."""
         return bool(self._urgent) or (not urgent and bool(self._others))
 
     def add(self, command: WaitingCommand) -> None:
         """Queue a command behind all of its kind."""
-        (self._urgent if command.is_urgent else self._others)[command] = None
+        if command.held_at is None:
+            (self._urgent if command.is_urgent else self._others)[command] = None
+        else:
+            self.held[command] = None
+            self.held_bytes += record_size(len(command.data))
+
+    def release(self) -> None:
+        """Let the first held command join the others."""
+        command = next(iter(self.held))
+        self.discard(command)
+        self._others[command] = None
 
     def discard(self, command: WaitingCommand) -> None:
         """Remove a command, if it is in the queue."""
-        (self._urgent if command.is_urgent else self._others).pop(command, None)
+        if command in self.held:
+            del self.held[command]
+            self.held_bytes -= record_size(len(command.data))
+        else:
+            (self._urgent if command.is_urgent else self._others).pop(command, None)
 
 
 # Protected: otherwise a task may be registered here that does not wait, and waking it crashes Trio.
@@ -221,12 +242,14 @@ async def wait_for_room(
     read_round: int = 0,
     *,
     urgent: bool = False,
+    held_at: LogTime | None = None,
 ) -> Ticket[Any] | None:
     """Queue a command until there is room for it, and return its ticket; None if the leadership ended first.
 
     Raises what ``Proposals.submit_if_possible`` raises.  Cancelled: the command is not in the log, and never will be.
     """
-    command = WaitingCommand(data, kind, trio.lowlevel.current_task(), read_round=read_round, is_urgent=urgent)
+    task = trio.lowlevel.current_task()
+    command = WaitingCommand(data, kind, task, read_round=read_round, is_urgent=urgent, held_at=held_at)
     waiting.add(command)
 
     def give_up(_: object) -> trio.lowlevel.Abort:

@@ -99,9 +99,9 @@ class Statistics:
     configuration_index: LogIndex
     """Index of the log entry that says who the members are, committed or not; 0 for the first members."""
     pending_proposals: int
-    """Commands that this leader has appended and not applied yet."""
+    """Commands that this leader has not applied yet: those in its log, and those that its backlog holds."""
     pending_bytes: int
-    """Size of these commands in the log."""
+    """Size of those in the log."""
     clients: int
     """Programs outside the cluster that are connected to this node (``Config.max_clients``)."""
     leader_contact_age: float | None
@@ -164,7 +164,7 @@ def take_statistics(
         last_index=state.log.last_index,
         durable_index=server.journal.durable_index,
         configuration_index=state.configuration.index,
-        pending_proposals=len(leadership.tickets) if leadership else 0,
+        pending_proposals=len(leadership.tickets) + len(leadership.waiting.held) if leadership else 0,
         pending_bytes=leadership.pending_bytes if leadership else 0,
         clients=server.clients,
         usage=server.roster.usage(),

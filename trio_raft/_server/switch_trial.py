@@ -32,7 +32,7 @@ class SwitchTrial:
     def __init__(self, server: Server, leadership: Leadership, data: bytes) -> None:
         self._server = server
         self._leadership = leadership
-        self._time = leadership.time
+        self._time = leadership.time_for(leadership.first_held_at)
         if server.state.log.last_index > 1:  # In a new cluster, the leader's first entry serves.
             server.append_no_op(leadership, data)
         self._index = LogIndex(server.state.log.last_index + 1)

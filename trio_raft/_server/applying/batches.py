@@ -14,9 +14,11 @@ from trio_raft._server.applying.replay import ReplayCheck
 from trio_raft._server.applying.switches import Switches
 from trio_raft._server.machine.copying import machines_turn
 from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.raft.core.backlog import ASSUMED_COST
+from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.trust.member_trust import Refusal
-from trio_raft._types.entry import LogIndex, LogPosition, Term, index_and_term
+from trio_raft._types.entry import LogIndex, LogPosition, Term, has_command, index_and_term
 from trio_raft._types.lineage import Lineage
 
 
@@ -60,8 +62,12 @@ class Batches:
         if self._expiry is not None:
             self._expiry.before_batch = LogPosition(state.last_applied, state.log.term_at(state.last_applied))
 
-    def end(self, applied: list[bytes]) -> None:
-        """These records were applied.  They may be fewer than the batch had."""
+    def end(self, applied: list[bytes], worked: float | None = None) -> None:
+        """These records were applied.  They may be fewer than the batch had.
+
+        ``worked``: the seconds of the entries alone, if the batch has also waited for a thread or a disk.  A shorter
+        backlog would only make such waits more frequent.
+        """
         server = self._server
         seconds = self._stopwatch() - self._began
         server.counts.apply.observe(seconds)
@@ -69,13 +75,21 @@ class Batches:
             server.digests.lot.unpark_all()
         size = sum(map(len, applied))
         server.snapshots.note_applied(len(applied), size, seconds)
-        if server.leadership is not None:
-            server.leadership.pace.note_passed(size)
         index = LogIndex(server.state.last_applied + len(applied))
+        if server.leadership is not None and applied:
+            server.leadership.pace.note_passed(size)
+            self._note_work(server.leadership, applied, index, seconds if worked is None else worked)
         if 0 < self.check_at == index:
             self.is_check_due = True
         else:
             self._note_applied(index)
+
+    def _note_work(self, leadership: Leadership, applied: list[bytes], index: LogIndex, seconds: float) -> None:
+        assumed = len(applied) * ASSUMED_COST
+        if seconds > assumed and not any(map(has_command, applied)):
+            seconds = assumed  # A migration or a digest says nothing about the cost of commands.
+        last_index = self._server.state.log.last_index
+        leadership.backlog.note_batch(len(applied), seconds, applied=index, last_index=last_index)
 
     def _note_applied(self, index: LogIndex) -> None:
         self._server.note_applied(index)

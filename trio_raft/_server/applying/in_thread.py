@@ -65,6 +65,8 @@ class ThreadApplier:
         self._rest = rest
         self._notes = notes
         self._stopwatch = server.environment.clock.stopwatch
+        self._worked = 0.0
+        """Seconds that the entries of the last batch have taken."""
 
     async def apply_batch(self, thread: MachineThread, records: list[bytes], term: Term) -> None:
         """Apply the entries after ``last_applied``.  All of them are of this term.  May end early (THREAD_SECONDS)."""
@@ -139,6 +141,7 @@ class ThreadApplier:
             outcomes.append((result, problem))
             if is_failure(problem) or self._captures.unfinished or self._stopwatch() - began > THREAD_SECONDS:
                 break
+        self._worked = self._stopwatch() - began
         if self._notes is not None:
             self._notes.end_batch()
         machine_time.note_next_expiry()
@@ -159,7 +162,7 @@ class ThreadApplier:
             if ticket is not None and ticket.term != term:
                 raise wrong_ticket(ticket, term)
             settle(ticket, LogIndex(index), term, record, *outcome)
-        self._batches.end(records[: len(outcomes)])
+        self._batches.end(records[: len(outcomes)], self._worked)
 
     def _stop_before_last(self, outcomes: list[_Outcome], applied: LogIndex, term: Term) -> None:
         """A database rolls back a command that it must not apply.  A member of a cluster then goes on without it."""

@@ -153,7 +153,7 @@ async def _submit(server: Server, data: bytes, kind: EntryKind, *, urgent: bool)
         if server.links.are_returning:
             await server.links.returned_lot.park()
             continue
-        ticket = await _offer(server, data, kind, urgent=urgent)
+        ticket = await _offer(server, data, kind, urgent=urgent, may_hold=not urgent)
         if ticket is not None:
             return ticket
         server.check_open()
@@ -161,12 +161,17 @@ async def _submit(server: Server, data: bytes, kind: EntryKind, *, urgent: bool)
             raise ProposalDropped("the leadership ended while the command waited")
 
 
-async def _offer(server: Server, data: bytes, kind: EntryKind, *, urgent: bool) -> Ticket[Any] | None:
+async def _offer(server: Server, data: bytes, kind: EntryKind, *, urgent: bool, may_hold: bool) -> Ticket[Any] | None:
     """Give a command to the present leader, when it has room.  None if its leadership ends first."""
     server.trust.require_serving()
-    ticket = server.proposals.submit_if_possible(data, kind, in_turn=True, urgent=urgent)
-    leader = server.leadership or server.links.current
-    return await leader.wait_for_room(data, kind, urgent=urgent) if ticket is None and leader is not None else ticket
+    ticket = server.proposals.submit_if_possible(data, kind, in_turn=True, urgent=urgent, may_hold=may_hold)
+    if ticket is not None:
+        return ticket
+    if (leadership := server.leadership) is not None:
+        held_at = server.proposals.hold_time(leadership, kind) if may_hold else None
+        return await leadership.wait_for_room(data, kind, urgent=urgent, held_at=held_at)
+    link = server.links.current
+    return None if link is None else await link.wait_for_room(data, kind, urgent=urgent)
 
 
 async def _until_answered(server: Server, ask: Callable[[LeaderLink | None], Awaitable[T]]) -> T:
@@ -430,7 +435,8 @@ async def _submit_one_again(server: Server, ticket: ForwardedTicket, nursery: tr
     try:
         if ticket.is_abandoned:
             raise OutcomeUnknown("its caller had given up")
-        again = await _offer(server, ticket.data, ticket.kind, urgent=ticket.is_urgent)
+        # If it were held, ``submit_nowait`` would fail meanwhile.
+        again = await _offer(server, ticket.data, ticket.kind, urgent=ticket.is_urgent, may_hold=False)
         if again is None or server.closed:
             return
         if ticket.is_watched:

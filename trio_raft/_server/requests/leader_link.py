@@ -31,7 +31,14 @@ import trio
 
 from trio_raft._calls.leader_calls import LeaderCall, ReadIndex, encode_call
 from trio_raft._calls.leader_outcomes import Result, decode_outcome
-from trio_raft._calls.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, WaitingCommands, wait_for_room
+from trio_raft._calls.tickets import (
+    ADMITTED_AT_ONCE,
+    EndedCalls,
+    Ticket,
+    WaitingCommand,
+    WaitingCommands,
+    wait_for_room,
+)
 from trio_raft._errors import LeadershipLost, NotLeader, OutcomeUnknown, ProtocolError
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._server.members.features import MemberFeatures
@@ -75,6 +82,13 @@ class ForwardedTicket(Ticket[Any]):
     is_urgent: bool = False
     is_watched: bool = False
     """May its outcome come from the leader (``late_commands.py``)?"""
+
+
+@attrs.define(eq=False)
+class _TicketedCommand(WaitingCommand):
+    """This command waits although its caller cannot: the caller already has its ticket."""
+
+    promised: ForwardedTicket = attrs.field(kw_only=True)
 
 
 @protected_from_ctrl_c
@@ -123,6 +137,11 @@ class LeaderLink:
         self.pending_bytes = 0
         """Size of all commands that have no outcome yet."""
         self.waiting = WaitingCommands()
+        self._queued_bytes = 0
+        """Size of the waiting commands that came through ``queue_with_ticket``."""
+        self._count_since_reply = 0
+        self._bytes_since_reply = 0
+        """Of the commands that have got a ticket since the leader's last reply."""
         self.work_lot = trio.lowlevel.ParkingLot()
         """Where the sending task waits while there is nothing to send."""
         self.returned: list[ForwardedTicket] = []
@@ -165,7 +184,24 @@ class LeaderLink:
         """Pass on an encoded command.  None if there is no room."""
         if self.waiting.has_before(urgent=urgent) or not self._has_room(kind, urgent=urgent):
             return None
-        return self._submit(data, kind, urgent)
+        return self._send(self._new_ticket(data, kind, urgent))
+
+    @property
+    def has_room_in_queue(self) -> bool:
+        """May ``queue_with_ticket`` be called?  Each reply allows one window, so a silent leader stops the caller."""
+        return (
+            self.pending_bytes + self._queued_bytes < self._limits.pending_bytes
+            and self._count_since_reply < MOST_UNANSWERED
+            and self._bytes_since_reply < self._limits.pipeline_bytes
+            and not self._awaits_snapshot()
+        )
+
+    def queue_with_ticket(self, data: bytes) -> Ticket[Any]:
+        """Queue a command whose caller cannot wait, while the leader's backlog holds the earlier ones."""
+        ticket = self._new_ticket(data, EntryKind.COMMAND, urgent=False)
+        self.waiting.add(_TicketedCommand(ticket.data, ticket.kind, None, promised=ticket))
+        self._queued_bytes += ticket.size
+        return ticket
 
     async def wait_for_room(self, data: bytes, kind: EntryKind, *, urgent: bool = False) -> Ticket[Any] | None:
         """As ``Leadership.wait_for_room``."""
@@ -177,11 +213,18 @@ class LeaderLink:
             command = self.waiting.first
             if not self._has_room(command.kind, urgent=command.is_urgent):
                 return
-            self.waiting.discard(command)
-            try:
-                command.admit(self._submit(command.data, command.kind, command.is_urgent))
-            except ValueError as error:
-                command.admit(None, error)
+            self._admit(command)
+
+    def _admit(self, command: WaitingCommand) -> None:
+        self.waiting.discard(command)
+        if isinstance(command, _TicketedCommand):
+            self._queued_bytes -= command.promised.size
+            self._send(command.promised)
+            return
+        try:
+            command.admit(self._send(self._new_ticket(command.data, command.kind, command.is_urgent)))
+        except ValueError as error:
+            command.admit(None, error)
 
     def _has_room(self, kind: EntryKind, *, urgent: bool) -> bool:
         if urgent:  # It must not wait for the answers to other commands (X15).
@@ -199,7 +242,7 @@ class LeaderLink:
             and (kind is EntryKind.COMMAND or self._pace.has_room(self._unanswered_bytes))
         )
 
-    def _submit(self, data: bytes, kind: EntryKind, urgent: bool) -> Ticket[Any]:
+    def _new_ticket(self, data: bytes, kind: EntryKind, urgent: bool) -> ForwardedTicket:
         if self._check is not None:
             self._check(self.leader, data, kind)
         if self._features is not None:
@@ -208,17 +251,24 @@ class LeaderLink:
         size = record_size(len(data))
         if size > self._max_frame_body:
             raise too_large_for(self.leader, size, self._max_frame_body)
+        self._count_since_reply += 1
+        self._bytes_since_reply += size
+        return ForwardedTicket(*_NOWHERE, data=data, kind=kind, size=size, is_urgent=urgent)
+
+    def _send(self, ticket: ForwardedTicket) -> ForwardedTicket:
         self._last_number += 1
-        ticket = ForwardedTicket(*_NOWHERE, data=data, kind=kind, size=size, number=self._last_number, is_urgent=urgent)
+        ticket.number = self._last_number
         self._unanswered[self._last_number] = ticket
         self._unsent.append(ticket)
-        self._unanswered_bytes += size
-        self.pending_bytes += size
+        self._unanswered_bytes += ticket.size
+        self.pending_bytes += ticket.size
         self._wake()
         return ticket
 
     def note_reply(self, reply: CommandsReply, *, last_applied: LogIndex) -> None:
         """The leader has appended these commands, or never will.  Raises ProtocolError."""
+        self._count_since_reply = 0
+        self._bytes_since_reply = 0
         error = None
         if reply.error:
             self._error_chunks += reply.error
@@ -439,6 +489,8 @@ class LeaderLink:
             ticket.fail(self._not_leader())
         self._next_read = None
         self._unsent_calls.clear()
+        for command in [each for each in self.waiting if isinstance(each, _TicketedCommand)]:
+            self._admit(command)
         for ticket in self._unsent:
             del self._unanswered[ticket.number]
             self._unanswered_bytes -= ticket.size

@@ -281,6 +281,7 @@ class _Service:
         if ticket is None:
             waiting = _ForwardedCommand(data, kind, None, number=number, note_admitted=self._note_admitted)
             waiting.read_round, waiting.is_urgent = leadership.reads.next_unsent, urgent
+            waiting.held_at = None if urgent else self._server.proposals.hold_time(leadership, kind)
             self._waiting[number] = waiting
             leadership.waiting.add(waiting)
         else:
@@ -318,10 +319,8 @@ class _Service:
 
     @trio.lowlevel.enable_ki_protection
     def forget_waiting(self) -> None:
-        """The connection has ended.  Its commands that still wait for room are not appended any more."""
-        for command in self._waiting.values():
-            if self._leadership is not None:
-                self._leadership.waiting.discard(command)
+        """The connection has ended."""
+        self._server.proposals.forget(self._waiting.values())
         self._waiting.clear()
 
     # ------------------------------------------------------------------------------------ other calls

@@ -31,7 +31,9 @@ from trio_raft.testing._mutants.mutant import (
 
 
 @wraps("index-reused", "R5", Server, "append")
-def reuse_the_index(original: Any, self: Server, leadership: Leadership, kind: EntryKind, data: bytes) -> Any:
+def reuse_the_index(
+    original: Any, self: Server, leadership: Leadership, kind: EntryKind, data: bytes, *time: Any
+) -> Any:
     """a leader reuses the index of an entry that it gave up"""
     log, journal = self.state.log, self.journal
     last = log.last_index
@@ -40,7 +42,7 @@ def reuse_the_index(original: Any, self: Server, leadership: Leadership, kind: E
         or last <= max(journal.durable_index, self.state.commit_index)
         or log.last_term != self.state.current_term
     ):
-        return original(self, leadership, kind, data)
+        return original(self, leadership, kind, data, *time)
     leadership.tickets.pop(last, None)
     log.truncate_from(last)
     entry = make_entry(index=last, term=self.state.current_term, kind=kind, data=data)
@@ -241,13 +243,13 @@ def match_replies_to_any_request() -> list[Patch]:
         "The clients' history is linearizable": "a read is answered before anything is committed in the term",
     },
 )
-def no_no_op(original: Any, self: Server, leadership: Leadership, kind: EntryKind, data: bytes) -> Any:
+def no_no_op(original: Any, self: Server, leadership: Leadership, kind: EntryKind, data: bytes, *time: Any) -> Any:
     """a leader opens its term without a no-op entry"""
     log = self.state.log
     last = log.entry(log.last_index) if log.last_index > log.base_index else None
     if kind is EntryKind.NO_OP and last is not None:
         return last
-    return original(self, leadership, kind, data)
+    return original(self, leadership, kind, data, *time)
 
 
 @replaces(

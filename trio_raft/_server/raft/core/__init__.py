@@ -4,7 +4,7 @@ Reading order:
 
 * ``server`` changes term, role and log, and answers the requests of peers.
 * ``journal`` writes those changes to disk, and ``reply_queue`` holds a follower's replies until they are durable.
-* ``proposals`` decides whether a command is appended, waits or is refused.
+* ``proposals`` decides whether a command is appended, waits or is refused.  ``backlog`` bounds the work in the log.
 * ``leadership``, ``follower_progress`` and ``confirmations`` hold the state that ends with a leadership.
 * ``election_timer`` says when to campaign, and ``candidacy`` remembers how the last round went.
 * ``standing`` says whether this server may take part in its cluster.

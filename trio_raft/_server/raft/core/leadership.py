@@ -20,9 +20,10 @@ from trio_raft._rules.progress import NEVER
 from trio_raft._rules.reads import ReadRounds
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._server.pacing.pace import Pace
+from trio_raft._server.raft.core.backlog import Backlog
 from trio_raft._server.raft.core.confirmations import Confirmations
 from trio_raft._server.raft.core.follower_progress import EncodedRequest, Follower, HeartbeatSchedule
-from trio_raft._types.entry import EntryKind, LogIndex, LogTime, Term, record_size
+from trio_raft._types.entry import NO_TIME, EntryKind, LogIndex, LogTime, Term, record_size
 from trio_raft._types.messages import Incarnation, ServerId
 
 
@@ -113,6 +114,10 @@ class Leadership:
     """``limits.pending_bytes``; 0 during a transfer, so that new commands wait (T1)."""
     pace: Pace
     """Limits how much of ``pending_bytes`` the commands of sessions may fill."""
+    backlog: Backlog
+    """Limits the work that waits in the log for the machine."""
+    appended_time: LogTime = NO_TIME
+    """The time of this leader's last entry."""
     time_read_at: float = NEVER
     """This server's date when ``time`` was read."""
     followers: dict[ServerId, Follower] = attrs.field(factory=dict[ServerId, Follower])
@@ -201,14 +206,23 @@ class Leadership:
         return any((self.tickets, self.read_lot, self.waiting, *self.confirmations.lots.values()))
 
     async def wait_for_room(
-        self, data: bytes, kind: EntryKind = EntryKind.COMMAND, *, urgent: bool = False
+        self, data: bytes, kind: EntryKind = EntryKind.COMMAND, *, urgent: bool = False, held_at: LogTime | None = None
     ) -> Ticket[Any] | None:
         """Queue a command until there is room for it, and return its ticket; None if the leadership ended first.
 
         Raises what ``Proposals.submit_if_possible`` raises.
         Cancelled: the command is not in the log, and never will be.
         """
-        return await wait_for_room(self.waiting, data, kind, self.reads.next_unsent, urgent=urgent)
+        return await wait_for_room(self.waiting, data, kind, self.reads.next_unsent, urgent=urgent, held_at=held_at)
+
+    @property
+    def first_held_at(self) -> LogTime | None:
+        """The time for an entry that overtakes the held commands, and must not make them late."""
+        return next((command.held_at for command in self.waiting.held), None)
+
+    def time_for(self, held_at: LogTime | None) -> LogTime:
+        """The time of the next entry: ``held_at`` if there is one, as far as log time does not go back by that."""
+        return min(max(held_at, self.appended_time), self.time) if held_at else self.time
 
     @property
     def has_room_in_queue(self) -> bool:

@@ -4,15 +4,18 @@ A leader appends a command at once, unless too many bytes are pending (backpress
 state machine's ``check`` cannot run yet.  Then the command waits in the queue of the ``Leadership``, and
 ``admit_waiting`` appends it later.  A follower gives the command to its link to the leader.
 
-The commands of sessions, and so all those of clients and of the store, are also paced (``pacing/pace.py``).  Other
-commands may fill ``limits.pending_bytes``, as ``Node.submit`` promises.
+The commands of sessions, and so all those of clients and of the store, are also paced (``pacing/pace.py``).
+
+Before all that, a command is *held* while the machine has enough work in the log (``backlog.py``).  It keeps the log
+time of its arrival, so that the wait does not end a lease or a session that it renews.  Urgent commands are never held,
+and neither are those whose caller on this server already has a ticket.
 
 House rule: every write passes through ``submit_if_possible`` and ``_submit``, so each call that they make costs
 throughput.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 import trio
@@ -35,7 +38,7 @@ from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.requests.leader_link import LeaderLinks
 from trio_raft._server.trust.member_trust import MemberTrust
 from trio_raft._settings.config import Config
-from trio_raft._types.entry import Entry, EntryKind, LogIndex, split_session_command
+from trio_raft._types.entry import NO_TIME, Entry, EntryKind, LogIndex, LogTime, split_session_command
 from trio_raft._types.messages import ServerId
 
 _COMMAND = EntryKind.COMMAND  # Used once per command, and looking up a member of an enum is slow.
@@ -61,7 +64,7 @@ class ProposalsOwner(Protocol):
     @property
     def is_alone(self) -> bool: ...
     def knows_log_time(self, leadership: Leadership) -> bool: ...
-    def append(self, leadership: Leadership, kind: EntryKind, data: bytes) -> Entry: ...
+    def append(self, leadership: Leadership, kind: EntryKind, data: bytes, held_at: LogTime | None) -> Entry: ...
     def append_no_op(self, leadership: Leadership) -> LogIndex: ...
     def note_blocked(self, call: str, seconds: float) -> None: ...
     def not_leader(self) -> NotLeader: ...
@@ -91,7 +94,7 @@ class Proposals:
         otherwise the ticket gets it.
         """
         server = self._server
-        ticket = self.submit_if_possible(data)
+        ticket = self.submit_if_possible(data, may_hold=False)
         if ticket is not None:
             return ticket
         server.trust.require_serving()
@@ -99,6 +102,9 @@ class Proposals:
             server.check_open()
             if not server.config.forwarding:
                 raise server.not_leader()
+            link = server.links.current
+            if link is not None and not server.links.are_returning and link.has_room_in_queue:
+                return link.queue_with_ticket(data)
             server.links.seek()
         elif not server.links.are_returning and server.leadership.has_room_in_queue:
             if refusal := server.vocabularies.refusal(server.state.configuration, data, _COMMAND):
@@ -118,14 +124,25 @@ class Proposals:
             return self.submit_if_possible(data)
         return server.journal.write_lone(self.submit_if_possible, data)
 
+    def submit_and_forget(self, data: bytes, kind: EntryKind) -> None:
+        """As ``submit_if_possible``, for a command that may be lost.  But the backlog alone does not lose it."""
+        if self.submit_if_possible(data, kind) is None:
+            self.hold(WaitingCommand(data, kind, None))
+
     def submit_if_possible(
-        self, data: bytes, kind: EntryKind = _COMMAND, in_turn: bool = False, urgent: bool = False
+        self,
+        data: bytes,
+        kind: EntryKind = _COMMAND,
+        in_turn: bool = False,
+        urgent: bool = False,
+        may_hold: bool = True,
     ) -> Ticket[Any] | None:
         """``submit_nowait``, but returns None if there is no leader, or if the command must wait.
 
         For a command in a session, ``kind`` is SESSION_COMMAND, and the data comes from ``in_session``.
         ``in_turn``: the command need not wait for those of this server that return from the last leader (T3).
         ``urgent``: it overtakes the commands that wait for room, here and at the leader.
+        ``may_hold``: if False, it overtakes those that this server's backlog holds.
 
         Raises only StorageFull, SessionExpired if not all members know sessions, ValueError if one could not take the
         entry, and whatever the machine's ``check`` raises.
@@ -138,6 +155,8 @@ class Proposals:
         if leadership is not None:
             if self._has_no_room(leadership, kind, urgent) or leadership.waiting.has_before(urgent=urgent):
                 return None
+            if may_hold and not urgent and (leadership.waiting.held or self._room_in_log(leadership) <= 0):
+                return None
         elif link is None or not server.trust.may.serve:
             return None
         if server.journal.full is not None:
@@ -147,6 +166,43 @@ class Proposals:
         if leadership is not None:
             return self._submit(leadership, data, kind)
         return link.submit_if_possible(data, kind, urgent) if link is not None else None
+
+    def hold(self, command: WaitingCommand) -> bool:
+        """Queue a command if only this server's backlog keeps it out of the log.  Returns whether it does."""
+        leadership = self._server.leadership
+        if leadership is None or self._server.links.are_returning:
+            return False
+        command.held_at = self.hold_time(leadership, command.kind)
+        if not command.held_at:
+            return False
+        command.read_round = leadership.reads.next_unsent
+        leadership.waiting.add(command)
+        return True
+
+    def forget(self, commands: Iterable[WaitingCommand]) -> None:
+        """The connection of these waiting commands has ended, so they are dropped.
+
+        But those that only the backlog holds stay, up to ``limits.pending_bytes``.  A job may submit them and exit, and
+        a client that reconnects because of the wait must not lose its place.
+        """
+        if self._server.leadership is None:
+            return
+        waiting = self._server.leadership.waiting
+        has_room = waiting.held_bytes <= self._server.config.limits.pending_bytes
+        for command in commands:
+            if not command.held_at or not has_room:
+                waiting.discard(command)
+
+    def hold_time(self, leadership: Leadership, kind: EntryKind) -> LogTime | None:
+        """``WaitingCommand.held_at`` for a command that begins to wait, and may be held."""
+        if not leadership.waiting.held and len(leadership.waiting) < self._room_in_log(leadership):
+            return None
+        return NO_TIME if self._has_no_room(leadership, kind, urgent=False) else leadership.time
+
+    def _room_in_log(self, leadership: Leadership) -> float:
+        """How many more entries the machine's backlog takes."""
+        state = self._server.state
+        return leadership.backlog.most_entries - (state.log.last_index - state.last_applied)
 
     def _has_no_room(self, leadership: Leadership, kind: EntryKind, urgent: bool) -> bool:
         """Must such a command wait?  With a ``check``, it also waits until the earlier leaders' entries are applied."""
@@ -213,7 +269,7 @@ class Proposals:
                 return None
         if not server.features.codec.is_identity:
             data = server.features.readable(leadership.followers, data, kind)
-        entry = server.append(leadership, kind, data)
+        entry = server.append(leadership, kind, data, None if waited is None else waited.held_at)
         leadership.pending_bytes += len(entry.record)
         ticket: Ticket[Any] = Ticket(entry.index, entry.term)
         leadership.tickets[entry.index] = ticket
@@ -256,6 +312,10 @@ class Proposals:
         began = server.stalls.begin()
         are_timed = self._command_check is not None and not server.is_alone
         for _ in range(min(len(leadership.waiting), ADMITTED_AT_ONCE)):
+            if not leadership.waiting.has_before(urgent=False):
+                if self._room_in_log(leadership) <= 0:
+                    return
+                leadership.waiting.release()
             command = leadership.waiting.first
             ticket = None
             refusal = None

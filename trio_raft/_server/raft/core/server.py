@@ -57,6 +57,7 @@ from trio_raft._server.pacing.late_followers import LateFollowers
 from trio_raft._server.pacing.pace import PERIOD_OF_LOG, Pace
 from trio_raft._server.pacing.slow_links import SlowLinks
 from trio_raft._server.raft.core.addresses import AddressBook
+from trio_raft._server.raft.core.backlog import Backlog
 from trio_raft._server.raft.core.candidacy import Candidacy
 from trio_raft._server.raft.core.change_lot import ChangeLot
 from trio_raft._server.raft.core.election_timer import LATE_HEARTBEATS, ElectionTimer
@@ -78,7 +79,7 @@ from trio_raft._server.trust.outcomes import Outcomes
 from trio_raft._settings.config import Config
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.configuration import Configuration, encode_configuration
-from trio_raft._types.entry import Entry, EntryKind, LogIndex, Term, make_entry, seconds_of
+from trio_raft._types.entry import Entry, EntryKind, LogIndex, LogTime, Term, make_entry, seconds_of
 from trio_raft._types.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -333,7 +334,9 @@ class Server:
 
     def _begin_leadership(self, term: Term) -> None:
         pace = Pace(self.environment.clock, self.config, PERIOD_OF_LOG)
-        self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace)
+        backlog = Backlog(self.environment.clock.stopwatch)
+        leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace, backlog)
+        self.leadership = leadership
         is_founding = not self.state.commit_index
         may_switch = self.versions.code.announced > FIRST_VERSION
         leadership.needs_switch = self.needs_first_switch()
@@ -523,15 +526,18 @@ class Server:
             transfer.settled_by = self.environment.clock.now()
             self.change_lot.unpark_all()
 
-    def append(self, leadership: Leadership, kind: EntryKind, data: bytes) -> Entry:
-        """Append a new entry to the leader's log, and queue it for the disk."""
+    def append(self, leadership: Leadership, kind: EntryKind, data: bytes, held_at: LogTime | None = None) -> Entry:
+        """Append a new entry to the leader's log, and queue it for the disk.  ``held_at``: see ``WaitingCommand``."""
         log = self.state.log
         index = LogIndex(log.last_index + 1)
-        entry = make_entry(index=index, term=leadership.term, kind=kind, data=data, time=leadership.time)
+        time = leadership.time if held_at is None else leadership.time_for(held_at)
+        leadership.appended_time = time
+        entry = make_entry(index=index, term=leadership.term, kind=kind, data=data, time=time)
         log.append(entry)
         self.journal.append(entry)
         if leadership.timed is None:
             leadership.timed = index, self.environment.clock.stopwatch()
+            leadership.backlog.time_replication(index, is_idle=index == self.state.last_applied + 1)
         if leadership.idle_senders and self.journal.is_writing:
             # Otherwise the journal is about to write, and sends them then.
             leadership.wake_senders()
@@ -549,7 +555,7 @@ class Server:
         if self.journal.full is not None:
             raise twin_of(self.journal.full)
         configuration = attrs.evolve(configuration, index=LogIndex(state.log.last_index + 1))
-        self.append(leadership, EntryKind.CONFIGURATION, encode_configuration(configuration))
+        self.append(leadership, EntryKind.CONFIGURATION, encode_configuration(configuration), leadership.first_held_at)
         state.append_configuration(configuration)
         self._follow_configuration(leadership)
         self._note_configuration()
@@ -563,7 +569,7 @@ class Server:
         Each term begins with one.  A leader commits older entries only together with an entry of its own term, and
         until then does not know how far its log is committed (paper 5.4.2 and 8).
         """
-        return self.append(leadership, EntryKind.NO_OP, data).index
+        return self.append(leadership, EntryKind.NO_OP, data, leadership.first_held_at).index
 
     def advance_commit(self) -> None:
         """Compute the commit index again, after a match index or the durable index has risen (paper 5.3, 5.4.2).
@@ -587,6 +593,7 @@ class Server:
             self._commit_or_disk_moved()
             if is_awaited:
                 leadership.send_now()
+        leadership.backlog.note_applicable(self.applicable_index)
         if leadership.transfer is not None:
             # It waits for a match index.
             self.change_lot.unpark_all()

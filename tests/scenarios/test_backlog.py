@@ -1,0 +1,361 @@
+"""The log takes only a short backlog of work, and further commands wait outside it.  Work takes virtual time here."""
+
+import math
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from tests.support.extent import extent
+from tests.support.scenario import Journal, limits_with, running_scenario
+from trio_raft._server.requests import leader_link
+from trio_raft.testing import Latency, run
+from trio_raft.testing._world.environment import SimulatedClock
+
+COST = 0.02
+TTL = 2.0
+
+
+def soak(value):
+    return pytest.param(value, marks=pytest.mark.soak)
+
+
+def work(name="", seconds=COST):
+    return f"{seconds} {name}".encode()
+
+
+class Thread:
+    """The stopwatch runs ahead during a call of the machine, and virtual time catches up before the call returns."""
+
+    worked = 0.0
+
+    def __init__(self, run_blocking):
+        self.run_blocking = run_blocking
+        self.slowness = 1
+        self.sync_seconds = 0.0
+
+    async def __call__(self, worker, function, *arguments):
+        def call():
+            Thread.worked = 0.0
+            found = function(*arguments), Thread.worked
+            Thread.worked = 0.0
+            return found
+
+        result, seconds = await self.run_blocking(worker, call)
+        await trio.sleep(self.slowness * seconds + self.sync_seconds)
+        return result
+
+
+@pytest.fixture(autouse=True)
+def stopwatch(monkeypatch):
+    monkeypatch.setattr(SimulatedClock, "stopwatch", lambda clock: clock.now() + Thread.worked)
+    monkeypatch.setattr(Thread, "worked", 0.0)
+
+
+class Busy(Journal):
+    """Each command says what it costs.  The one named "renew" renews a lease."""
+
+    runs_in_thread = True
+
+    def __init__(self):
+        super().__init__()
+        self.times = {}
+        self.ends = math.inf
+        self.expiries = 0
+
+    def apply(self, entry):
+        seconds, _, name = entry.command.decode().partition(" ")
+        Thread.worked += float(seconds)
+        self.times[name] = entry.time
+        if name == "renew":
+            self.ends = entry.time + TTL
+        return super().apply(entry)
+
+    def next_expiry(self):
+        return self.ends
+
+    def expire(self, time):
+        self.ends = math.inf
+        self.expiries += 1
+
+
+@asynccontextmanager
+async def busy_cluster(size=3, first_cost=COST, **settings):
+    """Yields the cluster, its leader, which has applied one command, and a nursery."""
+    async with running_scenario(size, machine=Busy, **settings) as cluster:
+        leader = await cluster.elected()
+        for node in cluster.running():
+            thread = node._server.machine_thread
+            thread._run_blocking = Thread(thread._run_blocking)
+        await leader.propose(work("first", first_cost))
+        async with trio.open_nursery() as nursery:
+            yield cluster, leader, nursery
+
+
+def thread_of(node):
+    return node._server.machine_thread._run_blocking
+
+
+def follower_of(cluster, leader):
+    return cluster.nodes[cluster.others(leader)[0]]
+
+
+def backlog_of(node):
+    return node.statistics().last_index - node.last_applied
+
+
+async def burst(nursery, caller, count, seconds=COST):
+    for _ in range(count):
+        nursery.start_soon(caller.propose, work(seconds=seconds))
+    await trio.sleep(0.01)
+
+
+async def job(node, commands):
+    tickets = [await node.submit(command) for command in commands]
+    return [await ticket.wait() for ticket in tickets]
+
+
+async def seconds_of(call, *arguments):
+    began = trio.current_time()
+    await call(*arguments)
+    return trio.current_time() - began
+
+
+# ------------------------------------------------------------------------------------------------ reads
+
+
+@pytest.mark.parametrize("costs", [soak([COST]), [0.0001, 0.0001, 3 * COST]], ids=["equal", "mixed"])
+async def test_reads_are_quick_on_each_member_during_and_after_a_twofold_overload(autojump_clock, costs):
+    """And they cover every completed write."""
+    completed = [0]
+    waits = []
+
+    async def write(node, seconds):
+        completed.append(await node.propose(work(seconds=seconds)))
+
+    async def read(node):
+        due = max(completed)
+        waits.append(await seconds_of(node.barrier))
+        assert len(node.machine.applied) >= due
+
+    async with busy_cluster() as (cluster, leader, nursery):
+        nodes = cluster.running()
+        for number in range(extent(150, 900)):
+            nursery.start_soon(write, nodes[number % 3], costs[number % len(costs)])
+            if number % 10 == 0:
+                nursery.start_soon(read, nodes[number % 3])
+            await trio.sleep(COST / 2)
+        assert leader.statistics().pending_proposals > 60
+        await read(leader)
+    assert max(waits) < 0.3
+
+
+@pytest.mark.parametrize("before", [soak("single commands"), "an earlier burst"])
+async def test_cheap_commands_let_no_long_burst_of_costly_ones_in(autojump_clock, before):
+    async with busy_cluster(1, first_cost=1e-6) as (_, leader, nursery):
+        if before == "an earlier burst":
+            await job(leader, [work(seconds=1e-6)] * 100)
+            await trio.sleep(0.5)
+        for _ in range(30):
+            await leader.propose(work(seconds=1e-6))
+        await burst(nursery, leader, 300, 0.005)
+        assert await seconds_of(leader.barrier) < 0.6
+        assert await seconds_of(leader.barrier) < 0.3
+
+
+# ------------------------------------------------------------------------------------------------ rates
+
+
+@pytest.mark.parametrize("slow", ["links", soak("disks"), "leader's disk", "follower", "machine's sync"])
+async def test_the_machine_never_lacks_work(autojump_clock, slow):
+    link = Latency(0.1 if slow == "links" else 0.0001)
+    async with busy_cluster(link=link, limits=limits_with(pipeline_requests=64)) as (cluster, leader, nursery):
+        for name in {"disks": cluster.ids, "leader's disk": [leader.node_id]}.get(slow, []):
+            cluster.workers[name].latency = Latency(0.15)
+            thread_of(cluster.nodes[name]).run_blocking = call_at_once
+        if slow == "follower":
+            thread_of(follower_of(cluster, leader)).slowness = 3
+        if slow == "machine's sync":
+            thread_of(leader).sync_seconds = 0.2
+        await burst(nursery, leader, 130)
+        await cluster.until(lambda: leader.last_applied > 30, step=0.01)
+        seconds = await seconds_of(leader.wait_applied, leader.last_applied + 90)
+        assert seconds < (90 * COST + 30 * thread_of(leader).sync_seconds) / 0.95
+
+
+async def call_at_once(_worker, function):
+    return function()
+
+
+async def test_cheap_commands_in_flight_to_distant_members_are_no_backlog(autojump_clock):
+    settings = {"link": Latency(0.03), "limits": limits_with(pipeline_requests=64)}
+    async with busy_cluster(first_cost=1e-6, **settings) as (_, leader, _):
+        commands = [work(seconds=1e-6)] * 400
+        assert await seconds_of(job, leader, commands) < 2.2 * 0.06
+        assert await seconds_of(job, leader, commands) < 1.2 * 0.06
+
+
+async def test_the_window_recovers_after_a_command_that_hangs(autojump_clock):
+    async with busy_cluster(1) as (_, leader, nursery):
+        await leader.submit(work(seconds=5))
+        assert await seconds_of(job, leader, [work(seconds=1e-6)] * 300) < 5.05
+        await burst(nursery, leader, 50)
+        assert backlog_of(leader) == 50
+
+
+# ------------------------------------------------------------------------------------------------ waiting commands
+
+
+async def test_commands_wait_in_order_with_the_time_of_their_arrival_and_cancelled_ones_are_dropped(autojump_clock):
+    """From the leader, a follower and a client alike (X5)."""
+    async with busy_cluster() as (cluster, leader, nursery), cluster.open_client() as client:
+        callers = [leader, follower_of(cluster, leader), client] * 2
+        for caller in callers:
+            await caller.propose(work())
+        await burst(nursery, leader, 60)
+        arrivals = {}
+        for number, caller in enumerate(callers):
+            arrivals[str(number)] = cluster.clocks[leader.node_id].wall_time()
+            nursery.start_soon(caller.propose, work(number))
+            with trio.move_on_after(0.1):
+                await leader.propose(work("cancelled"))
+        await client.propose(work())
+        assert [*leader.machine.times] == ["first", "", *arrivals]
+        assert {name: leader.machine.times[name] for name in arrivals} == pytest.approx(arrivals, abs=0.051)
+
+
+async def test_submit_nowait_is_exempt_and_keeps_the_order_of_its_task(autojump_clock):
+    async with busy_cluster(1) as (_, leader, nursery):
+        await burst(nursery, leader, 30)
+        indexes = [0]
+        for _ in range(3):
+            indexes += [leader.submit_nowait(work()).index for _ in range(10)]
+            indexes.append((await leader.submit(work())).index)
+        assert indexes == sorted({*indexes})
+
+
+async def test_submit_nowait_starves_nobody(autojump_clock):
+    async def flood():
+        tickets = [leader.submit_nowait(work()) for _ in range(30)]
+        for ticket in tickets:
+            await ticket.wait()
+            tickets.append(leader.submit_nowait(work()))
+
+    async with busy_cluster(1) as (_, leader, nursery):
+        nursery.start_soon(flood)
+        await trio.sleep(0.1)
+        with trio.fail_after(40 * COST):
+            await leader.propose(work())
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("successor", [soak(None), 0, 1])
+async def test_a_followers_job_completes_in_order_beyond_the_window_of_its_link(autojump_clock, successor, monkeypatch):
+    """Also if the leadership goes to that follower, or to the other one (T3)."""
+    monkeypatch.setattr(leader_link, "MOST_UNANSWERED", 30)
+    async with busy_cluster() as (cluster, leader, _):
+        follower = follower_of(cluster, leader)
+        await follower.barrier()
+        commands = [work(number) for number in range(70)]
+        tickets = []
+        for command in commands:
+            tickets.append(follower.submit_nowait(command))
+            await trio.sleep(COST / 5)
+        if successor is not None:
+            await leader.transfer_leadership(cluster.others(leader)[successor])
+        tickets.append(await follower.submit(work()))
+        assert [await ticket.wait() for ticket in tickets] == [*range(2, 73)]
+        assert all(ticket.index for ticket in tickets)
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+async def test_the_commands_of_a_follower_that_has_gone_stay_up_to_pending_bytes(autojump_clock, has_room):
+    async with busy_cluster(limits=limits_with(pending_bytes=4000)) as (cluster, leader, nursery):
+        follower = follower_of(cluster, leader)
+        await burst(nursery, leader, 10 if has_room else 120)
+        for number in range(20):
+            await follower.submit(work(number))
+        await trio.sleep(0.01)
+        await cluster.kill(follower.node_id)
+        await leader.propose(work())
+        assert ("19" in leader.machine.times) == has_room
+
+
+async def test_a_client_that_reconnects_because_of_the_wait_keeps_its_place(autojump_clock):
+    async with busy_cluster(1) as (cluster, leader, nursery), cluster.open_client() as client:
+        await client.propose(work())
+        await burst(nursery, leader, 35, 0.2)
+        async with trio.open_nursery() as calls:
+            await burst(calls, client, 20)
+            assert await leader.propose(work()) == 58
+        assert len(leader.machine.applied) == 58
+
+
+def test_a_seed_repeats_exactly():
+    async def main():
+        async with busy_cluster(1) as (_, leader, nursery):
+            for number in range(20):
+                nursery.start_soon(leader.propose, work(number))
+        return leader.machine.applied, leader.machine.times, trio.current_time()
+
+    assert run(main, seed=3) == run(main, seed=3)
+
+
+async def test_waiting_commands_go_to_the_next_leader(autojump_clock):
+    async with busy_cluster() as (cluster, leader, _), cluster.open_client(members=[leader.node_id]) as client:
+        await client.propose(work())
+        async with trio.open_nursery() as calls:
+            await burst(calls, leader, 40)
+            await burst(calls, client, 20)
+            await leader.transfer_leadership()
+        await leader.barrier()
+        assert len(leader.machine.applied) == 62
+
+
+async def test_a_close_tells_a_waiting_caller_that_its_command_is_not_in_the_log(autojump_clock):
+    async with busy_cluster(1) as (_, leader, nursery):
+        for _ in range(10):
+            leader.submit_nowait(work(seconds=1))
+        nursery.start_soon(leader.aclose)
+        with pytest.raises(trio.ClosedResourceError):
+            await leader.propose(work())
+
+
+# ------------------------------------------------------------------------------------------------ leases and sessions
+
+
+async def test_an_urgent_renewal_waits_only_for_the_short_backlog(autojump_clock):
+    """So its holder keeps the lease (X15)."""
+    async with busy_cluster() as (cluster, leader, nursery):
+        await burst(nursery, leader, 60)
+        for node in leader, follower_of(cluster, leader):
+            async with node.session(urgent=True) as session:
+                assert await seconds_of(session.propose, work("renew")) < 0.4
+
+
+async def test_a_lease_and_a_session_outlast_a_wait_that_is_longer_than_they_are(autojump_clock):
+    """A change of members does not wait, and does not end them either.  Then the lease expires by itself."""
+    async with busy_cluster() as (cluster, leader, nursery), leader.session() as session:
+        key = await session.new_key(lifetime=int(TTL))
+        await leader.propose(work("renew"))
+        await burst(nursery, leader, 40, 0.1)
+        nursery.start_soon(lambda: session.propose(work("with a key"), key=key))
+        for _ in range(3):
+            await trio.sleep(TTL / 2)
+            nursery.start_soon(leader.propose, work("renew"))
+        follower = follower_of(cluster, leader).node_id
+        assert await seconds_of(lambda: leader.add_member(follower, cluster.address(follower), voter=False)) < 1
+        await leader.propose(work("renew"))
+        assert leader.machine.expiries == 0
+        await trio.sleep(TTL + 0.2)
+        assert leader.machine.expiries == 1
+
+
+async def test_a_session_that_ends_while_the_log_is_full_is_closed(autojump_clock):
+    """Otherwise such sessions would crowd out the living ones."""
+    async with busy_cluster(1) as (_, leader, nursery):
+        async with leader.session() as session:
+            await session.propose(work())
+            await burst(nursery, leader, 20)
+        await leader.propose(work())
+        assert len(leader._server.sessions) == 0
