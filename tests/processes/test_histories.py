@@ -7,6 +7,7 @@ import pytest
 from tests.processes.histories.child import STALE_READS
 from tests.processes.histories.cluster import check, run_cluster
 from tests.processes.plain_threads.checks import NOT_LINEARIZABLE
+from tests.support.releases import directory_of
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
@@ -16,6 +17,14 @@ PLAN = [("one-way partitions to the leader", None), ("kills of all, with lost re
 async def test_the_history_is_linearizable_and_each_write_is_applied_once(tmp_path):
     counts = check(await run_cluster(tmp_path, PLAN, random.Random(random.random())))
     assert [counts[fault] for fault, _ in PLAN] == [1, 1]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("commit", [None, "9445ab2f"])
+async def test_the_history_is_linearizable_under_overload(tmp_path, commit):
+    release = commit and directory_of(commit)
+    counts = check(await run_cluster(tmp_path, PLAN, random.Random(random.random()), release, overload=True))
+    assert all(counts[fault] for fault, _ in PLAN)
 
 
 @pytest.mark.soak

@@ -25,6 +25,7 @@ def main():
     parser.add_argument("--seconds", type=float, default=0, help="begin no further cluster after so long")
     parser.add_argument("--release", metavar="COMMIT", type=directory_of, help="run some processes with this release")
     parser.add_argument("--mutant", metavar="NAME", choices=[STALE_READS, *MUTANTS], help="run with a deliberate fault")
+    parser.add_argument("--overload", action="store_true", help="write more than the database can apply")
     parser.add_argument("--seed", type=int, default=0, help="for the order of the faults; default: %(default)s")
     options = parser.parse_args()
     order = random.Random(options.seed)
@@ -33,7 +34,8 @@ def main():
     while not counts or time.monotonic() < end:
         with tempfile.TemporaryDirectory() as directory:
             plan = plan_of_all_faults(order)
-            counts.update(check(trio.run(run_cluster, Path(directory), plan, order, options.release, options.mutant)))
+            variant = options.release, options.mutant, options.overload
+            counts.update(check(trio.run(run_cluster, Path(directory), plan, order, *variant)))
     print(*(f"{times:8}  {what}" for what, times in sorted(counts.items())), "passed", sep="\n")  # noqa: T201
 
 

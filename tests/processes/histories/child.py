@@ -31,6 +31,9 @@ LONGEST_BURST = 5
 
 WRITE_SHARE = 0.3
 
+OVERLOAD_WRITERS, OVERLOAD_SECONDS = 12, 0.015
+"""In an overload: the further tasks of each process that write all the time, and what each of their commands costs."""
+
 TIMEOUTS = trio_raft.Timeouts(heartbeat_timeout=0.4, election_timeout=0.4, commit_timeout=0.02, retry_backoff_cap=0.1)
 
 SNAPSHOTS = trio_raft.Snapshots(threshold_entries=150, trailing_entries=3, pinned_entries=3, keep=1)
@@ -41,7 +44,8 @@ class Database(trio_raft.ReplicatedSQLite):
     migrations = ["create table receipts (receipt text); create table counts (count); insert into counts values (0)"]
 
     @trio_raft.command
-    def add(self, receipt: str) -> int:
+    def add(self, receipt: str, seconds: float) -> int:
+        time.sleep(seconds)
         self.db.execute("insert into receipts values (?)", (receipt,))
         self.db.execute("update counts set count = count + 1")
         return self.db.execute("select count from counts").fetchone()[0]
@@ -57,12 +61,12 @@ class Database(trio_raft.ReplicatedSQLite):
         return [receipt for (receipt,) in self.db.execute("select receipt from receipts order by rowid")]
 
 
-async def client(process, members):
+async def client(process, members, overload):
     async with trio_raft.open_client(members, "histories", Database, timeouts=TIMEOUTS) as connected:
-        await Caller(process, connected, connected, {}).run()
+        await Caller(process, connected, connected, {}).run(overload)
 
 
-async def member(process, directory, mutant, **settings):
+async def member(process, directory, mutant, overload, **settings):
     """``process`` is the member's id and the number of this start, as in ``member1.2``."""
     node_id, _ = process.split(".")
     config = trio_raft.Config(
@@ -81,7 +85,7 @@ async def member(process, directory, mutant, **settings):
             async with trio_raft.open_node(config, database) as node, node.session() as session:
                 if mutant == STALE_READS:
                     await receipts_of(node)  # A stale read may find a new database without tables.
-                await Caller(process, node, session, read_options).run()
+                await Caller(process, node, session, read_options).run(overload)
     except* Removed:
         await trio.sleep_forever()
 
@@ -104,9 +108,11 @@ class Caller:
         self.random = random.Random(process)
         self.receipts = (f"{process}.{number}" for number in itertools.count())
 
-    async def run(self):
+    async def run(self, overload):
         async with trio.open_nursery() as calls, trio.open_nursery() as bursts:
             bursts.start_soon(self.begin_calls, calls)
+            for _ in range(OVERLOAD_WRITERS if overload else 0):
+                bursts.start_soon(self.keep_writing)
             while order := json.loads(await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)):
                 await self.change_members(order["method"], order["arguments"])
                 say("changed", number=order["number"])
@@ -121,12 +127,18 @@ class Caller:
                 calls.start_soon(self.write if self.random.random() < WRITE_SHARE else self.read)
                 await trio.sleep(self.random.expovariate(1 / BURST_PAUSE_SECONDS))
 
-    async def write(self):
+    async def keep_writing(self):
+        while True:
+            await trio.sleep(BURST_PAUSE_SECONDS)
+            with trio.CancelScope(shield=True):  # The history needs the outcome.
+                await self.write(OVERLOAD_SECONDS)
+
+    async def write(self, seconds=0.0):
         receipt = next(self.receipts)
         began = time.monotonic()
         say("write", receipt=receipt, began=began)
         try:
-            count = await self.writer.propose(Database.add(receipt))
+            count = await self.writer.propose(Database.add(receipt, seconds))
         except (OutcomeUnknown, trio.ClosedResourceError) as error:
             say("unknown", receipt=receipt, error=repr(error))
         except NoLeader:

@@ -29,7 +29,7 @@ STUTTER_SECONDS = 0.03
 
 
 class Cluster(plain.Cluster):
-    def __init__(self, nursery, directory, network, random, release, mutant):
+    def __init__(self, nursery, directory, network, random, release, mutant, overload):
         super().__init__(nursery, directory, network, (), {})
         self.reads = Counter()
         self.removal_began = math.inf
@@ -37,6 +37,7 @@ class Cluster(plain.Cluster):
         self._random = random
         self._release = release
         self._mutant = mutant
+        self._overload = overload
         self._old_members = set()
         self._order_numbers = itertools.count()
 
@@ -164,7 +165,7 @@ class Cluster(plain.Cluster):
     def _program_of(self, node_id, name):
         package = self._release if self._runs_release(node_id) else ROOT
         founders = {each: self._network.members[each] for each in FOUNDERS}
-        options = {"process": name, "package": str(package / "trio_raft")}
+        options = {"process": name, "package": str(package / "trio_raft"), "overload": self._overload}
         if node_id == NEWCOMER:
             options |= {"address": self._network.members[node_id], "join": [*founders.values()]}
         else:
@@ -216,11 +217,11 @@ def plan_of_all_faults(random):
     return others[::2] + with_newcomer + others[1::2]
 
 
-async def run_cluster(directory, plan, random, release=None, mutant=None):
+async def run_cluster(directory, plan, random, release=None, mutant=None, overload=False):
     """``release`` is the directory of its package.  Returns the cluster, whose processes have ended."""
     with open_network((*FOUNDERS, NEWCOMER)) as network:
         async with trio.open_nursery() as nursery:
-            cluster = Cluster(nursery, directory, network, random, release, mutant)
+            cluster = Cluster(nursery, directory, network, random, release, mutant, overload)
             await cluster.follow(plan)
             nursery.cancel_scope.cancel()
     return cluster
