@@ -26,8 +26,8 @@ TOPICS = "aaaaaaaabbbbcdefghijklmn"
 class Member:
     """What a buffer needs of its server."""
 
-    def __init__(self, *, code="code", incarnation=1):
-        self.config = make_config(limits=Limits(message_buffer_bytes=ROOM))
+    def __init__(self, *, code="code", incarnation=1, room=ROOM):
+        self.config = make_config(limits=Limits(message_buffer_bytes=room))
         self.waiters = Waiters()
         self.state = SimpleNamespace(last_applied=0)
         self.snapshots = SimpleNamespace(restore_due=False)
@@ -310,8 +310,7 @@ def test_outbox_keeps_later_entries_and_nothing_of_a_trial():
 
 @pytest.mark.parametrize("count", [3, 4, 9])
 def test_step_with_too_many_messages_is_a_gap_for_all(count, monkeypatch):
-    monkeypatch.setattr("trio_raft._server.applying.outbox.MOST_MESSAGES", 4)
+    monkeypatch.setattr("trio_raft._server.applying.outbox.MOST_MESSAGES", 5)
     member = Member()
     member.publish(1, COMMAND, [("a", b"x")] * count)
-    gap = [ALL_TOPICS] if count > 3 else []
-    assert [each.topic for each in member.outbox.take(1)] == [*gap, "a", "a", "a"]
+    assert [each.topic for each in member.outbox.take(1)] == ([ALL_TOPICS] if count > 3 else ["a", "a", "a"])

@@ -14,6 +14,7 @@ While a method or a hook runs:
 * ``hook_failures.py``: the exceptions of hooks that a node has survived.
 * ``failed_switch.py``: what a member remembers of a switch whose trial has failed.
 * ``publishing.py``: what becomes of a published message, on a node and in a unit test.
+* ``bad_messages.py``: what the log says about a message that no subscriber can get.
 * ``query_guard.py``: notices a query that changes the state.
 
 Stored data, and changes of the class:

@@ -83,12 +83,19 @@ class Declaration:
     def message_codec(self) -> MessageCodec:
         """Raises TypeError.  Made at its first use, because a class that never publishes may use the name otherwise."""
         name = "message_type"
-        owner = next((each for each in self._class.__mro__ if name in vars(each)), None)
         lists: object = list[Any]
-        if owner is not None and name not in self.attributes and name not in self.methods:
+        if self.declares_message_type:
+            owner = next(each for each in self._class.__mro__ if name in vars(each))
             lists = self._bases[owner].inside(types.GenericAlias(list, (vars(owner)[name],)))
         with _named(f"{self.name}.{name}"):
             return MessageCodec(self._result_codec(lists, "a message"))
+
+    @property
+    def declares_message_type(self) -> bool:
+        """Otherwise its messages are plain JSON."""
+        name = "message_type"
+        has_other_use = name in self.attributes or name in self.methods
+        return not has_other_use and any(name in vars(each) for each in self._class.__mro__)
 
     def _attribute(self, owner: type, name: str) -> Attribute:
         title = f"{self.name}.{name}"

@@ -12,7 +12,7 @@ from trio_raft._classes.declaration import Declaration, TypedMethod
 from trio_raft._classes.failures import is_of_this_host, rejection_for
 from trio_raft._classes.host import ClassHost
 from trio_raft._classes.methods import HasMethods
-from trio_raft._classes.publishing import Recorder, publish
+from trio_raft._classes.publishing import Recorder, check_message, publish
 from trio_raft._classes.query_guard import QueryGuard
 from trio_raft._classes.snapshots import Copy, to_the_end
 from trio_raft._errors import NotYet
@@ -166,8 +166,9 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
         is plain JSON, unless the class statement declares its type, which may be any type of a result:
         ``message_type = Posted | Left``.  It may have ``limits.max_command_bytes``.
 
-        On a node, a bad message never changes the command's outcome: it is logged, and the subscribers get the state
-        again.  In a unit test it raises TypeError or ValueError, and ``trio_raft.testing.published`` has the good ones.
+        On a node, a bad message never changes the command's outcome: the log names its command and its line, and the
+        subscribers get the state again.  ``check_machine`` logs it too.  In a unit test it raises TypeError or
+        ValueError, and ``trio_raft.testing.published`` has the good ones.
         Raises RuntimeError on a node's object outside a command, such as in a query.
 
         A class that has its own ``publish`` reaches this one as ``trio_raft.Replicated.publish(self, topic, message)``.
@@ -180,6 +181,8 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
             self._raft_recording().add(self._raft_message_codec(), topic, message)
         elif is_applying() and outbox is not None and entry is not None:  # Not a trial, nor inside another machine.
             publish(outbox, self.__raft_declaration__, entry, topic, message)
+        elif entry is not None:
+            check_message(self.__raft_declaration__, entry, topic, message)
 
     if not TYPE_CHECKING:  # With these, a type checker would permit any attribute.
 

@@ -4,13 +4,18 @@ House rule: on a node, a bad message never raises.  Members may differ in their 
 exception would make their states differ.
 """
 
+import logging
 from collections import deque
-from collections.abc import Callable
-from functools import wraps
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from trio_raft._calls.published import Message, MessageCodec, Published, checked_topic
+from trio_raft._classes import bad_messages
 from trio_raft._classes.declaration import Declaration
+from trio_raft._errors import text_of
 from trio_raft._settings.config import Limits
 from trio_raft.abc import Committed
 
@@ -20,33 +25,76 @@ if TYPE_CHECKING:
 RECORDED_MESSAGES = 10_000
 """An instance that no node has keeps the newest so many."""
 
-_GAP = "Its subscribers get the state again"
+LONGEST_WITHOUT_NODE = Limits().max_command_bytes
+
+_logged_in_check = ContextVar[set[object] | None]("logged_in_check", default=None)
+
+
+class _Problem(NamedTuple):
+    """Says why no subscriber can get a message."""
+
+    describe: "partial[str]"
+    """Called only for the first of its kind, because it may search the message."""
+    detail: str = ""
+    """It may quote the message."""
 
 
 def publish(outbox: "Outbox", declaration: Declaration, entry: Committed[Any], topic: object, message: object) -> None:
     """On a node.  Never raises."""
+    if outbox.has_overflowed(entry):
+        return
+    name, data, problem = _encode(declaration, topic, message, outbox.longest)
+    if problem is not None and (text := _text_if_new(problem, declaration, entry, outbox.logged)):
+        logging.getLogger("trio_raft").error("%s: %s", outbox.node_id, text)
+    if name is not None:
+        outbox.add(entry, name, data)
+
+
+@contextmanager
+def checking_messages() -> Iterator[None]:
+    """For ``check_machine``: in the block, the instances without a node log their bad messages."""
+    token = _logged_in_check.set(set())
+    try:
+        yield
+    finally:
+        _logged_in_check.reset(token)
+
+
+def check_message(declaration: Declaration, entry: Committed[Any], topic: object, message: object) -> None:
+    """Only in ``checking_messages``.  Never raises.  The log shows the wrong value, which is a test's."""
+    logged = _logged_in_check.get()
+    if logged is None:
+        return
+    _, _, problem = _encode(declaration, topic, message, LONGEST_WITHOUT_NODE)
+    if problem is not None and (text := _text_if_new(problem, declaration, entry, logged)):
+        logging.getLogger("trio_raft").warning("check_machine: %s", f"{text}\n  {problem.detail}".rstrip())
+
+
+def _encode(
+    declaration: Declaration, topic: object, message: object, longest: int
+) -> tuple[str | None, bytes, _Problem | None]:
+    """The topic unless it is wrong; the data, or none for a gap; and the problem."""
     try:
         name = checked_topic(topic)
-    except (TypeError, ValueError):
-        outbox.log_once(
-            f"{declaration.name} has published on a wrong topic, of type {type(topic).__name__}, so no subscriber gets "
-            f"that message. A topic is a str of 1 to 1,024 characters"
-        )
-        return
-    outbox.add(entry, name, _data_or_gap(outbox, declaration, message))
-
-
-def _data_or_gap(outbox: "Outbox", declaration: Declaration, message: object) -> bytes:
+    except (TypeError, ValueError) as error:
+        return None, b"", _Problem(partial(bad_messages.wrong_topic, str(error), topic))
     try:
         data = declaration.message_codec.encode(message)
-    except Exception:  # A quoted ``message_type`` is evaluated here, so it may raise anything.
-        problem = f"does not fit its message_type, by default JSON. {_GAP}. Declare the type, and try it in a unit test"
-    else:
-        if len(data) <= outbox.longest:
-            return data
-        problem = f"has over {outbox.longest} bytes. {_GAP}. Publish a key, and let them query the rest"
-    outbox.log_once(f"{declaration.name} has published a message of type {type(message).__name__} that {problem}")
-    return b""
+    except Exception as error:  # A quoted ``message_type`` is evaluated here, so it may raise anything.
+        return name, b"", _Problem(partial(bad_messages.misfit, declaration, message), text_of(error))
+    if len(data) > longest:
+        return name, b"", _Problem(partial(bad_messages.too_long, longest, message))
+    return name, data, None
+
+
+def _text_if_new(problem: _Problem, declaration: Declaration, entry: Committed[Any], logged: set[object]) -> str:
+    """Once for each command, line and kind of problem.  So the program's code bounds the number of texts."""
+    origin = bad_messages.origin(declaration, entry)
+    kind = origin, problem.describe.func
+    if kind in logged:
+        return ""
+    logged.add(kind)
+    return f"{origin} {problem.describe()}"
 
 
 class Recorder:
@@ -62,10 +110,21 @@ class Recorder:
     def add(self, codec: MessageCodec, topic: object, message: object) -> None:
         """Raises TypeError and ValueError."""
         published = Published(checked_topic(topic), codec.encode(message))
-        longest = Limits().max_command_bytes
+        longest = LONGEST_WITHOUT_NODE
         if len(published.data) > longest:
             raise ValueError(f"a message may have {longest} bytes, not {len(published.data)}. Publish a key instead")
         (self.messages if self.of_command is None else self.of_command).append(codec.decode(published))
+
+    def mark(self) -> Callable[[], None]:
+        """A function that drops the messages from now on."""
+        messages = self.messages if self.of_command is None else self.of_command
+        last = messages[-1] if messages else None
+
+        def take_back() -> None:
+            while messages and messages[-1] is not last:
+                messages.pop()
+
+        return take_back
 
     def all_or_none(self, command: Callable[..., Any]) -> Callable[..., Any]:
         """The outermost command, which publishes nothing if it raises."""

@@ -218,6 +218,14 @@ class ReplicatedSQLite(Replicated):
         if self._raft_outbox is not None:
             self._raft_outbox.withdraw(entry, keeps_changes=False)
 
+    def _raft_mark_messages(self) -> Callable[[], None] | None:
+        """At a savepoint: a function that takes back what the method publishes from now on."""
+        if self._raft_is_in_unit_test():
+            return self._raft_recording().mark()
+        if self._raft_outbox is None or self._raft_entry is None:
+            return None
+        return self._raft_outbox.mark(self._raft_entry)
+
     @staticmethod
     def _raft_pin_of(view: Any) -> tuple[int, int] | None:
         pin: Pin | None = view._raft_pin  # noqa: SLF001
@@ -292,6 +300,7 @@ class ReplicatedSQLite(Replicated):
             raise TypeError(f"{name}.__init__ must call super().__init__(path)")
         scripts = tuple(self.migrations)
         database = Database(Definition(name, self._raft_path, scripts, self.connection_opened, self.max_command_steps))
+        database.writer.db.savepoints.mark_messages = self._raft_mark_messages
         object.__setattr__(self, "_raft_database", database)
         return database
 

@@ -10,7 +10,8 @@ from trio_raft._runtime.topics import is_run_by_node
 def published(machine: Replicated) -> list[Message]:
     """The messages that an instance without a node has published, oldest first; at most the last 10,000.
 
-    They are copies, as a subscriber would get them.  A command that has raised has published nothing.
+    They are copies, as a subscriber would get them.  A command that has raised has published nothing.  Nor has the part
+    of a command that was rolled back to a savepoint.
 
     Raises TypeError for anything but such an instance.  To see a node's messages, subscribe.
     """

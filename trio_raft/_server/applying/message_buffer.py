@@ -8,8 +8,9 @@ House rule: a read returns every message of its topics after the cursor, or it s
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
+from heapq import merge
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
@@ -19,7 +20,15 @@ from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.method_results import QUICK_RESULT_BYTES
 from trio_raft._calls.published import GAP, Cursor, MessageBatch, Position, Published
 from trio_raft._errors import NotYet
-from trio_raft._server.applying.outbox import ALL_TOPICS, COMMAND, EXPIRY_BEFORE, Outbox, end_of
+from trio_raft._server.applying.outbox import (
+    ALL_TOPICS,
+    COMMAND,
+    EXPIRY_BEFORE,
+    MESSAGE_OVERHEAD,
+    TOPIC_OVERHEAD,
+    Outbox,
+    end_of,
+)
 from trio_raft._types.lineage import origin_of
 
 if TYPE_CHECKING:
@@ -28,11 +37,8 @@ if TYPE_CHECKING:
 BATCH_MESSAGES = 256
 """One read returns at most so many, and at most ``QUICK_RESULT_BYTES`` unless it returns only one."""
 
-MESSAGE_OVERHEAD = 500
-"""Bytes that a message takes beside its data and its topic."""
-
-TOPIC_OVERHEAD = 900
-"""Likewise for a topic."""
+DENSE_SHARE = 0.2
+"""A read goes through the messages of all topics if its own are more than this share of them."""
 
 SPARE_TOPICS = 1024
 """So many topics without messages are remembered at least."""
@@ -176,37 +182,45 @@ class MessageBuffer:
         if after.source != self._source or position < self._unknown_until:
             return GAP
         self._forget_unused_topics(in_use=topics)
-        found: list[Published] = []
+        with_news: dict[str, deque[Published]] = {}
         for name in (ALL_TOPICS, *topics):
             topic = self._topics.get(name) or self._topic(name)
             if position < topic.lost:
                 return GAP
             if topic.kept and position < topic.kept[-1].position:
-                found += _kept_after(topic.kept, position)
-        found.sort(key=_position)
-        messages = _first_batch(found)
-        if found and not messages:
+                with_news[name] = topic.kept
+        messages, has_all = _first_batch(self._in_order(with_news, position))
+        if with_news and not messages:
             return GAP
-        has_all = len(messages) == len(found) < BATCH_MESSAGES
         end = max(position, end_of(self._server.state.last_applied)) if has_all else messages[-1].position
         return MessageBatch(messages, Cursor(after.source, end))
+
+    def _in_order(self, topics: dict[str, deque[Published]], after: Position) -> Iterable[Published]:
+        """A merge must first search each topic.  If they fill much of the buffer, skipping the others costs less."""
+        if len(topics) == 1:
+            [kept] = topics.values()
+            return _kept_after(kept, after)
+        if sum(map(len, topics.values())) > DENSE_SHARE * len(self._kept):
+            return (each for each in _kept_after(self._kept, after) if each.topic in topics)
+        return merge(*(_kept_after(kept, after) for kept in topics.values()), key=_position)
 
 
 def _size_of(published: Published) -> int:
     return len(published.data) + len(published.topic) + MESSAGE_OVERHEAD
 
 
-def _kept_after(kept: deque[Published], position: Position) -> list[Published]:
-    """As many as a batch may have."""
-    first = bisect_right(kept, position, key=_position)
-    return [kept[place] for place in range(first, min(first + BATCH_MESSAGES, len(kept)))]
+def _kept_after(kept: deque[Published], position: Position) -> Iterator[Published]:
+    """Lazy, so that a read costs no more for a subscriber that is far behind."""
+    return map(kept.__getitem__, range(bisect_right(kept, position, key=_position), len(kept)))
 
 
-def _first_batch(found: list[Published]) -> list[Published]:
-    """Those before the first gap, as far as they fit."""
+def _first_batch(unread: Iterable[Published]) -> tuple[list[Published], bool]:
+    """Those before the first gap, as far as they fit; and whether these are all."""
+    batch: list[Published] = []
     size = 0
-    for count, each in enumerate(found):
+    for each in unread:
         size += len(each.data) + len(each.topic)
-        if not each.data or count == BATCH_MESSAGES or (count and size > QUICK_RESULT_BYTES):
-            return found[:count]
-    return found
+        if not each.data or len(batch) == BATCH_MESSAGES or (batch and size > QUICK_RESULT_BYTES):
+            return batch, False
+        batch.append(each)
+    return batch, True

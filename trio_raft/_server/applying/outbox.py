@@ -6,10 +6,10 @@ Messages are kept by step, because a step that fails takes its own back, and a d
 House rule: this is used where the machine is called.  Only between two batches does the event loop take from it.
 """
 
-import logging
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, NamedTuple
 
 from trio_raft._calls.published import Position, Published
@@ -20,7 +20,16 @@ from trio_raft.abc import Committed
 EXPIRY_BEFORE, COMMAND, EXPIRY_AFTER = range(3)
 
 MOST_MESSAGES = 1 << 20
-"""One step may publish so many.  With more, all subscribers have a gap."""
+"""No message of a step has so high a number."""
+
+MESSAGE_OVERHEAD = 500
+"""Bytes that a message takes in the buffer, beside its data and its topic."""
+
+TOPIC_OVERHEAD = 900
+"""Likewise for a topic."""
+
+LEAST_STEP_ROOM = 2 << 20
+"""A step of so many bytes costs less than a new state for every subscriber, even if the buffer is smaller."""
 
 ALL_TOPICS = ""
 """Stands in a gap that concerns every subscriber."""
@@ -51,17 +60,21 @@ class Outbox:
     """The machine publishes into this, step by step, and ``MessageBuffer`` empties it after each batch."""
 
     def __init__(self, config: Config) -> None:
-        self._node_id = config.node_id
+        self.node_id = config.node_id
         self.longest = min(config.limits.max_command_bytes, config.limits.message_buffer_bytes // 2)
         """Bytes of one message."""
         self._most_bytes = config.limits.message_buffer_bytes
         self._bytes = 0
         """Of the messages that this batch has published."""
+        self._step_room = 0
+        """Bytes that the last step with messages may still take, without their data.  Negative after an overflow."""
+        self._step_topics: set[str] = set()
         self.steps: dict[Step, list[Published]] = {}
         self.last_expiry = LastExpiry(0, end_of(0), 0)
         self._expiry: Step | None = None
         """The one that is running."""
-        self._logged: set[str] = set()
+        self.logged: set[object] = set()
+        """The kinds of bad messages that the log has."""
 
     @contextmanager
     def expiring(self, index: int, *, is_after_command: bool) -> Iterator[None]:
@@ -82,14 +95,34 @@ class Outbox:
         if step not in self.steps and step == self._expiry:
             self.last_expiry = LastExpiry(entry.index, end_of(*step), math.inf)
         messages = self.steps.setdefault(step, [])
-        number = len(messages) + 1
-        if number < MOST_MESSAGES:
-            kept = data if self._bytes + len(data) <= self._most_bytes else b""
-            self._bytes += len(kept)
-            # A gap takes its message's place, because another member may have delivered those before it.
-            messages.append(Published(topic, kept, (*step, number)))
-        elif number == MOST_MESSAGES:
-            messages.append(Published(ALL_TOPICS, b"", (*step, 0)))
+        if not messages:
+            self._step_room = min(max(self._most_bytes, LEAST_STEP_ROOM), MOST_MESSAGES * MESSAGE_OVERHEAD)
+            self._step_topics.clear()
+        self._step_room -= len(topic) + MESSAGE_OVERHEAD + (0 if topic in self._step_topics else TOPIC_OVERHEAD)
+        if self._step_room < 0:
+            self._turn_into_gaps(step)
+            # At the end, because a member with a larger buffer may have delivered any part of the step.
+            self.steps[step] = [Published(ALL_TOPICS, b"", end_of(*step))]
+            return
+        self._step_topics.add(topic)
+        kept = data if self._bytes + len(data) <= self._most_bytes else b""
+        self._bytes += len(kept)
+        # A gap takes its message's place, because another member may have delivered those before it.
+        messages.append(Published(topic, kept, (*step, len(messages) + 1)))
+
+    def has_overflowed(self, entry: Committed[Any]) -> bool:
+        """Has the running step more messages than the buffer could keep?  Then all subscribers have a gap."""
+        return self._step_room < 0 and (step := self._step_of(entry)) is not None and bool(self.steps.get(step))
+
+    def mark(self, entry: Committed[Any]) -> Callable[[], None] | None:
+        """A function that turns the running step's messages from now on into gaps.  All keep their positions."""
+        step = self._step_of(entry)
+        return None if step is None else partial(self._turn_into_gaps, step, after=len(self.steps.get(step, ())))
+
+    def _turn_into_gaps(self, step: Step, *, after: int = 0) -> None:
+        for each in self.steps.get(step, [])[after:]:
+            self._bytes -= len(each.data)
+            each.data = b""
 
     def add_gap_for_all(self, index: int) -> None:
         """This entry's switch or SQL may have changed anything."""
@@ -99,19 +132,13 @@ class Outbox:
         """The running step has failed.  If its changes stay, each topic on which it has published has a gap."""
         step = self._step_of(entry)
         if step is not None and step in self.steps:
-            self._bytes -= sum(len(each.data) for each in self.steps[step])
+            self._turn_into_gaps(step)
             topics = dict.fromkeys(each.topic for each in self.steps[step] if keeps_changes)
             self.steps[step] = [Published(topic, b"", (*step, 0)) for topic in topics]
 
     def _step_of(self, entry: Committed[Any]) -> Step | None:
         """None in a trial, which has no effect, and in a switch, after which all subscribers get the state."""
         return self._expiry if entry.command is None else (entry.index, COMMAND)
-
-    def log_once(self, problem: str) -> None:
-        """``problem`` has none of the program's data, so there are few."""
-        if problem not in self._logged:
-            self._logged.add(problem)
-            logging.getLogger("trio_raft").error("%s: %s", self._node_id, problem)
 
     def take(self, index: int) -> list[Published]:
         """The messages of the entries up to this one, in order."""

@@ -9,6 +9,7 @@
 * ``steps.py``: ends endless SQL.
 * ``callbacks.py``: wraps the program's functions and aggregates.
 * ``changes.py``: the checksum of what a command writes.
+* ``savepoints.py``: takes messages back when a method rolls back to a savepoint.
 * ``own_tables.py``: what a file says about itself, and whether a node may use it.
 * ``schema.py``: the tables that need care.
 * ``scripts.py``: splits SQL into statements, and quotes names.

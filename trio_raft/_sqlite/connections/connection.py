@@ -399,7 +399,12 @@ class Connection(sqlite3.Connection):
             return sqlite3.SQLITE_DENY
         if action == sqlite3.SQLITE_READ and (first, second) == ("_trio_raft", "outcomes"):
             return sqlite3.SQLITE_IGNORE  # It reads as null, because these results belong to other callers.
+        if action == sqlite3.SQLITE_SAVEPOINT:
+            self._note_savepoint(first or "", second or "")
         return sqlite3.SQLITE_OK
+
+    def _note_savepoint(self, operation: str, name: str) -> None:
+        """SQLite is preparing a statement that begins, releases or rolls back this savepoint."""
 
     def _judge(self, action: int, first: str, second: str) -> str:
         """See ``refused_sql.py``."""

@@ -35,13 +35,14 @@ from trio_raft._sqlite.connections.refused_sql import (
     refusal_in_command,
     refusal_in_probe,
 )
+from trio_raft._sqlite.connections.savepoints import Savepoints
 from trio_raft._sqlite.connections.schema import HIGHEST_ROWID, Schema, schema_rows
 from trio_raft._sqlite.connections.steps import CALL_STEPS, RANDOM_BYTES_PER_STEP
 
 T = TypeVar("T")
 
 MOST_STATEMENTS = 1000
-"""Whose tables are remembered."""
+"""Whose tables or savepoints are remembered."""
 
 _SPARE_PAGES = 100
 """For a table of ours."""
@@ -92,6 +93,7 @@ class WriteConnection(Connection):
         self._writes = Writes()
         self._report_write: Callable[[int], object] | None = None
         self._reported_total = 0
+        self.savepoints = Savepoints()
         self.sql = ""
         """The statement that has begun last."""
         self.mistake: tuple[sqlite3.Error, str] | None = None
@@ -122,6 +124,7 @@ class WriteConnection(Connection):
         self._changes_before = super().total_changes
         self._writes.total = 0
         self.mistake = None
+        self.savepoints.stack.clear()
 
     def bound_method(self) -> None:
         """The running method has the budget, or the program's progress handler."""
@@ -134,6 +137,13 @@ class WriteConnection(Connection):
 
     def note_executed(self, sql: str, parameters: Any, *, has_rows: bool) -> None:
         self._writes.add_statement(sql, parameters, has_rows=has_rows)
+        if self.statement in self.savepoints.statements and not has_rows:  # With rows, it was only explained.
+            self.savepoints.note_executed(self.statement)
+
+    def _note_savepoint(self, operation: str, name: str) -> None:
+        self.savepoints.note_prepared(self.statement, operation, name)
+        if len(self.savepoints.statements) > MOST_STATEMENTS:
+            self._is_schema_stale = True  # So the next statement forgets them all.
 
     def counted_rows(self, sql: str, rows: Iterable[Any]) -> Iterable[Any]:
         return super().counted_rows(sql, self._writes.add_rows(sql, rows))
@@ -187,6 +197,7 @@ class WriteConnection(Connection):
             self._is_schema_stale = False
             self._tables_by_statement.clear()
             self._checked_statements.clear()
+            self.savepoints.statements.clear()
             self._watch_statements()
         return self._schema
 

@@ -30,6 +30,7 @@ from typing import Any, TypeVar, overload
 from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._classes.machine import Replicated
+from trio_raft._classes.publishing import checking_messages
 from trio_raft._classes.snapshots import to_the_end
 from trio_raft._errors import MethodFailed, Rejected, error_text
 from trio_raft._server.machine.hooks import hooks_of
@@ -151,7 +152,8 @@ def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_t
     report is printed to ``stderr``, and the wait goes on.
 
     For a ``Replicated``, the first command that leaves a value that cannot be saved is reported, with the value's path.
-    A value that a restore changes slightly, such as another library's time zone, is only logged.
+    A value that a restore changes slightly, such as another library's time zone, is only logged.  So is a message or a
+    topic that no subscriber could get with the default limits.
 
     A warning names the first result or rejection that would not reach a session or a client unchanged.  Another
     names a write that a database's ``switch_version`` repeats for several versions.  A class gets one for each method
@@ -239,7 +241,7 @@ def _is_class(machine: object) -> bool:
 
 def _compare_runs(checks: "list[_Check]", stops: list[Stop]) -> None:
     """Appends what would stop a node, so the caller has that also if this raises Interrupted."""
-    with replaced_clocks():
+    with replaced_clocks(), checking_messages():
         try:
             for check in checks:
                 check.compare_runs()

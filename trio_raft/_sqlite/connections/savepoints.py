@@ -1,0 +1,54 @@
+"""This module follows a method's own savepoints, so that a rollback also takes back the messages since then.
+
+SQLite parses each statement, and tells the authorizer the operation and the name.  But a cached statement runs without
+being parsed again.  So its meaning is remembered, and takes effect each time that it has run.
+"""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+TakeBack = Callable[[], None]
+"""Takes back what the method has published since this function was made."""
+
+
+class _Savepoint(NamedTuple):
+    name: bytes
+    take_back: TakeBack | None
+
+
+class Savepoints:
+    """Mirrors SQLite's stack of the running method's savepoints.  A statement is known by the hash of its text."""
+
+    def __init__(self) -> None:
+        self.mark_messages: Callable[[], TakeBack | None] = lambda: None
+        """The machine's.  It returns None if its messages go nowhere."""
+        self.statements: dict[int, tuple[str, bytes]] = {}
+        """The operation and the name of each that begins, releases or rolls back a savepoint."""
+        self.stack: list[_Savepoint] = []
+
+    def note_prepared(self, statement: int, operation: str, name: str) -> None:
+        self.statements[statement] = operation, name.encode().lower()  # SQLite ignores the case only in ASCII.
+
+    def note_executed(self, statement: int) -> None:
+        """One of ``statements`` has succeeded."""
+        operation, name = self.statements[statement]
+        if operation == "BEGIN":
+            self._begin(name)
+            return
+        savepoint = self._end(name)
+        if operation == "ROLLBACK" and savepoint is not None:
+            if savepoint.take_back is not None:
+                savepoint.take_back()
+            self._begin(name)  # It stays open.
+
+    def _begin(self, name: bytes) -> None:
+        self.stack.append(_Savepoint(name, self.mark_messages()))
+
+    def _end(self, name: bytes) -> _Savepoint | None:
+        """Remove the newest with this name, and all inside it.  None for one that a virtual table has made."""
+        for depth in reversed(range(len(self.stack))):
+            savepoint = self.stack[depth]
+            if savepoint.name == name:
+                del self.stack[depth:]
+                return savepoint
+        return None
