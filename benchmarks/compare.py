@@ -231,14 +231,15 @@ def read_arguments() -> argparse.Namespace:
         type=count,
         metavar="N",
         help="number of rounds (default: 4, overview, fleet, schedules, workers, replicated, sqlite and costs 3, "
-        "clients and crowd 5, failover 10, embedded 11, certificates 21, subscribers, store-size and store-jobs 1)",
+        "clients and crowd 5, failover 10, embedded 11, certificates 21, subscribers, bursts, store-size and "
+        "store-jobs 1)",
     )
     parser.add_argument(
         "--seconds",
         type=positive,
         metavar="S",
         help="time of each measurement (default: 2, clients, crowd, fleet, schedules, workers, replicated, sqlite, "
-        "subscribers, costs, store-size and store-jobs 1, certificates 0.4, embedded 0.3)",
+        "subscribers, bursts, costs, store-size and store-jobs 1, certificates 0.4, embedded 0.3)",
     )
     parser.add_argument("--minutes", type=positive, default=60.0, metavar="M", help="store-steady only (default: 60)")
     parser.add_argument(
@@ -280,7 +281,8 @@ def read_arguments() -> argparse.Namespace:
         action="append",
         default=[],
         metavar="DIRECTORY",
-        help=f"{with_baseline} only: another checkout of trio_raft, which also takes turns; embedded takes several",
+        help=f"{with_baseline} only: another checkout of trio_raft, which also takes turns; embedded and bursts "
+        "take several",
     )
     add_cluster_options(parser)
     add_common_options(parser)

@@ -13,7 +13,7 @@ In reading order:
 * ``plain``: several clients in plain Python, measured as one.
 * ``clients``, ``store``, ``store_size``, ``store_steady``, ``fleet``, ``gateway``, ``gateway_watchers``,
   ``workers``, ``schedules``, ``replicated``, ``sqlite``, ``subscribers``, ``embedded``, ``costs``, ``nodes``,
-  ``failover``: one measurement each.
+  ``bursts``, ``failover``: one measurement each.
 * ``replicated_size``, ``sqlite_size``: the large states of ``replicated`` and ``sqlite``.
 * ``overview``: ``store`` and ``writes`` in one run and one table.
 * ``monitoring``: what scrapes cost, for ``throughput.py``.

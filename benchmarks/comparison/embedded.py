@@ -50,6 +50,8 @@ class Setup:
     """Of its database, at the start."""
     client: Literal["plain", "asyncio"] | None = None
     """None if the callers run in the leader's process."""
+    subscribers: int = 0
+    """In the leader's process."""
 
 
 BYTES = Setup("throughput_node.py")
@@ -187,13 +189,16 @@ DEFAULT_LOADS = ("busy", "reads", "writes")
 async def measure(plan: Plan, results: Results) -> None:
     """Make one row for each load, round, system and trial, and one for the use of the machine during each load."""
     for load in plan.loads or DEFAULT_LOADS:
-        trials = _trials(RATIOS[load], plan.systems)
-        async with AsyncExitStack() as running:
-            drivers = await _start(plan, results, trials, running)
-            turns = [
-                (drivers[system, trial.setup], trial) for system, trial in trials if (system, trial.setup) in drivers
-            ]
-            await _take_turns(plan, results, load, turns)
+        await measure_ratios(plan, results, load, RATIOS[load])
+
+
+async def measure_ratios(plan: Plan, results: Results, load: str, ratios: Sequence[Ratio]) -> None:
+    """Measure one load."""
+    trials = _trials(ratios, plan.systems)
+    async with AsyncExitStack() as running:
+        drivers = await _start(plan, results, trials, running)
+        turns = [(drivers[system, trial.setup], trial) for system, trial in trials if (system, trial.setup) in drivers]
+        await _take_turns(plan, results, load, turns)
 
 
 def _trials(ratios: Sequence[Ratio], systems: Sequence[System]) -> list[tuple[System, Trial]]:
@@ -217,7 +222,7 @@ async def _start(
     for system, setup in dict.fromkeys((system, trial.setup) for system, trial in trials):
         directory = Path(running.enter_context(TemporaryDirectory(dir=plan.directory)))
         with _reporting(results, system.name):
-            cluster = await running.enter_async_context(_with_program(system, setup).start(directory, MEMBERS))
+            cluster = await running.enter_async_context(with_program(system, setup).start(directory, MEMBERS))
             clusters[system, setup] = (cluster, directory)
     drivers = {}
     for (system, setup), (cluster, directory) in clusters.items():
@@ -227,7 +232,8 @@ async def _start(
     return drivers
 
 
-def _with_program(system: System, setup: Setup) -> System:
+def with_program(system: System, setup: Setup) -> System:
+    """The system, whose members run the setup's program."""
     if setup.program is None:
         return system
     return attrs.evolve(system, program=(*system.python, str(BENCHMARKS / setup.program), *setup.options))
@@ -245,6 +251,8 @@ async def _driver(plan: Plan, turn: Turn, setup: Setup, running: AsyncExitStack)
     leader = turn.cluster.driver_of(turn.leader)
     if setup.rows:
         await leader.ask(do="fill", count=setup.rows, command_bytes=size, within=EXTRA_SECONDS)
+    if setup.subscribers:
+        await leader.ask(do="subscribe", count=setup.subscribers, within=EXTRA_SECONDS)
     return Outside(turn, leader, size)
 
 
@@ -288,21 +296,25 @@ def _reporting(results: Results, who: str) -> Iterator[None]:
 
 def summarise(rows: list[Row]) -> list[Row]:
     """Make one row for each ratio and baseline. Our figure stands alone if nothing was measured beside it."""
+    return [row for load, ratios in RATIOS.items() for row in summarise_ratios(rows, load, ratios)]
+
+
+def summarise_ratios(rows: Sequence[Row], load: str, ratios: Sequence[Ratio]) -> list[Row]:
+    """The rows of one load."""
     table = []
-    for load, ratios in RATIOS.items():
-        measured = [row for row in rows if row.get("load") == load]
-        for trial in dict.fromkeys(ratio.ours for ratio in ratios):
-            own = [ratio for ratio in ratios if ratio.ours == trial]
-            ours = by_round(measured, own[0].figure, system=SUBJECT.name, **trial.labels)
-            compared = [
-                _with_goal(ratio, {"what": trial.name, "beside": beside, **side_by_side(ours, theirs)})
-                for ratio in own
-                for beside, theirs in _other_sides(ratio, measured).items()
-            ]
-            if compared:
-                table += compared
-            elif ours:
-                table.append({"what": trial.name, **side_by_side(ours, {})})
+    measured = [row for row in rows if row.get("load") == load]
+    for trial in dict.fromkeys(ratio.ours for ratio in ratios):
+        own = [ratio for ratio in ratios if ratio.ours == trial]
+        ours = by_round(measured, own[0].figure, system=SUBJECT.name, **trial.labels)
+        compared = [
+            _with_goal(ratio, {"what": trial.name, "beside": beside, **side_by_side(ours, theirs)})
+            for ratio in own
+            for beside, theirs in _other_sides(ratio, measured).items()
+        ]
+        if compared:
+            table += compared
+        elif ours:
+            table.append({"what": trial.name, **side_by_side(ours, {})})
     return table
 
 

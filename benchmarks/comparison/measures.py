@@ -6,6 +6,7 @@ from functools import partial
 import attrs
 
 from . import (
+    bursts,
     certificates,
     clients,
     costs,
@@ -123,6 +124,20 @@ MEASURES = {
         takes_baseline=True,
         rounds=1,
         seconds=1.0,
+    ),
+    "bursts": Measure(
+        summary="many subscribers at once, overload of a database and of the store beside etcd; ignores --callers",
+        measure=bursts.measure,
+        summarise=bursts.summarise,
+        columns=bursts.COLUMNS,
+        systems=(SUBJECT, ETCD),
+        adapt=bursts.without_go_client,
+        loads=bursts.LOADS,
+        takes_baseline=True,
+        takes_several_baselines=True,
+        rounds=1,
+        seconds=1.0,
+        show=bursts.show,
     ),
     "embedded": Measure(
         summary="a node beside busy threads, point reads beside dqlite, lone writes; with goals; ignores --callers",

@@ -105,7 +105,7 @@ async def _write(plan: Plan, turn: Turn, *, subscribers: int, callers: int, **mo
         return answer
 
     figures = await measure_request(turn.cluster, turn.leader, load, callers=callers, command_bytes=plan.command_bytes)
-    return {**figures, "gaps": answer["gaps"], "delay_ms": answer.get("delay_ms")}
+    return {**figures, "gaps": answer["gaps"]}
 
 
 async def _subscribe(turn: Turn, count: int) -> None:

@@ -66,6 +66,8 @@ async def measure_request(
     }
     if "mean_ms" in done:
         figures["mean_ms"] = round(done["mean_ms"], 3)
+    if "delay_ms" in done:
+        figures["delay_ms"] = done["delay_ms"]
     if "work_per_second" in done:
         figures["work_per_second"] = round(done["work_per_second"], 1)
     return figures

@@ -23,6 +23,7 @@ import store_memory
 import throughput
 import trio
 from comparison import (
+    bursts,
     clients,
     costs,
     crowd,
@@ -166,7 +167,7 @@ def test_every_measurement_has_a_run():
     assert set(MEASURES) == {
         *("clients", "nodes", "failover-silent", "store-size", "store-jobs", "store-steady", "store"),
         *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet", "certificates", "crowd"),
-        *("schedules", "replicated", "sqlite", "embedded", "costs", "subscribers"),
+        *("schedules", "replicated", "sqlite", "embedded", "costs", "subscribers", "bursts"),
     }
 
 
@@ -220,6 +221,20 @@ async def test_subscribers(table, monkeypatch):
     rows = await table("subscribers", "--callers=1", f"--baseline={BENCHMARKS.parent}")
     assert [row.get("goal") for row in rows] == [*["≥ 0.7"] * 4, *["≤ 1"] * 4, None, *["≥ 0.98"] * 2]
     assert all(row["figure"] is not None for row in rows)
+
+
+@pytest.mark.soak
+async def test_bursts(table, monkeypatch):
+    small = {"ARRIVALS": (20,), "FACTORS": (2,), "SUBSCRIBERS": 100, "MESSAGE_PAIRS": 1, "READ_PAIRS": 1}
+    for name, value in small.items():
+        monkeypatch.setattr(bursts, name, value)
+    *goals, database, served = await table("bursts")
+    assert [row.get("goal") for row in goals[:4]] == ["≤ 0.15", None, "≤ 0", "≤ 0.05"]
+    assert [row["ours"] is not None for row in goals] == [True] * 11
+    assert [(row["load"], row["next_read_ms"] > 0) for row in (database, served)] == [
+        ("database", True),
+        ("store", True),
+    ]
 
 
 @pytest.mark.soak
