@@ -195,6 +195,17 @@ async def test_cheap_commands_in_flight_to_distant_members_are_no_backlog(autoju
         assert await seconds_of(job, leader, commands) < 1.2 * 0.06
 
 
+async def test_a_steady_load_of_cheap_commands_does_not_start_anew(autojump_clock):
+    async with busy_cluster(1, first_cost=1e-6) as (_, leader, _):
+        for count in 100, 60, 50:
+            await job(leader, [work(seconds=1e-6)] * count)
+            await trio.sleep(0.05)
+        began = trio.current_time()
+        for _ in range(150):
+            await leader.submit(work(seconds=1e-6))
+        assert trio.current_time() == began
+
+
 async def test_the_window_recovers_after_a_command_that_hangs(autojump_clock):
     async with busy_cluster(1) as (_, leader, nursery):
         await leader.submit(work(seconds=5))

@@ -56,6 +56,7 @@ class Backlog:
         self._in_round = 0
         self._largest_round = 0
         self._largest_at = -math.inf
+        self._last_batch_at = -math.inf
 
     def time_replication(self, index: LogIndex, *, is_idle: bool) -> None:
         """This entry was just appended.  ``is_idle``: all before it are applied, so it may begin another burst."""
@@ -63,7 +64,7 @@ class Backlog:
             return
         self._timed = index
         self._timed_since = now = self._stopwatch()
-        if is_idle and now > self._largest_at + self._horizon:
+        if is_idle and now > self._last_batch_at + self._horizon:
             self._largest_round = 0
             self.most_entries = self._window()
 
@@ -81,7 +82,7 @@ class Backlog:
         """The machine has taken so long for ``count`` entries, up to ``applied``."""
         self._note_cost(count, seconds)
         self._in_round += count
-        now = self._stopwatch()
+        self._last_batch_at = now = self._stopwatch()
         if self._in_round >= self._largest_round or now > self._largest_at + 2 * self._horizon:
             self._largest_round = self._in_round
             self._largest_at = now
