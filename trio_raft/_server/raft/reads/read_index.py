@@ -82,7 +82,9 @@ class BegunReads:
         server.trust.require_serving()
         try:
             _require_same(server, leadership)
-            await _wait_for_round(server, leadership, self._round)
+            if leadership.confirmations.confirmed < self._round:
+                await leadership.confirmations.lot_of(self._round).park()
+                _require_same(server, leadership)
             while server.state.last_applied < self._index:
                 await _park(server, leadership)
         except NotLeader:
@@ -141,12 +143,8 @@ async def _confirm_round(server: Server, leadership: Leadership) -> None:
             if server.leadership is leadership:
                 send_round(server, leadership)
         _require_same(server, leadership)
-    await _wait_for_round(server, leadership, number)
-
-
-async def _wait_for_round(server: Server, leadership: Leadership, number: int) -> None:
-    if leadership.confirmations.confirmed < number:
-        await leadership.confirmations.lot_of(number).park()
+    if confirmations.confirmed < number:
+        await confirmations.lot_of(number).park()
         _require_same(server, leadership)
 
 
