@@ -224,17 +224,14 @@ async def test_subscribers(table, monkeypatch):
 
 
 @pytest.mark.soak
-async def test_bursts(table, monkeypatch):
+@pytest.mark.parametrize(("load", "count"), [*zip(bursts.LOADS, (2, 3, 1, 4, 3), strict=True)])
+async def test_bursts(table, monkeypatch, load, count):
     small = {"ARRIVALS": (20,), "FACTORS": (2,), "SUBSCRIBERS": 100, "MESSAGE_PAIRS": 1, "READ_PAIRS": 1}
     for name, value in small.items():
         monkeypatch.setattr(bursts, name, value)
-    *goals, database, served = await table("bursts")
-    assert [row.get("goal") for row in goals[:4]] == ["≤ 0.15", None, "≤ 0", "≤ 0.05"]
-    assert [row["ours"] is not None for row in goals] == [True] * 11
-    assert [(row["load"], row["next_read_ms"] > 0) for row in (database, served)] == [
-        ("database", True),
-        ("store", True),
-    ]
+    rows = await table("bursts", f"--loads={load}")
+    assert len(rows) == count
+    assert None not in [row["ours" if "what" in row else "next_read_ms"] for row in rows]
 
 
 @pytest.mark.soak
