@@ -32,7 +32,10 @@ LONGEST_BURST = 5
 WRITE_SHARE = 0.3
 
 OVERLOAD_WRITERS, OVERLOAD_SECONDS = 12, 0.015
-"""In an overload: the further tasks of each process that write all the time, and what each of their commands costs."""
+"""In an overload: the further tasks of each process that write without a pause, and what each such command costs."""
+
+SPELL_SECONDS, CYCLE_SECONDS = 1, 6
+"""An overload comes in spells.  A restarted member is no faster than its leader, so it catches up only between them."""
 
 TIMEOUTS = trio_raft.Timeouts(heartbeat_timeout=0.4, election_timeout=0.4, commit_timeout=0.02, retry_backoff_cap=0.1)
 
@@ -129,7 +132,8 @@ class Caller:
 
     async def keep_writing(self):
         while True:
-            await trio.sleep(BURST_PAUSE_SECONDS)
+            phase = time.monotonic() % CYCLE_SECONDS
+            await trio.sleep(BURST_PAUSE_SECONDS if phase < SPELL_SECONDS else CYCLE_SECONDS - phase)
             with trio.CancelScope(shield=True):  # The history needs the outcome.
                 await self.write(OVERLOAD_SECONDS)
 
