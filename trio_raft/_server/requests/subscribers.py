@@ -55,11 +55,16 @@ class NodeSource:
         server = self._server
         server.check_open()
         is_due = not server.trust.may.serve or server.messages.has_news(topics, after)
-        if not await server.waiters.wait(topics, weight=SUBSCRIBER_WEIGHT, is_due=is_due):
+        if not await server.waiters.wait(topics, weight=SUBSCRIBER_WEIGHT, is_due=is_due, will_read=False):
             server.check_open()
             await wait_until_current(server)
         server.trust.require_serving()
-        return server.messages.read(topics, after)
+        batch = server.messages.read(topics, after)
+        if batch.cursor is None:
+            # A gap comes to many at once.  Their states must not fill the line of reads.
+            server.check_open()
+            await server.waiters.wait((), weight=SUBSCRIBER_WEIGHT, is_due=True)
+        return batch
 
 
 class MessageQueries(Queries):
