@@ -5,11 +5,15 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+import trio.testing
 
+import trio_raft
 from tests.support.extent import extent
 from tests.support.scenario import Journal, limits_with, running_scenario
+from trio_raft._calls import tickets as tickets_module
+from trio_raft._server.raft.core.backlog import Backlog
 from trio_raft._server.requests import leader_link
-from trio_raft.testing import Latency, run
+from trio_raft.testing import ClusterSettings, Latency, run, running_cluster
 from trio_raft.testing._world.environment import SimulatedClock
 
 COST = 0.02
@@ -321,6 +325,50 @@ async def test_waiting_commands_go_to_the_next_leader(autojump_clock):
             await leader.transfer_leadership()
         await leader.barrier()
         assert len(leader.machine.applied) == 62
+
+
+@pytest.mark.parametrize("ending", ["aclose", "transfer_leadership"])
+async def test_a_leader_finishes_a_short_burst_before_it_hands_over(autojump_clock, ending):
+    """These callers could not turn to the next leader."""
+    async with busy_cluster(first_cost=0.005, forwarding=False) as (_, leader, nursery):
+        await burst(nursery, leader, 40, 0.005)
+        assert backlog_of(leader) < 30
+        await getattr(leader, ending)()
+        assert len(leader.machine.applied) == 41
+
+
+class Counter(trio_raft.Replicated):
+    value: int = 0
+
+    @trio_raft.command
+    def add(self) -> None:
+        self.value += 1
+
+
+async def test_a_single_node_finishes_a_short_burst_before_it_closes(autojump_clock, monkeypatch):
+    monkeypatch.setattr(Backlog, "_window", lambda _: 4)
+    settings = ClusterSettings(disk=Latency(0.001), snapshots=trio_raft.Snapshots())
+    async with running_cluster(Counter, settings, size=1) as cluster, trio.open_nursery() as nursery:
+        node = await cluster.wait_leader()
+        await node.propose(Counter.add())
+        for _ in range(40):
+            nursery.start_soon(node.propose, Counter.add())
+        await trio.testing.wait_all_tasks_blocked()
+        assert backlog_of(node) == 4
+        await node.aclose()
+        assert node.machine.value == 41
+
+
+async def test_a_closing_leader_returns_all_commands_of_a_followers_job(autojump_clock, monkeypatch):
+    """It does not try to finish a long job (T3)."""
+    monkeypatch.setattr(tickets_module, "TOLD_AT_ONCE", 2)
+    async with busy_cluster() as (cluster, leader, _):
+        follower = follower_of(cluster, leader)
+        tickets = [await follower.submit(work(number)) for number in range(60)]
+        await trio.sleep(0.01)
+        await leader.aclose()
+        assert len(leader.machine.applied) < 10
+        assert [await ticket.wait() for ticket in tickets] == [*range(2, 62)]
 
 
 async def test_a_close_tells_a_waiting_caller_that_its_command_is_not_in_the_log(autojump_clock):

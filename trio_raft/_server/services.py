@@ -45,12 +45,14 @@ from trio_raft._server.raft.membership.joining import keep_membership
 from trio_raft._server.raft.membership.reconfiguration import end_if_removed
 from trio_raft._server.raft.snapshots.receiving import SnapshotInstaller
 from trio_raft._server.requests.forwarding import connect_to_leaders, finish_before_closing
+from trio_raft._server.requests.leader_service import return_before_closing
 from trio_raft._server.requests.waiting import serve_waiters
 from trio_raft._server.round_trips import start_measuring
 from trio_raft._server.snapshots.restarts import compact_before_closing
 from trio_raft._server.startup import keep_vocabularies
 from trio_raft._server.stores import Stores
 from trio_raft._transport.channel import Channel
+from trio_raft._types.entry import LogIndex
 from trio_raft.events import NodeStopped
 
 CLEAN_UP_TIMEOUT = 0.5
@@ -103,9 +105,13 @@ class Services:
         try:
             if not self._scope.cancel_called:
                 await trio.lowlevel.checkpoint_if_cancelled()
-                last = self._server.state.log.last_index
+                leadership = self._server.leadership
+                held = 0 if leadership is None else len(leadership.waiting.held)
+                last = LogIndex(self._server.state.log.last_index + held)
                 await hand_over_before_closing(self._server)
                 await finish_before_closing(self._server)
+                if leadership is not None:
+                    await return_before_closing(self._server, leadership)
                 if self.keep_state is not None:
                     await apply_before_closing(self._server, last)
                 await compact_before_closing(self._server, self._closing_since)

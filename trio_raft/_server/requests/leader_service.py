@@ -160,6 +160,18 @@ async def serve_calls(server: Server, channel: Channel) -> None:
         service.forget_waiting()
 
 
+async def return_before_closing(server: Server, leadership: Leadership) -> None:
+    """Tell the members which of their commands still wait here, so that they can give them to the next leader (T3)."""
+    if server.is_alone or not any(isinstance(command, _ForwardedCommand) for command in leadership.waiting):
+        return
+    if server.leadership is leadership:
+        server.step_down("the node is closing")
+    await server.ended_calls.tell_all()
+    timeouts = server.config.timeouts
+    # Other tasks send the replies.
+    await server.environment.clock.sleep(min(timeouts.commit_timeout, timeouts.close_timeout / 8))
+
+
 @attrs.define(eq=False)
 class _ForwardedCommand(WaitingCommand):
     """This is a command of another server's caller, which waits for room in this leader's log."""

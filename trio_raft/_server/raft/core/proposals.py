@@ -204,10 +204,25 @@ class Proposals:
         state = self._server.state
         return leadership.backlog.most_entries - (state.log.last_index - state.last_applied)
 
-    def _has_no_room(self, leadership: Leadership, kind: EntryKind, urgent: bool) -> bool:
+    def _precedes_transfer(self, leadership: Leadership, command: WaitingCommand) -> bool:
+        """Was it held before a transfer began, and is there time to finish all that wait?
+
+        Its caller may be unable to turn to the next leader, because this node closes or does not forward.
+        """
+        if leadership.transfer is None or not command.held_at:
+            return False
+        seconds = leadership.backlog.seconds_for(len(leadership.tickets) + len(leadership.waiting))
+        return self._server.environment.clock.now() + seconds < leadership.transfer.settled_by
+
+    def _has_no_room(
+        self, leadership: Leadership, kind: EntryKind, urgent: bool, waited: WaitingCommand | None = None
+    ) -> bool:
         """Must such a command wait?  With a ``check``, it also waits until the earlier leaders' entries are applied."""
+        most_bytes = leadership.most_pending_bytes
+        if waited is not None and self._precedes_transfer(leadership, waited):
+            most_bytes = self._server.config.limits.pending_bytes
         return (
-            leadership.pending_bytes >= leadership.most_pending_bytes
+            leadership.pending_bytes >= most_bytes
             or (kind is not _COMMAND and not urgent and not leadership.pace.has_room(leadership.pending_bytes))
             or (self._command_check is not None and self._checks_wait(leadership))
             or leadership.awaits_versions
@@ -319,7 +334,9 @@ class Proposals:
             command = leadership.waiting.first
             ticket = None
             refusal = None
-            if self._has_no_room(leadership, command.kind, command.is_urgent) or server.journal.full is not None:
+            if server.journal.full is not None:
+                return
+            if self._has_no_room(leadership, command.kind, command.is_urgent, command):
                 return
             if command.refused_at is not None and not self._may_refuse(leadership, command):
                 return
