@@ -110,8 +110,8 @@ class OutcomeCodec(Generic[ResultT]):
         try:
             if kind is self._usual:
                 return _RESULT + self._pack(value)
-            if type(result) is bytes and self._codec.is_identity and len(result) <= longest:
-                return _RESULT + result
+            if kind is bytes and self._codec.is_identity and len(value) <= longest:
+                return _RESULT + cast("bytes", value)
             is_listed = kind is list and self._before_list and self._codec.listed.issuperset(map(type, value))
             if is_listed and (longest == UNLIMITED or _is_short(value, longest)):
                 return self._before_list + msgpack.packb(value)  # ``_pack`` would keep its largest buffer.
