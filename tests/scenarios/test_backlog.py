@@ -316,13 +316,16 @@ def test_a_seed_repeats_exactly():
     assert run(main, seed=3) == run(main, seed=3)
 
 
-async def test_waiting_commands_go_to_the_next_leader(autojump_clock):
+async def test_a_transfer_finishes_the_held_commands_and_later_ones_go_to_the_next_leader(autojump_clock):
     async with busy_cluster() as (cluster, leader, _), cluster.open_client(members=[leader.node_id]) as client:
         await client.propose(work())
         async with trio.open_nursery() as calls:
-            await burst(calls, leader, 40)
-            await burst(calls, client, 20)
-            await leader.transfer_leadership()
+            await burst(calls, leader, 10)
+            await burst(calls, client, 10)
+            calls.start_soon(leader.transfer_leadership)
+            await trio.sleep(0.01)
+            await burst(calls, leader, 30)
+            await burst(calls, client, 10)
         await leader.barrier()
         assert len(leader.machine.applied) == 62
 
@@ -331,10 +334,10 @@ async def test_waiting_commands_go_to_the_next_leader(autojump_clock):
 async def test_a_leader_finishes_a_short_burst_before_it_hands_over(autojump_clock, ending):
     """These callers could not turn to the next leader."""
     async with busy_cluster(first_cost=0.005, forwarding=False) as (_, leader, nursery):
-        await burst(nursery, leader, 40, 0.005)
+        await burst(nursery, leader, 60, 0.005)
         assert backlog_of(leader) < 30
         await getattr(leader, ending)()
-        assert len(leader.machine.applied) == 41
+        assert len(leader.machine.applied) == 61
 
 
 class Counter(trio_raft.Replicated):
@@ -360,24 +363,30 @@ async def test_a_single_node_finishes_a_short_burst_before_it_closes(autojump_cl
 
 
 async def test_a_closing_leader_returns_all_commands_of_a_followers_job(autojump_clock, monkeypatch):
-    """It does not try to finish a long job (T3)."""
+    """It finishes the held ones, and returns those that arrive later (T3)."""
     monkeypatch.setattr(tickets_module, "TOLD_AT_ONCE", 2)
-    async with busy_cluster() as (cluster, leader, _):
+    async with busy_cluster() as (cluster, leader, nursery):
         follower = follower_of(cluster, leader)
-        tickets = [await follower.submit(work(number)) for number in range(60)]
+        tickets = [await follower.submit(work(number)) for number in range(10)]
         await trio.sleep(0.01)
-        await leader.aclose()
-        assert len(leader.machine.applied) < 10
+        nursery.start_soon(leader.aclose)
+        await trio.sleep(0.01)
+        tickets += [await follower.submit(work(number)) for number in range(10, 60)]
         assert [await ticket.wait() for ticket in tickets] == [*range(2, 62)]
+        assert leader.machine.times.keys() >= {*map(str, range(10))}
 
 
-async def test_a_close_tells_a_waiting_caller_that_its_command_is_not_in_the_log(autojump_clock):
+async def test_a_close_does_not_wait_for_a_held_command_behind_long_work(autojump_clock):
+    async def propose(node):
+        with pytest.raises(trio_raft.LeadershipLost):
+            await node.propose(work())
+
     async with busy_cluster(1) as (_, leader, nursery):
         for _ in range(10):
             leader.submit_nowait(work(seconds=1))
-        nursery.start_soon(leader.aclose)
-        with pytest.raises(trio.ClosedResourceError):
-            await leader.propose(work())
+        nursery.start_soon(propose, leader)
+        await trio.sleep(0.01)
+        await leader.aclose()
 
 
 # ------------------------------------------------------------------------------------------------ leases and sessions
@@ -408,6 +417,82 @@ async def test_a_lease_and_a_session_outlast_a_wait_that_is_longer_than_they_are
         assert leader.machine.expiries == 0
         await trio.sleep(TTL + 0.2)
         assert leader.machine.expiries == 1
+
+
+def overtake(how, nursery, leader, urgent):
+    if how == "urgent":
+        nursery.start_soon(urgent.propose, work())
+    else:
+        assert leader.submit_nowait(work()).index
+
+
+@pytest.mark.parametrize("how", ["urgent", "nowait"])
+@pytest.mark.parametrize("what", ["lease", "key"])
+async def test_a_command_that_overtakes_ends_nothing_that_a_held_one_renews(autojump_clock, how, what):
+    async with (
+        busy_cluster(1, 0.1) as (_, leader, _),
+        leader.session() as session,
+        leader.session(urgent=True) as urgent,
+    ):
+        await urgent.propose(work("renew" if what == "lease" else "", 0.1))
+        key = await session.new_key(lifetime=int(TTL) if what == "key" else 60)
+        async with trio.open_nursery() as calls:
+            await burst(calls, leader, 40, 0.1)
+            calls.start_soon(lambda: session.propose(work(), key=key))
+            for _ in range(3):
+                await trio.sleep(TTL / 2)
+                calls.start_soon(leader.propose, work("renew"))
+                overtake(how, calls, leader, urgent)
+        assert leader.machine.expiries == 0
+
+
+@pytest.mark.parametrize("ways", ["urgent", "nowait", "urgent nowait"])
+async def test_a_command_that_overtakes_ends_no_lease_that_is_not_applied_yet(autojump_clock, ways):
+    async with busy_cluster(1, 0.1) as (cluster, leader, _), leader.session(urgent=True) as urgent:
+        await urgent.propose(work(seconds=0.1))
+        taken_at = leader.last_applied + 31
+        async with trio.open_nursery() as calls:
+            await burst(calls, leader, 30, 0.1)
+            for _ in range(2):
+                calls.start_soon(leader.propose, work("renew"))
+                await trio.sleep(0.7)
+                await burst(calls, leader, 6, 0.1)
+                await trio.sleep(0.1)
+            calls.start_soon(leader.propose, work("renew"))
+            await cluster.until(lambda: leader.statistics().last_index >= taken_at, step=0.01)
+            assert "renew" not in leader.machine.times
+            for how in ways.split():
+                overtake(how, calls, leader, urgent)
+                await trio.sleep(0.01)
+        assert leader.machine.expiries == 0
+
+
+async def test_reads_stay_quick_beside_urgent_renewals_which_carry_the_present_time(autojump_clock):
+    async with busy_cluster() as (cluster, leader, nursery), cluster.open_client() as client:
+        async with leader.session(urgent=True) as own, follower_of(cluster, leader).session(urgent=True) as other:
+            await client.propose(work())
+            await burst(nursery, leader, 200)
+            for propose in own.propose, other.propose, lambda command: client.propose(command, urgent=True):
+                await trio.sleep(0.7)
+                asked = cluster.clocks[leader.node_id].wall_time()
+                assert await seconds_of(propose, work("renew")) < 0.4
+                assert await seconds_of(leader.barrier) < 0.3
+                assert leader.machine.times["renew"] > asked - 0.051
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_followers_urgent_command_does_not_wait_for_a_leaders_machine_that_hangs(autojump_clock):
+    async with (
+        busy_cluster() as (cluster, leader, nursery),
+        follower_of(cluster, leader).session(urgent=True) as urgent,
+    ):
+        await urgent.propose(work())
+        await leader.barrier()
+        thread_of(leader).sync_seconds = 3
+        await burst(nursery, leader, 12)
+        await trio.sleep(0.7)
+        thread_of(leader).sync_seconds = 0
+        assert await seconds_of(urgent.propose, work()) < 1
 
 
 async def test_a_session_that_ends_while_the_log_is_full_is_closed(autojump_clock):

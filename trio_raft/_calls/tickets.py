@@ -9,7 +9,7 @@ command would cost several times as much.
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Generic, TypeVar, cast
 
 import attrs
@@ -206,13 +206,32 @@ class WaitingCommands:
         """The next command to get room.  One must wait that is not held."""
         return next(iter(self._urgent or self._others))
 
+    @property
+    def urgent_since(self) -> LogTime | None:
+        """``held_at`` of the first urgent command.  It is set while that waits to learn whether it may overtake."""
+        return next(iter(self._urgent)).held_at if self._urgent else None
+
+    def heads(self) -> list[WaitingCommand]:
+        """The first urgent command and the first other one.  That comes first only if it has been held for longer."""
+        urgent = [*islice(self._urgent, 1)]
+        other = [*islice(self._others or self.held, 1)]
+        since = self.urgent_since
+        if since and other and (other[0].held_at or since) < since:
+            return other + urgent
+        return urgent + other
+
+    def put_urgent_first(self) -> None:
+        """The urgent commands now wait only for room, and let no held one have it."""
+        for command in self._urgent:
+            command.held_at = None
+
     def has_before(self, *, urgent: bool) -> bool:
         """Does any command wait that must get room before a new one?  Held ones do not count."""
         return bool(self._urgent) or (not urgent and bool(self._others))
 
     def add(self, command: WaitingCommand) -> None:
         """Queue a command behind all of its kind."""
-        if command.held_at is None:
+        if command.held_at is None or command.is_urgent:
             (self._urgent if command.is_urgent else self._others)[command] = None
         else:
             self.held[command] = None

@@ -52,7 +52,6 @@ from trio_raft._server.snapshots.restarts import compact_before_closing
 from trio_raft._server.startup import keep_vocabularies
 from trio_raft._server.stores import Stores
 from trio_raft._transport.channel import Channel
-from trio_raft._types.entry import LogIndex
 from trio_raft.events import NodeStopped
 
 CLEAN_UP_TIMEOUT = 0.5
@@ -106,8 +105,9 @@ class Services:
             if not self._scope.cancel_called:
                 await trio.lowlevel.checkpoint_if_cancelled()
                 leadership = self._server.leadership
-                held = 0 if leadership is None else len(leadership.waiting.held)
-                last = LogIndex(self._server.state.log.last_index + held)
+                if leadership is not None:
+                    self._server.proposals.admit_held(leadership)
+                last = self._server.state.log.last_index
                 await hand_over_before_closing(self._server)
                 await finish_before_closing(self._server)
                 if leadership is not None:

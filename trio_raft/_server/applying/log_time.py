@@ -60,6 +60,8 @@ class LogClock:
         """Since when ``read`` waits for a date that decides between others."""
         self.next_expiry: Callable[[], float] = lambda: math.inf
         """The log time, in seconds, at which the next session or lease expires.  ``MachineTime`` sets this."""
+        self.machine_expires = False
+        """Does the machine define ``expire``?  ``MachineTime`` sets this, too."""
 
     def note_date(self, member: ServerId, seconds: float, *, asked_at: float) -> None:
         """The clock of this member showed so many seconds since 1970 when it replied; 0 if it did not say."""

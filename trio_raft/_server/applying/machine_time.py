@@ -49,6 +49,7 @@ class MachineTime:
         """What ``_next_expiry`` returned last in the machine's thread.  The event loop must not ask such a machine."""
         in_thread = server.machine_thread is not None
         server.log_clock.next_expiry = (lambda: self._expires_at) if in_thread else self._next_expiry
+        server.log_clock.machine_expires = expiry is not None
 
     def reach(self, index: LogIndex, term: Term, record: bytes, time: LogTime) -> bool:
         """This entry has a later time than the last one.  Before it is applied, leases and sessions expire (C2).

@@ -168,7 +168,7 @@ async def _offer(server: Server, data: bytes, kind: EntryKind, *, urgent: bool, 
     if ticket is not None:
         return ticket
     if (leadership := server.leadership) is not None:
-        held_at = server.proposals.hold_time(leadership, kind) if may_hold else None
+        held_at = server.proposals.hold_time(leadership, kind, urgent=urgent) if may_hold or urgent else None
         return await leadership.wait_for_room(data, kind, urgent=urgent, held_at=held_at)
     link = server.links.current
     return None if link is None else await link.wait_for_room(data, kind, urgent=urgent)

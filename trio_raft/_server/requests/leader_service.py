@@ -293,7 +293,7 @@ class _Service:
         if ticket is None:
             waiting = _ForwardedCommand(data, kind, None, number=number, note_admitted=self._note_admitted)
             waiting.read_round, waiting.is_urgent = leadership.reads.next_unsent, urgent
-            waiting.held_at = None if urgent else self._server.proposals.hold_time(leadership, kind)
+            waiting.held_at = self._server.proposals.hold_time(leadership, kind, urgent=urgent)
             self._waiting[number] = waiting
             leadership.waiting.add(waiting)
         else:

@@ -92,10 +92,6 @@ class Backlog:
         share = applied // APPLIED_PER_ADMITTED - (applied - count) // APPLIED_PER_ADMITTED
         self.most_entries = max(self._window(), last_index - applied + share)
 
-    def seconds_for(self, count: int) -> float:
-        """About how long it takes to replicate and apply so many entries."""
-        return 2 * self._last_delay + count * self._cost
-
     def _note_cost(self, count: int, seconds: float) -> None:
         """The cost rises at once, but falls only with the average, because cheap and costly commands may alternate."""
         self._averaged_entries += count

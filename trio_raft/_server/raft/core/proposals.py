@@ -7,8 +7,9 @@ state machine's ``check`` cannot run yet.  Then the command waits in the queue o
 The commands of sessions, and so all those of clients and of the store, are also paced (``pacing/pace.py``).
 
 Before all that, a command is *held* while the machine has enough work in the log (``backlog.py``).  It keeps the log
-time of its arrival, so that the wait does not end a lease or a session that it renews.  Urgent commands are never held,
-and neither are those whose caller on this server already has a ticket.
+time of its arrival, so that the wait does not end a lease or a session that it renews.  Urgent commands overtake the
+held ones, and so do those whose caller on this server already has a ticket.  They carry the present time, or a lease
+that they take would end too soon.  If that time may end a lease or a session, the held commands enter the log first.
 
 House rule: every write passes through ``submit_if_possible`` and ``_submit``, so each call that they make costs
 throughput.
@@ -38,10 +39,23 @@ from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.requests.leader_link import LeaderLinks
 from trio_raft._server.trust.member_trust import MemberTrust
 from trio_raft._settings.config import Config
-from trio_raft._types.entry import NO_TIME, Entry, EntryKind, LogIndex, LogTime, split_session_command
+from trio_raft._types.entry import NO_TIME, Entry, EntryKind, LogIndex, LogTime, seconds_of, split_session_command
 from trio_raft._types.messages import ServerId
 
 _COMMAND = EntryKind.COMMAND  # Used once per command, and looking up a member of an enum is slow.
+
+SHORTEST_LEASE = 0.5
+"""Seconds.  A shorter lease has no safe time (``docs/leases.md``)."""
+
+LONGEST_URGENT_WAIT = 0.5
+"""Seconds for which an urgent command waits to learn what the unapplied entries let expire."""
+
+
+class Expiries(Protocol):
+    """This protocol names what ``Proposals`` needs of ``LogClock``."""
+
+    next_expiry: Callable[[], float]
+    machine_expires: bool
 
 
 class ProposalsOwner(Protocol):
@@ -61,6 +75,8 @@ class ProposalsOwner(Protocol):
     stalls: Stalls
     trust: MemberTrust
 
+    @property
+    def log_clock(self) -> Expiries: ...
     @property
     def is_alone(self) -> bool: ...
     def knows_log_time(self, leadership: Leadership) -> bool: ...
@@ -153,6 +169,8 @@ class Proposals:
         if server.links.are_returning and not in_turn:
             return None
         if leadership is not None:
+            if (urgent or not may_hold) and leadership.waiting.held and not self._make_way(leadership, urgent=urgent):
+                return None
             if self._has_no_room(leadership, kind, urgent) or leadership.waiting.has_before(urgent=urgent):
                 return None
             if may_hold and not urgent and (leadership.waiting.held or self._room_in_log(leadership) <= 0):
@@ -193,36 +211,51 @@ class Proposals:
             if not command.held_at or not has_room:
                 waiting.discard(command)
 
-    def hold_time(self, leadership: Leadership, kind: EntryKind) -> LogTime | None:
-        """``WaitingCommand.held_at`` for a command that begins to wait, and may be held."""
-        if not leadership.waiting.held and len(leadership.waiting) < self._room_in_log(leadership):
+    def hold_time(self, leadership: Leadership, kind: EntryKind, *, urgent: bool = False) -> LogTime | None:
+        """``WaitingCommand.held_at`` for a command that begins to wait, and may be held or is urgent."""
+        if not leadership.waiting.held and (urgent or len(leadership.waiting) < self._room_in_log(leadership)):
             return None
-        return NO_TIME if self._has_no_room(leadership, kind, urgent=False) else leadership.time
+        return NO_TIME if self._has_no_room(leadership, kind, urgent) else leadership.time
 
     def _room_in_log(self, leadership: Leadership) -> float:
         """How many more entries the machine's backlog takes."""
         state = self._server.state
         return leadership.backlog.most_entries - (state.log.last_index - state.last_applied)
 
-    def _precedes_transfer(self, leadership: Leadership, command: WaitingCommand) -> bool:
-        """Was it held before a transfer began, and is there time to finish all that wait?
+    def _make_way(self, leadership: Leadership, *, urgent: bool) -> bool:
+        """A command is about to overtake the held ones.  Append those first, if it might end what they renew.
 
-        Its caller may be unable to turn to the next leader, because this node closes or does not forward.
+        Unapplied entries may set expiries that nobody knows yet.  False if an urgent command should wait for them.
         """
-        if leadership.transfer is None or not command.held_at:
-            return False
-        seconds = leadership.backlog.seconds_for(len(leadership.tickets) + len(leadership.waiting))
-        return self._server.environment.clock.now() + seconds < leadership.transfer.settled_by
+        server = self._server
+        if self._has_no_room(leadership, _COMMAND, urgent):
+            return True
+        if leadership.time_for(leadership.first_held_at) == leadership.time:
+            return True
+        now = seconds_of(leadership.time)
+        if now < server.log_clock.next_expiry():
+            urgent_since = leadership.waiting.urgent_since
+            # A caller that needs an index now cannot leave an urgent command waiting.
+            if self._knows_expiries(now) and (urgent or not urgent_since):
+                return True
+            if urgent and now < seconds_of(urgent_since or leadership.time) + LONGEST_URGENT_WAIT:
+                return False
+        self.admit_held(leadership)
+        return True
 
-    def _has_no_room(
-        self, leadership: Leadership, kind: EntryKind, urgent: bool, waited: WaitingCommand | None = None
-    ) -> bool:
-        """Must such a command wait?  With a ``check``, it also waits until the earlier leaders' entries are applied."""
-        most_bytes = leadership.most_pending_bytes
-        if waited is not None and self._precedes_transfer(leadership, waited):
-            most_bytes = self._server.config.limits.pending_bytes
+    def _knows_expiries(self, until: float) -> bool:
+        """Is it certain that no unapplied entry grants a lease that ends by this log time?"""
+        server = self._server
         return (
-            leadership.pending_bytes >= most_bytes
+            not server.log_clock.machine_expires
+            or server.state.last_applied == server.state.log.last_index
+            or until < seconds_of(server.sessions.time) + SHORTEST_LEASE
+        )
+
+    def _has_no_room(self, leadership: Leadership, kind: EntryKind, urgent: bool) -> bool:
+        """Must such a command wait?  With a ``check``, it also waits until the earlier leaders' entries are applied."""
+        return (
+            leadership.pending_bytes >= leadership.most_pending_bytes
             or (kind is not _COMMAND and not urgent and not leadership.pace.has_room(leadership.pending_bytes))
             or (self._command_check is not None and self._checks_wait(leadership))
             or leadership.awaits_versions
@@ -323,40 +356,55 @@ class Proposals:
         Others follow when these are applied.  On a full disk they go on waiting: this server steps down.
         """
         server = self._server
-        stopwatch = server.environment.clock.stopwatch
+        if leadership.waiting.urgent_since and not self._make_way(leadership, urgent=True):
+            return
         began = server.stalls.begin()
-        are_timed = self._command_check is not None and not server.is_alone
         for _ in range(min(len(leadership.waiting), ADMITTED_AT_ONCE)):
             if not leadership.waiting.has_before(urgent=False):
                 if self._room_in_log(leadership) <= 0:
                     return
                 leadership.waiting.release()
-            command = leadership.waiting.first
-            ticket = None
-            refusal = None
-            if server.journal.full is not None:
+            if not self._admit(leadership, leadership.waiting.first, began):
                 return
-            if self._has_no_room(leadership, command.kind, command.is_urgent, command):
-                return
-            if command.refused_at is not None and not self._may_refuse(leadership, command):
-                return
-            try:
-                ticket = self._submit(leadership, command.data, command.kind, command)
-                if ticket is None:
-                    return
-            except Exception as error:
-                # Its caller has to know, and not the task that happens to make room.
-                refusal = error
-            leadership.waiting.discard(command)
-            command.admit(ticket, refusal)
-            seconds = stopwatch() - began if are_timed and not self._check_was_slow else 0
+        if leadership.waiting and server.state.last_applied == server.state.log.last_index:
+            # All of them were refused, so no command will be applied.  The others follow when this entry is.
+            server.append_no_op(leadership)
+
+    def admit_held(self, leadership: Leadership) -> None:
+        """Append all that would be in the log by now if the backlog had no bound, in the order of arrival."""
+        waiting = leadership.waiting
+        if not waiting.held:
+            return
+        began = self._server.stalls.begin()
+        while any(self._admit(leadership, command, began) for command in waiting.heads()):
+            pass
+        waiting.put_urgent_first()
+
+    def _admit(self, leadership: Leadership, command: WaitingCommand, began: float) -> bool:
+        """Append or refuse a waiting command.  False if it waits on.  ``began``: the stopwatch before the first one."""
+        server = self._server
+        ticket = None
+        refusal = None
+        if self._has_no_room(leadership, command.kind, command.is_urgent) or server.journal.full is not None:
+            return False
+        if command.refused_at is not None and not self._may_refuse(leadership, command):
+            return False
+        try:
+            ticket = self._submit(leadership, command.data, command.kind, command)
+            if ticket is None:
+                return False
+        except Exception as error:
+            # Its caller has to know, and not the task that happens to make room.
+            refusal = error
+        leadership.waiting.discard(command)
+        command.admit(ticket, refusal)
+        if self._command_check is not None and not server.is_alone and not self._check_was_slow:
+            seconds = server.environment.clock.stopwatch() - began
             if seconds > server.config.timeouts.loop_blocked_threshold:
                 # Quick checks add up, too (K1).
                 self._check_was_slow = True
                 server.note_blocked("check of many commands", seconds)
-        if leadership.waiting and server.state.last_applied == server.state.log.last_index:
-            # All of them were refused, so no command will be applied.  The others follow when this entry is.
-            server.append_no_op(leadership)
+        return True
 
     def check_leader_decodes(self, leader: ServerId, data: bytes, kind: EntryKind) -> None:
         """Raise ValueError before a command is forwarded to a leader that lacks it, and might append it unread (C5)."""

@@ -496,6 +496,8 @@ class Server:
     def begin_transfer(self, to: ServerId | None, *, within: float) -> Transfer:
         """Begin to let another server lead, and accept no commands meanwhile (``elections/transfer.py``)."""
         leadership = self.require_leadership()
+        if self.trust.may.lead:
+            self.proposals.admit_held(leadership)  # Their callers may be unable to turn to the next leader.
         now = self.environment.clock.now()
         leadership.transfer = transfer = Transfer(to, ends=now + within, settled_by=now + within / 2)
         leadership.most_pending_bytes = 0

@@ -3,9 +3,9 @@
 On the leader, ``Leadership.transfer`` says that a transfer is wanted, and ``run_transfers``, a task of every
 leadership, carries it out::
 
-    pause       accept no new commands; their callers wait in the queue for ``limits.pending_bytes``
+    pause       append the held commands, and accept no new ones: they wait in the queue for ``limits.pending_bytes``
     settle      cancel the jobs that run only on the leader; wait until they have ended, and until the callers have the
-                results of earlier commands, for half of the time at most; held commands count if they fit into it
+                results of earlier commands, for half of the time at most
     catch up    wait until the successor has the whole log
     order       send TimeoutNow: the successor campaigns without a pre-vote, and voters grant it their votes although
                 they still hear this leader
@@ -257,7 +257,6 @@ async def _settle(server: Server, leadership: Leadership, transfer: Transfer) ->
     with clock.move_on_at(transfer.settled_by):
         while (leadership.tickets or server.jobs.running) and clock.now() < transfer.settled_by:
             await server.change_lot.park()
-    transfer.settled_by = clock.now()  # No held command may follow: the successor needs the whole log (T2).
 
 
 @trio.lowlevel.enable_ki_protection
