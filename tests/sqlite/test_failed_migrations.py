@@ -6,6 +6,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.replicated import doubts
 from tests.sqlite.machines import Sql, with_migrations
 from tests.support.late_leader import lead_after_the_first_commit
 from trio_raft._rules.state import Role
@@ -117,7 +118,7 @@ async def test_a_corrected_script_runs_once_all_members_have_it(raft_cluster):
         await fail_to_deploy(cluster)
         await settled(cluster)
         await cluster.deploy(with_migrations(USERS, CORRECTED), "n1", "n2")
-        await (await cluster.wait_leader()).transfer_leadership("n1")
+        await doubts.lead(cluster, "n1")
         version, problems = await settled(cluster)
         assert (version, problems["version_held_back"].member) == (2, "n3")
         with pytest.raises(ValueError, match=r"n3: .* has other migrations than n1"):
@@ -150,7 +151,7 @@ async def test_a_corrected_hook_waits_for_the_operator(raft_cluster, caplog):
         await cluster.deploy(Mended, "n1")
         await cluster.restart("n1", disk="wiped")
         await settled(cluster)
-        await (await cluster.wait_leader()).transfer_leadership("n1")
+        await doubts.lead(cluster, "n1")
         assert (await settled(cluster))[0] == 2
         await cluster.deploy(Mended)
         assert await cluster.nodes["n3"].migrate() == 3
@@ -163,7 +164,7 @@ async def test_a_member_that_cannot_follow_the_switch_stops_alone(raft_cluster):
         cluster.expect_failure("n3", trio_raft.StateMachineError)
         await cluster.deploy(Faulty, "n3")
         await cluster.deploy(Mended, "n1")
-        await (await cluster.wait_leader()).transfer_leadership("n1")
+        await doubts.lead(cluster, "n1")
         await cluster.kill("n2")
         await cluster.deploy(Mended, "n2")
         await cluster.start("n2")
