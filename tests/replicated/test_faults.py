@@ -15,8 +15,9 @@ def test_a_bank_keeps_its_total_and_each_receipt_once(seed):
     assert run_seed(seed)["acknowledged"] > 0
 
 
-def test_the_seeds_catch_a_lease_read_without_a_lease():
-    """About one seed in four does, such as the first of these (Q2)."""
+def test_the_seeds_catch_a_lease_read_without_a_lease(monkeypatch):
+    """Most seeds do that end with a replaced leader.  The others would only cost time (Q2)."""
+    monkeypatch.setattr("tests.replicated.faults.REPLACED_LEADER_SHARE", 1)
     with MUTANTS["lease-unchecked"].applied(), pytest.raises((AssertionError, ExceptionGroup)) as caught:
-        list(map(run_seed, range(4, 24)))
+        list(map(run_seed, range(8)))
     assert re.search(f"a lease .* {MISSED_RECEIPTS}", repr(caught.value))

@@ -255,8 +255,7 @@ async def test_other_results_of_an_equal_state_are_only_a_notice(raft_cluster):
 async def leader_beside_dearer_n3(cluster):
     cluster.expect_divergence()
     await cluster.deploy(DEARER, "n3", orderly=True)
-    await (await cluster.wait_leader()).transfer_leadership("n1")
-    leader = await cluster.wait_leader()
+    leader = await lead(cluster, "n1")
     await leader.propose(OLD.pay(10))
     return leader
 

@@ -90,10 +90,11 @@ def test_the_seeds_catch_a_mutant(name):
     pytest.fail("\n".join([f"no seed has shown {violation!r}. Other failures: {len(others)}", *others]))
 
 
-def test_the_seeds_catch_a_lease_read_without_a_lease():
-    """About one seed in four does, such as the first of these (Q2)."""
+def test_the_seeds_catch_a_lease_read_without_a_lease(monkeypatch):
+    """Most seeds do that end with a replaced leader.  The others would only cost time (Q2)."""
+    monkeypatch.setattr("tests.replicated.faults.REPLACED_LEADER_SHARE", 1)
     with MUTANTS["lease-unchecked"].applied(), pytest.raises((AssertionError, ExceptionGroup)) as caught:
-        list(map(only_with("crash", has_readers=True), range(4, 24)))
+        list(map(only_with("crash", has_readers=True), range(8)))
     assert re.search(f"a lease .* {MISSED_RECEIPTS}", repr(caught.value))
 
 

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.replicated.doubts import lead
 from trio_raft._server.machine.rejected_entries import RejectedEntries
 from trio_raft.testing import MachineCheckFailed, check_machine
 
@@ -371,7 +372,7 @@ async def test_a_new_command_without_a_guard_is_rejected_until_the_switch(raft_c
     async with raft_cluster(Old) as cluster:
         await (await cluster.wait_leader()).propose(Old.add("before"))
         await cluster.deploy(WithNewCommand, "n1", "n2")
-        await (await cluster.wait_leader()).transfer_leadership("n1")
+        await lead(cluster, "n1")
         await trio.sleep(1)
         await cluster.kill("n2")
         await cluster.deploy(WithNewCommand, "n3")

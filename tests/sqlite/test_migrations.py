@@ -4,6 +4,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.replicated.doubts import lead
 from tests.sqlite.machines import Sql, plain_rows, with_migrations
 from trio_raft._sqlite import switching
 from trio_raft.testing import ClusterSettings
@@ -84,7 +85,7 @@ async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
         cluster.expect_failure("n3", trio_raft.StateMachineError)
         await cluster.deploy(draft, "n3")
         await cluster.deploy(final, "n1")
-        await (await cluster.wait_leader()).transfer_leadership("n1")
+        await lead(cluster, "n1")
         await cluster.kill("n2")
         await cluster.deploy(final, "n2")
         await cluster.start("n2")
