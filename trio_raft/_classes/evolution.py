@@ -166,7 +166,8 @@ def require_same_defaults(declaration: Declaration, earlier: bytes) -> None:
         if not attribute.is_default(value):
             raise ValueError(
                 f"the default of {attribute.title} was {value!r:.200}, and the log begins with that state. Put it "
-                f"back, and set the new value in a command or in switch_version"
+                f"back, and set the new value in a command or in switch_version. If only its type has changed, put "
+                f"that back instead, and add a new attribute"
             )
     for group in _groups(declaration):
         _require_no_renaming(group, outline.groups.get(group.name, {}))
