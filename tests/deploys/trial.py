@@ -311,6 +311,8 @@ class Trial:
             raise End(Fault.RESTORE_CHANGED if how == "close" or self._oracle.agree else Fault.PAST_CHANGED, detail)
         if changed and self._must_pass:
             raise End(Fault.RESTORE_CHANGED, detail)
+        if changed and how == "close" and all(lacks_only_repeats(before[name], after[name]) for name in changed):
+            self._give_up(f"a set has dropped repeated items: {detail}")
         if changed:
             self._require_named(changed, detail)
             self._give_up(f"a check has skipped a change: {detail}")
@@ -374,6 +376,12 @@ class Trial:
         for name in attributes:
             if not any(re.search(rf"\b{name}\b", each) for each in self._members.log.messages(logging.INFO)):
                 self.note(Fault.SILENT_SKIP, detail)
+
+
+def lacks_only_repeats(before, after):
+    """Is the second text of an attribute shorter, although it still has each value?"""
+    earlier, later = (re.findall(r"[^(), ]+", text) for text in (before, after))
+    return len(later) < len(earlier) and {*later} == {*earlier}
 
 
 def differing(views):
