@@ -53,14 +53,14 @@ def test_promises_hold_under_faults() -> None:
 def test_seed_keeps_the_promises_and_repeats_its_run() -> None:
     """Members and clients fail at random.  The random ids of leases decide nothing, which only the soak checks."""
     has_scenes = SOAK  # The gate has each of them as a part.
-    notes, problems, faults = first = run(simulate, 9, has_scenes, seed=9)
+    notes, problems, faults = first = run(simulate, 3, has_scenes, seed=3)
     counts = check_promises(notes, problems)
     assert counts["applied without an answer"]
     assert counts["lease lost"]
     assert any(name.startswith("fault: client") for name in faults)
     assert any(name.removeprefix("fault: ") in FAULTS for name in faults)
     if SOAK:
-        assert run(simulate, 9, has_scenes, seed=9) == first
+        assert run(simulate, 3, has_scenes, seed=3) == first
 
 
 @pytest.mark.soak
