@@ -62,7 +62,8 @@ def drops_an_inner_factory(deploy, detail):
 def lacks_a_hidden_class(deploy, detail):
     kinds = [kind for slots in versions_of(deploy) for slot in slots for _, kind in slot.type.walk()]
     hidden = {part.name for kind in kinds if kind.hides_parts for _, part in kind.walk()}
-    return any(f"the snapshot has an object of the class {name!r}" in detail for name in hidden)
+    lack = "the snapshot has an object of the class '{0}'|restoring snapshot .* which {0} does not have"
+    return any(re.search(lack.format(name), detail) for name in hidden)
 
 
 def orders_a_set(deploy, _):
