@@ -16,6 +16,11 @@ FURTHER_CHANGES = {
     "a default that only the new class reads": Slot(
         "rooms", Type("date", mark=Mark("declare as Any", INT, 1, is_reversed=True)), (STATE,)
     ),
+    "a new field in a default that the first format cannot hold": Slot(
+        "rooms",
+        Type("dataclass", (Type("deque", (INT,)),), "Room", ("seats",), mark=Mark("add a computed field", INT, 1)),
+        (STATE,),
+    ),
 }
 
 

@@ -146,7 +146,7 @@ class ClassHost(MachineHost):
 
         record = await stored.run_blocking(Worker.JOURNAL, ReplayRecord.read, stored.notes(RECORD_NOTES))
         is_own = record.state is not None and record.state.code == self.code_key
-        return is_own and evolution.has_other_first_state(self._declaration, earlier)
+        return is_own and evolution.is_of_other_code(self._declaration, earlier)
 
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
         self._declaration.state.read(pieces)
