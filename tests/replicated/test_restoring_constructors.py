@@ -58,6 +58,10 @@ class Hall:
     def is_empty(self):
         return not self.count
 
+    @functools.cached_property
+    def taken(self):
+        return list(range(self.count))
+
     def take(self):
         self.count += 1
         self.bits[1:] = b"\1"
@@ -126,6 +130,15 @@ def test_a_plain_new_field_changes_no_shared_part(record, caplog):
     assert WARNING not in caplog.text
 
 
+def test_a_plain_new_field_leaves_no_stale_list_in_a_cache():
+    class Numbered(WithHook):
+        def __post_init__(self):
+            assert self.hall.take().taken == [0]
+
+    [booking] = after_restore([Booking(Hall())], Numbered)
+    assert booking.hall.taken == []
+
+
 # ---------------------------------------------------------------------------------------------- unsaved attributes
 
 
@@ -155,6 +168,26 @@ def test_an_unsaved_attribute_changes_no_stored_value():
     [shift] = after_restore([shift], Shift)
     assert (shift.till.hall.seen(), str(shift.till.cash), shift.till.sales) == (Hall().seen(), "0.00", [])
     assert not shift.till.lock.locked()
+
+
+@pytest.mark.parametrize("decorate", [dataclasses.dataclass, attrs.define])
+def test_an_unsaved_attribute_still_refers_to_the_cached_lock_of_a_part(decorate):
+    @decorate
+    class Account:
+        @functools.cached_property
+        def lock(self):
+            return threading.Lock()
+
+    @dataclasses.dataclass
+    class Transfer:
+        account: Account
+
+        def __post_init__(self):
+            self.is_busy = self.account.lock.locked
+
+    [transfer] = after_restore([Transfer(Account())], Transfer)
+    with transfer.account.lock:
+        assert transfer.is_busy()
 
 
 def test_an_unsaved_attribute_still_refers_to_a_stored_one_beside_a_new_field():

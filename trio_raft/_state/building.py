@@ -13,12 +13,14 @@ and the constructor of a record with a new field (``computing.py``) or an attrib
 House rule: an attribute or a field that the class lacks is passed over if it has its default.  Nothing else is.
 """
 
+import inspect
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from itertools import chain, islice, repeat
 from operator import is_
+from types import SimpleNamespace
 from typing import Any
 
 from trio_raft._log_text import foreign_log_text, with_log_text
@@ -324,9 +326,11 @@ class _Builder:
     def _put_back(self, reached: set[int], results: list[tuple[Any, Layout, dict[str, Any]]]) -> None:
         """Undo all that the constructors have done to stored values.  ``reached``: the ids of their records' parts."""
         remade = [each for block, layout in self._each(self._blocks) for each in self._remade(block, layout)]
+        has_unsaved_parts = cache(self._has_unsaved_parts)
         for block, layout in self._each(self._blocks):
             if not reached.isdisjoint(map(id, self._objects_of(block))):
                 _reset(self._objects_of(block), block, layout)
+                self._forget_caches(block, layout, has_unsaved_parts)
         self._fill(self._blocks)
         for result in results:
             computing.put(*result)
@@ -334,6 +338,20 @@ class _Builder:
         for put, record, made, stored in remade:
             if _may_replace(made, stored):
                 put(record, made)
+
+    def _forget_caches(self, block: Block, layout: Layout, has_unsaved_parts: Callable[[], bool]) -> None:
+        """They may be stale.  But an unsaved part may refer to a cached object, as a condition does to its lock."""
+        for name in layout.cached_properties:
+            for each in self._objects_of(block):
+                if type(_cached(each, name)) in _IMMUTABLE or not has_unsaved_parts():
+                    _delete(each, [name])
+
+    def _has_unsaved_parts(self) -> bool:
+        """Has a constructor made an object that no snapshot can hold?"""
+        records = [each for block, layout in self._blocks if layout.fields for each in self._objects_of(block)]
+        stored = set(map(id, self._objects))  # A stored factory has no layout either.
+        made = (each for each in _parts_first(records, self._declared) if id(each) not in stored)
+        return any(self._declared.layout_of(classes.type_of(each)) is None for each in made)
 
     def _remade(self, block: Block, layout: Layout) -> Iterator[tuple[Callable[[Any, Any], object], Any, Any, Any]]:
         """What an unsaved attribute may refer to: each value with its setter and its record, and the stored value."""
@@ -370,6 +388,14 @@ def _delete(owner: object, names: Iterable[str]) -> None:
     for name in names:
         with suppress(Exception):  # It has no value, and a descriptor may say so in any way.
             object.__delattr__(owner, name)
+
+
+def _cached(owner: object, name: str) -> object:
+    """None if it has not been computed.  ``getattr`` would compute it."""
+    found = inspect.getattr_static(owner, name, None)
+    with suppress(AttributeError, TypeError):  # A slot is empty, or it has no ``__dict__``.
+        return found.__get__(owner) if inspect.ismemberdescriptor(found) else vars(owner).get(name)
+    return None
 
 
 def _computes_defaults(block: Block, layout: Layout) -> bool:
@@ -443,18 +469,20 @@ def _rebuild(record: Any, layout: Layout, _names: list[str], given: dict[str, An
 
 
 def _reset(objects: list[Any], block: Block, layout: Layout) -> None:
-    """Undo what filling these objects again would leave: changed bytes, added attributes, and stale caches.
+    """Undo what filling these objects again would leave: changed bytes and added attributes.
 
-    A record keeps its undeclared attributes, because new code may need them, as a part needs the link to its owner.
+    Undeclared attributes stay, because new code may need them, as a part needs the link to its owner.  Only those of a
+    namespace are its data.
     """
     kind = block.kind
     if layout.cls is bytearray:
         for each, data in zip(objects, block.content[0].values, strict=True):
             each[:] = data
     kept = {*kind.names, *kind.rebuilt}
+    is_namespace = issubclass(layout.cls, SimpleNamespace) and not layout.fields
     for each in objects if layout.has_dict or layout.slots else ():
-        names = {*(kind.fields if classes.is_record(layout.cls) else layout.attributes(each))}
-        _delete(each, (names - kept) | layout.cached_properties)
+        names = {*(layout.attributes(each) if is_namespace else kind.fields)}
+        _delete(each, names - kept)
 
 
 def _may_replace(made: Any, saved: Any) -> bool:
