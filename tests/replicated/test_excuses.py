@@ -194,6 +194,36 @@ def test_a_hidden_entry_deep_in_a_tree_is_an_excuse(load):
     assert skipped(parts(old), parts(new)) == {"data"}
 
 
+@pytest.mark.parametrize(
+    ("record", "fields", "factory", "is_excuse"),
+    [
+        ("Tally", "n: int = 0; note: str = ''", "Tally", False),
+        ("Tally", "n: int = 0; note: str = ''", "lambda: Tally(0)", False),
+        ("Renamed", "n: int = 0", "Renamed", False),
+        ("Tally", "n: int = 1", "Tally", True),
+        ("Tally", "n: int = 0", "lambda: Tally(1)", True),
+        ("Tally", "n: int = 0; note: str = ''", "lambda: Tally(0, 'new')", True),
+    ],
+)
+def test_a_changed_record_of_a_factory_is_an_excuse_only_if_it_hides_other_entries(
+    load, record, fields, factory, is_excuse
+):
+    def version(record, fields, factory):
+        return load(
+            f"@dataclass\nclass {record}: {fields}\n"
+            f"class App(trio_raft.Replicated):\n"
+            f"    data: dict[int, {record}] = defaultdict({factory})\n"
+            f"    income: int = 0\n"
+            f"    @trio_raft.command\n"
+            f"    def put(self, n: int) -> None:\n"
+            f"        self.data.update({{0: {record}(0), n: {record}(5)}})\n"
+        )
+
+    old, new = version("Tally", "n: int = 0", "Tally"), version(record, fields, factory)
+    assert hashes_by_group(parts(old), parts(new)) == [1]
+    assert hashes_by_group(parts(old), parts(new, (1, 3))) == [1 if is_excuse else 2]
+
+
 def test_a_digest_without_traits_is_excused_by_its_declared_types(load):
     old = without_traits(parts(load(program("int", "n"))))
     assert hashes_by_group(old, parts(load(program("int | str", "n")))) == [1]

@@ -12,11 +12,14 @@ from trio_raft._state.graph import CHUNK, Block, Column, Form, Number
 from trio_raft._state.modules import is_of_program
 from trio_raft._state.topology import ENDLESS, View
 from trio_raft._state.type_sorts import attributes_with_factories
-from trio_raft._values.classes import type_of
+from trio_raft._values.classes import are_alike, type_of
 from trio_raft._values.digest import digest_of
 from trio_raft._values.digest_parts import Part, short_hash
 
 _Steps = Generator[None, None, None]
+
+SampleHashes = tuple[tuple[tuple[str, ...], bytes], ...]
+"""Each comes after the names of the fields that lead to its part of the sample."""
 
 _FACTORY = "default_factory"
 
@@ -34,7 +37,7 @@ class Blanks:
         """For each of those, the objects that may equal it."""
         self.parts: dict[bytes, Part] = {}
         """About the program's factories, for release 0.8.0."""
-        self.sample_hashes: dict[int, bytes] = {}
+        self.sample_hashes: dict[int, SampleHashes] = {}
         """By the number of a factory or a ``defaultdict``.  Empty if it has no sample."""
 
     def hide(self) -> _Steps:
@@ -80,7 +83,7 @@ class Blanks:
         name = block.content[0].values[row]
         make = None if leaf is None else leaf.from_plain(name)
         sample = self._samples[factory] = sample_of(make)
-        self.sample_hashes[factory] = b"" if sample is NO_SAMPLE else (yield from _hash_of(sample))
+        self.sample_hashes[factory] = () if sample is NO_SAMPLE else (yield from self._hashes_of(sample, ()))
         if not isinstance(make, type) or is_of_program(make.__module__):
             yield from self._note_factory(name, sample)
         candidates = self._candidates[factory] = set[int]()
@@ -88,6 +91,19 @@ class Blanks:
             candidates.update(map(block.numbers.__getitem__, self._likely_rows(block, sample)))
             if view.pace.is_due(5 + len(block.numbers) // 10):
                 yield
+
+    def _hashes_of(self, sample: Any, way: tuple[str, ...]) -> Generator[None, None, SampleHashes]:
+        """Field by field, so that a new name of a record, or a new field with its default, changes none of them."""
+        layout = self._view.declared.layout_of(type_of(sample))
+        if layout is None or layout.form is not Form.RECORD or not layout.fields:
+            return ((way, (yield from _hash_of(sample))),)
+        fields = layout.attributes(sample)
+        defaults = layout.defaults
+        given = sorted(name for name, each in fields.items() if not are_alike(each, defaults.get(name, NO_SAMPLE)))
+        hashes: SampleHashes = ((way, short_hash(ascii(given).encode())),)
+        for name, value in fields.items():
+            hashes += yield from self._hashes_of(value, (*way, name))
+        return hashes
 
     def _note_factory(self, name: str, sample: Any) -> _Steps:
         """Another sample may change the past, so a replay still compares.  Not so if only one side has a sample."""

@@ -11,6 +11,7 @@ from collections.abc import Generator, Iterator, Mapping
 from itertools import chain, islice
 from operator import countOf
 
+from trio_raft._state.blanks import SampleHashes
 from trio_raft._state.graph import CHUNK, Block, Column, Form
 from trio_raft._state.topology import View
 from trio_raft._state.type_sorts import CONVERTIBLE, exact_sort
@@ -30,7 +31,7 @@ _Place = tuple[int, _Way]
 class HeldSorts:
     """Visits the objects of one attribute, breadth first, and notes what stands at each place."""
 
-    def __init__(self, view: View, samples: Mapping[int, bytes]) -> None:
+    def __init__(self, view: View, samples: Mapping[int, SampleHashes]) -> None:
         """``samples``: see ``Blanks.sample_hashes``."""
         self._view = view
         self._samples = samples
@@ -82,7 +83,8 @@ class HeldSorts:
         if dicts := {block.numbers[row] for block in found if block.kind.form is Form.PAIRS for row in found[block]}:
             samples = list(map(self._samples.get, filter(dicts.__contains__, values.numbers())))
             self._hiding[place].extend(map(bool, samples))
-            self._traits |= {Trait(Topic.SAMPLE, place, each) for each in {*samples} if each}
+            for hashes in filter(None, {*samples}):
+                self._traits |= {Trait(Topic.SAMPLE, (place, fields), value) for fields, value in hashes}
             if not self._view.shown.keys().isdisjoint(dicts):
                 self._traits.add(Trait(Topic.HIDDEN, place))
 

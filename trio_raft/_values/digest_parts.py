@@ -73,7 +73,7 @@ class Topic(enum.IntEnum):
     HIDING = 2
     """Which of the dicts would hide a blank entry."""
     SAMPLE = 3
-    """What the factory of one of those makes."""
+    """What the factory of one of those makes, or one field of that."""
     HIDDEN = 4
     """That one of them does hide an entry."""
     SCOPE = 5

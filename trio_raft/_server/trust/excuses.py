@@ -95,11 +95,11 @@ def _excused(one: Parts, other: Parts, *, is_replay: bool) -> set[bytes]:
     converted = _prefixes(retyped) | (reshaped & with_other_sorts)
     if converted and not is_replay:  # An attribute of any type may hold the same objects.
         converted |= with_other_sorts
-    hiding = _unlike(*both(Topic.HIDING))
-    if not is_replay:  # A factory that makes another value may change the past.
-        hiding |= _unlike(*both(Topic.SAMPLE))
     hidden = {place for each in both(Topic.HIDDEN) for place in each}
-    return converted | _prefixes(hiding & hidden)
+    hiding = _prefixes(_unlike(*both(Topic.HIDING)) & hidden)
+    if not is_replay:  # A factory that makes another value may change the past.
+        hiding |= _prefixes(_unlike(*both(Topic.SAMPLE))) & _prefixes(hidden)
+    return converted | hiding
 
 
 def _retyped_without_traits(one: Parts, other: Parts) -> set[str]:
