@@ -268,4 +268,11 @@ def united(old, new):
         return new._replace(parts=tuple(map(united, old.parts, new.parts)))
     if old.kind in model.UNIONS:
         return old
-    return new if new.kind in model.UNIONS else Type("migrated", (old, new))
+    return new if new.kind in model.UNIONS else Type("migrated", (old, _named_apart(new, old)))
+
+
+def _named_apart(new, old):
+    """One module holds both types, so a class that has changed needs another name."""
+    renamed = new._replace(parts=tuple(_named_apart(part, old) for part in new.parts))
+    is_taken = new.name and any(each.name == new.name and each != renamed for _, each in old.walk())
+    return renamed._replace(name=f"New{new.name}") if is_taken else renamed
