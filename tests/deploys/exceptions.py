@@ -202,7 +202,7 @@ EXCEPTIONS = [
     Known(
         "an annotation no longer tells the class of a default",
         "If an annotation becomes `Any`",
-        (Fault.CHANGE_REFUSED,),
+        (Fault.CHANGE_REFUSED, Fault.STRANDED),  # A member that refuses its replay may serve with the leader's state.
         hides_a_default,
     ),
     Known(
