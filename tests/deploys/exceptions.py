@@ -96,6 +96,12 @@ def hides_a_default(deploy, detail):
     )
 
 
+def adds_a_typed_dict(deploy, detail):
+    added = [mark.other for slot in deploy.slots for mark in marks_of(slot) if mark.change == "add a field"]
+    has_one = any(part.kind == "TypedDict" for kind in added for _, part in kind.walk())
+    return has_one and "may give each server another default" in detail
+
+
 def blurs_a_default(deploy, detail):
     """As from ``Decimal`` to ``Decimal | str``, of which either may have written the stored default."""
     refused = [slot for slot in deploy.slots if not slot.is_keyed and _refuses_default(slot, detail)]
@@ -204,6 +210,12 @@ EXCEPTIONS = [
         "If an annotation becomes `Any`",
         (Fault.CHANGE_REFUSED, Fault.STRANDED),  # A member that refuses its replay may serve with the leader's state.
         hides_a_default,
+    ),
+    Known(
+        "the factory of a new field calls a TypedDict",
+        "calls a `TypedDict` does not count as constant",
+        (Fault.CHANGE_REFUSED,),
+        adds_a_typed_dict,
     ),
     Known(
         "two members of a new union can read a default",
