@@ -11,7 +11,7 @@ from tests.deploys import model
 from tests.deploys.changes import marks_of, type_in
 from tests.deploys.model import SEQUENCES, SETS, STATE, class_of
 from tests.deploys.source import case_of, versions_of
-from tests.deploys.trial import REFUSED_REPLAY, Fault
+from tests.deploys.trial import REFUSED_REPLAY, REPAIRED, Fault
 from tests.deploys.values import SHIFTED
 
 PRIMITIVES = ("int", "float", "str", "bytes")
@@ -57,6 +57,10 @@ def drops_an_inner_factory(deploy, detail):
     inner = [kind for slot in deploy.slots if not slot.is_keyed for path, kind in slot.type.walk() if path]
     has_changed = any(_kinds_of(kind) > {"defaultdict"} for kind in inner)
     return has_changed and re.search(rf"which gives the factory \(after: .*{REFUSED_REPLAY}", detail)
+
+
+def has_run_with_another_default(deploy, detail):
+    return REPAIRED in detail and any(_refuses_default(slot, detail) for slot in deploy.slots)
 
 
 def lacks_a_hidden_class(deploy, detail):
@@ -192,6 +196,12 @@ EXCEPTIONS = [
         (Fault.STRANDED,),
         drops_an_inner_factory,
     ),
+    Known(
+        "a class runs with the leader's state, and closes the way back",
+        "has then run the new class",
+        (Fault.STRANDED,),
+        has_run_with_another_default,
+    ),
     Known("a set becomes a sequence", "Before you turn a set into a sequence", (Fault.ORDER_DIFFERS,), orders_a_set),
     Known(
         "the values of an undeclared enum shift",
@@ -208,7 +218,7 @@ EXCEPTIONS = [
     Known(
         "an annotation no longer tells the class of a default",
         "If an annotation becomes `Any`",
-        (Fault.CHANGE_REFUSED, Fault.STRANDED),  # A member that refuses its replay may serve with the leader's state.
+        (Fault.CHANGE_REFUSED,),
         hides_a_default,
     ),
     Known(

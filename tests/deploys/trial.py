@@ -27,6 +27,7 @@ STEP_SECONDS = 120
 """Virtual."""
 
 REFUSED_REPLAY = "would change what was acknowledged"
+REPAIRED = "It has then taken the leader's state"
 
 AFTER_DIFFERENCE = (trio_raft.MethodFailed, trio_raft.NoLeader, trio_raft.TransferFailed)
 """What a step may raise if the versions really behave differently."""
@@ -235,8 +236,9 @@ class Trial:
             if self._refused_replays(logged) or not self._oracle.agree:
                 break
         if name in self._nodes and (refusals := self._refused_replays(logged)):
+            node = self._nodes[name]
             await members.close(name)
-            return refusals[0]
+            return refusals[0] + (f". {REPAIRED}" if node._server.trust.refusal is None else "")
         return members.errors.get(name)
 
     def _refused_replays(self, since):
