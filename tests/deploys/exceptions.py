@@ -11,7 +11,7 @@ from tests.deploys import model
 from tests.deploys.changes import marks_of, type_in
 from tests.deploys.model import SEQUENCES, SETS, STATE, class_of
 from tests.deploys.source import case_of, versions_of
-from tests.deploys.trial import REFUSED_REPLAY, REPAIRED, Fault
+from tests.deploys.trial import REPAIRED, Fault
 from tests.deploys.values import SHIFTED
 
 PRIMITIVES = ("int", "float", "str", "bytes")
@@ -53,14 +53,9 @@ def changes_a_complex_factory(deploy, _):
     return any(part.kind == "complex" for kind in made for _, part in kind.walk())
 
 
-def drops_an_inner_factory(deploy, detail):
-    inner = [kind for slot in deploy.slots if not slot.is_keyed for path, kind in slot.type.walk() if path]
-    has_changed = any(_kinds_of(kind) > {"defaultdict"} for kind in inner)
-    return has_changed and re.search(rf"which gives the factory \(after: .*{REFUSED_REPLAY}", detail)
-
-
 def has_run_with_another_default(deploy, detail):
-    return REPAIRED in detail and any(_refuses_default(slot, detail) for slot in deploy.slots)
+    is_for_default = any(_refuses_default(slot, detail) for slot in deploy.slots) or "which gives the factory" in detail
+    return REPAIRED in detail and is_for_default
 
 
 def lacks_a_hidden_class(deploy, detail):
@@ -189,12 +184,6 @@ EXCEPTIONS = [
         "If you change only a class that no annotation names",
         (Fault.STOPPED_AT_START,),
         lacks_a_hidden_class,
-    ),
-    Known(
-        "an inner defaultdict of a default goes",
-        "If a `defaultdict` inside a default",
-        (Fault.STRANDED,),
-        drops_an_inner_factory,
     ),
     Known(
         "a class runs with the leader's state, and closes the way back",

@@ -56,11 +56,6 @@ def _stored_types(declaration: Declaration) -> dict[str, Any]:
     }
 
 
-def _types(declaration: Declaration) -> bytes:
-    kinds = _stored_types(declaration).items()
-    return msgpack.packb([Describer(kind, is_state=name != _COMMANDS).terms for name, kind in kinds])
-
-
 def _groups(declaration: Declaration) -> list[Group]:
     kinds = _stored_types(declaration).values()
     return [group for kind in kinds for group in first_format.ChangedShapes(kind, {}).groups]
@@ -73,6 +68,8 @@ def _enums(declaration: Declaration, earlier: bytes) -> StoredEnums:
 
 def outline_of(declaration: Declaration, earlier: bytes) -> bytes:
     """``earlier``: the outline before this one; empty if there is none."""
+    kinds = _stored_types(declaration).items()
+    types = msgpack.packb([Describer(kind, is_state=name != _COMMANDS).terms for name, kind in kinds])
     first_state, other_defaults = _first_state(declaration)
     known = _outline_in(earlier).groups if earlier else {}
     groups: dict[str, _Names] = {}
@@ -83,7 +80,7 @@ def outline_of(declaration: Declaration, earlier: bytes) -> bytes:
         groups[_ENUMS] = {_ENUMS: enums}
     if other_defaults:
         groups[_DEFAULTS] = {_DEFAULTS: other_defaults}
-    return msgpack.packb(list(_Outline(_types(declaration), first_state, groups)))
+    return msgpack.packb(list(_Outline(types, first_state, groups)))
 
 
 def code_of(declaration: Declaration) -> bytes:
@@ -91,13 +88,6 @@ def code_of(declaration: Declaration) -> bytes:
     outline = _outline_in(outline_of(declaration, b""))
     outline.groups.pop(_DEFAULTS, None)
     return msgpack.packb(list(outline))
-
-
-def is_of_other_code(declaration: Declaration, earlier: bytes) -> bool:
-    """Is that outline surely of a class with another ``code_of``?"""
-    outline = _outline_in(earlier)
-    first_state, _ = _first_state(declaration)
-    return first_state != outline.first_state or _types(declaration) != outline.types
 
 
 def read_if_retyped(declaration: Declaration, pieces: Iterable[bytes]) -> None:

@@ -10,7 +10,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 import attrs
 
@@ -25,7 +25,7 @@ from trio_raft._classes.query_guard import read_without_adding_keys
 from trio_raft._classes.snapshots import Copy
 from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._log_text import foreign_log_text
-from trio_raft._runtime.environment import Worker
+from trio_raft._runtime.environment import RunBlocking, Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.copier import Steps
 from trio_raft._server.machine.host import MachineHost, host_of
@@ -50,6 +50,16 @@ CHECKED_ENTRIES = 2000
 """A start with the same outline decodes the newest so many.  All would add almost half to the time of a replay."""
 
 
+class _Change(NamedTuple):
+    """Says that this start has replaced the outline."""
+
+    run_blocking: RunBlocking
+    notes: "Notes"
+    earlier: bytes
+    """Empty if there was none."""
+    outline: bytes
+
+
 class ClassHost(MachineHost):
     """This host checks a ``Replicated`` at the start, survives exceptions of its hooks, and tries its switches."""
 
@@ -71,6 +81,7 @@ class ClassHost(MachineHost):
         self.has_digest_of_all_versions = not has_own_digest
         self._declaration = declaration
         self._has_own_switch = has_own_switch
+        self._change: _Change | None = None
         self._hook_failures = HookFailures()
         self._failure_memory: failed_switch.FailureMemory | None = None
         self._copier = ClassCopier(
@@ -107,13 +118,14 @@ class ClassHost(MachineHost):
             has_commands = await _decode_log(attrs.evolve(stored, decode=partial(_compare, stored, calls)))
             await stored.read_snapshot(self.require_restorable)
             has_data = has_commands or stored.snapshot is not None
-            if not (earlier and has_data and await self._continues(stored, earlier, calls)):
+            if not (earlier and has_data and self._continues(earlier, calls)):
                 outline = evolution.outline_of(self._declaration, b"")
         except ValueError as error:
             # A shift may also leave a stored value without a member.
             cause = evolution.shift_of_enums(self._declaration, earlier) or error
             problem = f"{type(self.machine).__name__} does not fit the stored data, which was left as it is: {cause}"
             raise ConfigurationError("", problem) from None
+        self._change = _Change(stored.run_blocking, notes, earlier, outline)
         with suppress(RaftError):  # Then the next start checks again.
             await stored.run_blocking(Worker.JOURNAL, notes.replace, [outline])
 
@@ -129,24 +141,22 @@ class ClassHost(MachineHost):
             after = max(closed_at, stored.recovered.last_index - CHECKED_ENTRIES)
             await _decode_log(stored, after=after, stored_through=stored.applied_index or 0)
 
-    async def _continues(self, stored: "StoredData", earlier: bytes, calls: evolution.LoggedCalls) -> bool:
+    def _continues(self, earlier: bytes, calls: evolution.LoggedCalls) -> bool:
         """Raises ValueError if it does not, unless the earlier class has stopped at the log, and so binds no other."""
         try:
             evolution.require_same_defaults(self._declaration, earlier)
         except ValueError:
-            if calls.have_stopped_earlier or await self._has_served_last(stored, earlier):
+            if calls.have_stopped_earlier:
                 return False
             raise
         return True
 
-    async def _has_served_last(self, stored: "StoredData", earlier: bytes) -> bool:
-        """Has this class made the recorded state?  Another that refuses its replay has noted its outline by then."""
-        from trio_raft._server.notes import RECORD_NOTES  # noqa: PLC0415  # Not in a client.
-        from trio_raft._server.trust.replay_record import ReplayRecord  # noqa: PLC0415
-
-        record = await stored.run_blocking(Worker.JOURNAL, ReplayRecord.read, stored.notes(RECORD_NOTES))
-        is_own = record.state is not None and record.state.code == self.code_key
-        return is_own and evolution.is_of_other_code(self._declaration, earlier)
+    async def note_refusal(self, *, is_over: bool) -> None:
+        """While its replay is refused, this class binds no other, so the earlier one can start again."""
+        if (change := self._change) is not None:
+            outline = change.outline if is_over else change.earlier
+            with suppress(RaftError):
+                await change.run_blocking(Worker.PREPARE, change.notes.replace, [outline])
 
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
         self._declaration.state.read(pieces)

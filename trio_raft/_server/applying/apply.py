@@ -148,8 +148,10 @@ class Applier(Generic[CommandT, ResultT]):
                     await self._run()
                 except ReplayDiffers as error:
                     if self._server.is_alone:
+                        await self._host.note_refusal(is_over=False)
                         raise
                     self._batches.refuse_replay(error, can_resume=self._batches.is_check_due)
+                    await self._host.note_refusal(is_over=False)
         except (Exception, SystemExit, KeyboardInterrupt):
             self._server.has_apply_failed = True
             raise

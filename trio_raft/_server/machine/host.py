@@ -144,6 +144,9 @@ class MachineHost:
     def attach(self, server: "Server") -> None:
         """The server is made, and none of its tasks runs yet."""
 
+    async def note_refusal(self, *, is_over: bool) -> None:
+        """The replay is refused.  ``is_over``: the member has since taken a leader's state, or accepted the replay."""
+
     def tasks(self, propose: Propose) -> list[ExtraTask]:
         """They run until the node closes."""
         return []

@@ -148,6 +148,9 @@ class StoreWithOwnHost(StoreHost):
     async def prepare(self, stored: "StoredData") -> None:
         await self._own.prepare(attrs.evolve(stored, part_of=self._with_own.guest_state, call_in=_own_call_in))
 
+    async def note_refusal(self, *, is_over: bool) -> None:
+        await self._own.note_refusal(is_over=is_over)
+
     def code(self) -> Code:
         return attrs.evolve(self._own.code(), latest_format=PlainStore.state_version)
 
