@@ -13,6 +13,8 @@ from tests.support.scenario import Journal, limits_with, running_scenario
 from trio_raft._calls import tickets as tickets_module
 from trio_raft._server.raft.core.backlog import Backlog
 from trio_raft._server.requests import leader_link
+from trio_raft._transport import handshake
+from trio_raft._types.messages import Feature
 from trio_raft.testing import ClusterSettings, Latency, run, running_cluster
 from trio_raft.testing._world.environment import SimulatedClock
 
@@ -281,6 +283,20 @@ async def test_a_followers_job_completes_in_order_beyond_the_window_of_its_link(
         tickets.append(await follower.submit(work()))
         assert [await ticket.wait() for ticket in tickets] == [*range(2, 73)]
         assert all(ticket.index for ticket in tickets)
+
+
+async def test_the_commands_of_an_old_follower_are_not_held(autojump_clock, monkeypatch):
+    """Its ``submit_nowait`` would fail while they have no answer."""
+    monkeypatch.setattr(handshake, "FEATURES", handshake.FEATURES & ~Feature.HELD_COMMANDS)
+    async with busy_cluster() as (cluster, leader, nursery):
+        follower = follower_of(cluster, leader)
+        await follower.propose(work("connected"))
+        await burst(nursery, leader, 30)
+        tickets = [follower.submit_nowait(work(str(number))) for number in range(50)]
+        await trio.sleep(0.05)
+        first = tickets[0].index
+        assert first > 0
+        assert [ticket.index for ticket in tickets] == list(range(first, first + 50))
 
 
 @pytest.mark.parametrize("has_room", [True, False])

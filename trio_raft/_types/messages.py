@@ -151,6 +151,9 @@ class Feature(enum.IntFlag):
     FILE_PRAGMAS = 4096
     """Migrations that set ``synchronous``, or WAL mode in any spelling (``script_statements.py``)."""
 
+    HELD_COMMANDS = 8192
+    """Replies to forwarded commands that come only when the leader's backlog lets them in (``backlog.py``)."""
+
 
 # ---------------------------------------------------------------------------------------------- handshake
 

@@ -205,6 +205,8 @@ class _Service:
         """The member has connected to this leadership.  A later one has a connection of its own."""
         self._bounds = Bounds(server)
         self._quick_bytes = math.inf if server.features.codec.is_identity else QUICK_BYTES
+        self._may_hold = bool(channel.peer_features & Feature.HELD_COMMANDS)
+        """Otherwise the member's ``submit_nowait`` would raise WouldBlock while the replies are due."""
         self._newest = 0
         """The highest number of a command so far."""
         self._waiting: dict[int, _ForwardedCommand] = {}
@@ -278,6 +280,7 @@ class _Service:
         if leadership is None:
             self._note(number, None)
             return None
+        proposals = self._server.proposals
         try:
             limit = self._server.config.limits.max_command_bytes
             start = 0 if kind is EntryKind.COMMAND else COMMAND_ID_BYTES
@@ -285,7 +288,7 @@ class _Service:
                 data = data[:start] + self._server.features.codec.fit(data[start:], limit)
             if (size := len(data) - start) > limit:
                 raise ValueError(f"the command has {size} bytes, but {self._server.node_id} accepts only {limit}")
-            ticket = self._server.proposals.submit_if_possible(data, kind, in_turn=True, urgent=urgent)
+            ticket = proposals.submit_if_possible(data, kind, in_turn=True, urgent=urgent, may_hold=self._may_hold)
         except Exception as error:
             # Perhaps one of the state machine's ``check``.
             self._note(number, None, error)
@@ -293,7 +296,8 @@ class _Service:
         if ticket is None:
             waiting = _ForwardedCommand(data, kind, None, number=number, note_admitted=self._note_admitted)
             waiting.read_round, waiting.is_urgent = leadership.reads.next_unsent, urgent
-            waiting.held_at = self._server.proposals.hold_time(leadership, kind, urgent=urgent)
+            if self._may_hold or urgent:
+                waiting.held_at = proposals.hold_time(leadership, kind, urgent=urgent)
             self._waiting[number] = waiting
             leadership.waiting.add(waiting)
         else:
