@@ -83,7 +83,7 @@ class Blanks:
         name = block.content[0].values[row]
         make = None if leaf is None else leaf.from_plain(name)
         sample = self._samples[factory] = sample_of(make)
-        self.sample_hashes[factory] = () if sample is NO_SAMPLE else (yield from self._hashes_of(sample, ()))
+        self.sample_hashes[factory] = () if sample is NO_SAMPLE else (yield from self._hashes_of(sample))
         if not isinstance(make, type) or is_of_program(make.__module__):
             yield from self._note_factory(name, sample)
         candidates = self._candidates[factory] = set[int]()
@@ -92,8 +92,12 @@ class Blanks:
             if view.pace.is_due(5 + len(block.numbers) // 10):
                 yield
 
-    def _hashes_of(self, sample: Any, way: tuple[str, ...]) -> Generator[None, None, SampleHashes]:
+    def _hashes_of(
+        self, sample: Any, way: tuple[str, ...] = (), owners: tuple[int, ...] = ()
+    ) -> Generator[None, None, SampleHashes]:
         """Field by field, so that a new name of a record, or a new field with its default, changes none of them."""
+        if id(sample) in owners:
+            return ((way, b"%d" % owners.index(id(sample))),)
         layout = self._view.declared.layout_of(type_of(sample))
         if layout is None or layout.form is not Form.RECORD or not layout.fields:
             return ((way, (yield from _hash_of(sample))),)
@@ -102,7 +106,7 @@ class Blanks:
         given = sorted(name for name, each in fields.items() if not are_alike(each, defaults.get(name, NO_SAMPLE)))
         hashes: SampleHashes = ((way, short_hash(ascii(given).encode())),)
         for name, value in fields.items():
-            hashes += yield from self._hashes_of(value, (*way, name))
+            hashes += yield from self._hashes_of(value, (*way, name), (*owners, id(sample)))
         return hashes
 
     def _note_factory(self, name: str, sample: Any) -> _Steps:
