@@ -186,3 +186,25 @@ async def test_a_clients_subscriber_learns_of_an_outage_within_17_seconds(busy_f
         cluster.heal()
         await (await cluster.wait_leader()).propose(Ledger.pay("a", 1))
         assert [await anext(updates)] == paid("a", 1)
+
+
+@simulated
+async def test_a_machine_that_hangs_keeps_no_applied_message_from_a_crowd():
+    """The subscribers leave its thread only a moment in each turn."""
+    arrivals = []
+
+    async def follow(node, task_status):
+        async with node.subscribe(LedgerDatabase.amounts("a"), "a") as updates:
+            await anext(updates)
+            task_status.started()
+            arrivals.append(await anext(updates))
+
+    async with running_cluster(LedgerDatabase, ClusterSettings(size=1)) as cluster, trio.open_nursery() as nursery:
+        leader = await cluster.wait_leader()
+        for _ in range(80):
+            await nursery.start(follow, leader)
+        await leader.propose(LedgerDatabase.pay("a", 1))
+        async with leader._server.machine_thread.turn:
+            assert len(arrivals) < 80
+            await trio.sleep(0.02)
+            assert arrivals == paid("a", 1) * 80

@@ -94,7 +94,7 @@ def test_a_waiter_is_woken_once_after_the_batch_that_notifies_its_topic(seed):
 @pytest.mark.parametrize("closes", [False, True])
 async def test_a_crowd_is_woken_in_turns_and_the_server_is_not_current_before(autojump_clock, nursery, weight, closes):
     waiters = Waiters()
-    nursery.start_soon(waiters.run, ReadTurns(environment.test_environment(1).clock, 1))
+    nursery.start_soon(waiters.run, ReadTurns(environment.test_environment(1).clock, 1), trio.lowlevel.checkpoint)
     await settle()
     in_a_turn = len(range(0, WOKEN_AT_ONCE, weight))
     woken = []
@@ -114,7 +114,7 @@ async def test_a_crowd_is_woken_in_turns_and_the_server_is_not_current_before(au
 
 async def test_a_wait_tells_whether_commands_may_have_been_missed(nursery):
     waiters = Waiters()
-    nursery.start_soon(waiters.run, ReadTurns(environment.test_environment(1).clock, 1))
+    nursery.start_soon(waiters.run, ReadTurns(environment.test_environment(1).clock, 1), trio.lowlevel.checkpoint)
     notified, cancelled, closed = (Call(nursery, waiters.wait, (topic,)) for topic in "abc")
     assert await notified.settled() == WAITING
     assert await Call(nursery, partial(waiters.wait, ("d",), is_due=True)).settled() is True
@@ -154,6 +154,6 @@ async def test_other_tasks_run_while_a_crowd_is_woken(nursery):
     for _ in range(10):
         waiters.add(Waiter(("a",), id, WOKEN_AT_ONCE))
     waiters.wake_all()
-    nursery.start_soon(waiters.run, ReadTurns(environment.test_environment(1).clock, 1))
+    nursery.start_soon(waiters.run, ReadTurns(environment.test_environment(1).clock, 1), trio.lowlevel.checkpoint)
     await settle(4)
     assert 0 < len(waiters) < 9
