@@ -61,7 +61,11 @@ def skipped_attributes(other: Parts, own: Parts, *, is_replay: bool) -> set[str]
 def log_skipped(check: str, owner: str, attributes: Iterable[str]) -> None:
     for name in sorted(attributes):
         logging.getLogger("trio_raft").warning(
-            "%s skips %s.%s, because a changed type or defaultdict can explain why its hash differs", check, owner, name
+            "%s skips %s.%s, because a changed type or defaultdict can explain why its hash differs. If the deploy has "
+            "also changed a command that writes it, check its data yourself",
+            check,
+            owner,
+            name,
         )
 
 
