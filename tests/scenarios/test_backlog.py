@@ -462,6 +462,22 @@ async def test_a_command_that_overtakes_ends_nothing_that_a_held_one_renews(auto
         assert leader.machine.expiries == 0
 
 
+async def test_an_old_followers_commands_that_wait_for_room_come_after_a_held_renewal(autojump_clock, monkeypatch):
+    monkeypatch.setattr(handshake, "FEATURES", handshake.FEATURES & ~Feature.HELD_COMMANDS)
+    async with busy_cluster() as (cluster, leader, _), follower_of(cluster, leader).session() as session:
+        await session.propose(work("connected"))
+        await leader.propose(work("renew"))
+        ends = leader.machine.ends
+        await trio.sleep(TTL / 2)
+        async with trio.open_nursery() as calls:
+            await burst(calls, leader, 60)
+            calls.start_soon(leader.propose, work("renew"))
+            await trio.sleep(0.05)
+            for _ in range(150):
+                calls.start_soon(session.propose, work("x" * 4000))
+        assert leader.machine.times["renew"] < ends
+
+
 @pytest.mark.parametrize("ways", ["urgent", "nowait", "urgent nowait"])
 async def test_a_command_that_overtakes_ends_no_lease_that_is_not_applied_yet(autojump_clock, ways):
     async with busy_cluster(1, 0.1) as (cluster, leader, _), leader.session(urgent=True) as urgent:

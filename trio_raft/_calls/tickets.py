@@ -231,8 +231,13 @@ class WaitingCommands:
 
     def add(self, command: WaitingCommand) -> None:
         """Queue a command behind all of its kind."""
-        if command.held_at is None or command.is_urgent:
-            (self._urgent if command.is_urgent else self._others)[command] = None
+        if command.is_urgent:
+            self._urgent[command] = None
+        elif command.held_at is None:
+            # It may not be held, and will carry a later time.  That must not end a lease which a held one renews.
+            while self.held:
+                self.release()
+            self._others[command] = None
         else:
             self.held[command] = None
             self.held_bytes += record_size(len(command.data))
