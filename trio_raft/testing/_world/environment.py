@@ -305,7 +305,7 @@ class SimulatedWorkers:
         self._frozen = True
 
     def _finish_machine_call(self) -> None:
-        """Let its syncs take effect.  A database writes its own files after them, and those keep every write."""
+        """Let its syncs take effect.  A machine changes its own storage after them, and that keeps every write."""
         if self._machine_call is not None:
             self._machine_call.complete()
 
