@@ -7,10 +7,12 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from tests.simulation.simulated import Counter
 from tests.tasks.doubting import SLOW, Member
 from trio_raft._errors import CannotApply, MemberFenced, SnapshotUnavailable
 from trio_raft._rules import trust as rules
 from trio_raft._rules.trust import Condition, Finding, Trust
+from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.trust.member_trust import MemberTrust, Refusal, Saved, trust_named
 from trio_raft._server.trust.refusal import PATIENCE, repair_refusals
 from trio_raft._types.entry import LogPosition
@@ -189,6 +191,7 @@ async def member(nursery):
     member.snapshots = SimpleNamespace(supported=True, newest=None, restore_index=0, asked_for=0, promised_at=0.0)
     member.applicable_index = 0
     member.apply_lot = trio.lowlevel.ParkingLot()
+    member.host = MachineHost(Counter())
     nursery.start_soon(repair_refusals, member)
     await trio.sleep(100)
     return member
