@@ -478,6 +478,24 @@ async def test_an_old_followers_commands_that_wait_for_room_come_after_a_held_re
         assert leader.machine.times["renew"] < ends
 
 
+@pytest.mark.parametrize("delay", [0.05, 0.6], ids=["at once", "after a wait for expiries"])
+async def test_urgent_commands_leave_room_for_a_held_renewal(autojump_clock, delay):
+    async with (
+        busy_cluster(1, limits=limits_with(pending_bytes=20_000)) as (_, leader, _),
+        leader.session(urgent=True) as urgent,
+    ):
+        await urgent.propose(work("renew"))
+        ends = leader.machine.ends
+        await trio.sleep(TTL / 4)
+        async with trio.open_nursery() as calls:
+            await burst(calls, leader, 100)
+            calls.start_soon(leader.propose, work("renew"))
+            await trio.sleep(delay)
+            for _ in range(200):
+                calls.start_soon(urgent.propose, work("x" * 200))
+        assert leader.machine.times["renew"] < ends
+
+
 @pytest.mark.parametrize("ways", ["urgent", "nowait", "urgent nowait"])
 async def test_a_command_that_overtakes_ends_no_lease_that_is_not_applied_yet(autojump_clock, ways):
     async with busy_cluster(1, 0.1) as (cluster, leader, _), leader.session(urgent=True) as urgent:

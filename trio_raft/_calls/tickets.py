@@ -211,6 +211,11 @@ class WaitingCommands:
         """``held_at`` of the first urgent command.  It is set while that waits to learn whether it may overtake."""
         return next(iter(self._urgent)).held_at if self._urgent else None
 
+    @property
+    def next_urgent_bytes(self) -> int:
+        """The size of the urgent commands that may be admitted at once."""
+        return sum(record_size(len(command.data)) for command in islice(self._urgent, ADMITTED_AT_ONCE))
+
     def heads(self) -> list[WaitingCommand]:
         """The first urgent command and the first other one.  That comes first only if it has been held for longer."""
         urgent = [*islice(self._urgent, 1)]

@@ -39,7 +39,16 @@ from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.requests.leader_link import LeaderLinks
 from trio_raft._server.trust.member_trust import MemberTrust
 from trio_raft._settings.config import Config
-from trio_raft._types.entry import NO_TIME, Entry, EntryKind, LogIndex, LogTime, seconds_of, split_session_command
+from trio_raft._types.entry import (
+    NO_TIME,
+    Entry,
+    EntryKind,
+    LogIndex,
+    LogTime,
+    record_size,
+    seconds_of,
+    split_session_command,
+)
 from trio_raft._types.messages import ServerId
 
 _COMMAND = EntryKind.COMMAND  # Used once per command, and looking up a member of an enum is slow.
@@ -169,7 +178,8 @@ class Proposals:
         if server.links.are_returning and not in_turn:
             return None
         if leadership is not None:
-            if (urgent or not may_hold) and leadership.waiting.held and not self._make_way(leadership, urgent=urgent):
+            overtakes = (urgent or not may_hold) and leadership.waiting.held
+            if overtakes and not self._make_way(leadership, record_size(len(data)), urgent=urgent):
                 return None
             if self._has_no_room(leadership, kind, urgent) or leadership.waiting.has_before(urgent=urgent):
                 return None
@@ -222,13 +232,17 @@ class Proposals:
         state = self._server.state
         return leadership.backlog.most_entries - (state.log.last_index - state.last_applied)
 
-    def _make_way(self, leadership: Leadership, *, urgent: bool) -> bool:
-        """A command is about to overtake the held ones.  Append those first, if it might end what they renew.
+    def _make_way(self, leadership: Leadership, size: int, *, urgent: bool) -> bool:
+        """So many bytes are about to overtake the held commands.  Append those first, if they might become late.
 
         Unapplied entries may set expiries that nobody knows yet.  False if an urgent command should wait for them.
         """
         server = self._server
         if self._has_no_room(leadership, _COMMAND, urgent):
+            return True
+        if leadership.pending_bytes + size + leadership.waiting.held_bytes >= leadership.most_pending_bytes:
+            # Later there would be no room for them, and urgent commands would go first whatever their time.
+            self.admit_held(leadership)
             return True
         if leadership.time_for(leadership.first_held_at) == leadership.time:
             return True
@@ -356,17 +370,18 @@ class Proposals:
         Others follow when these are applied.  On a full disk they go on waiting: this server steps down.
         """
         server = self._server
-        if leadership.waiting.urgent_since and not self._make_way(leadership, urgent=True):
+        waiting = leadership.waiting
+        if waiting.urgent_since and not self._make_way(leadership, waiting.next_urgent_bytes, urgent=True):
             return
         began = server.stalls.begin()
-        for _ in range(min(len(leadership.waiting), ADMITTED_AT_ONCE)):
-            if not leadership.waiting.has_before(urgent=False):
+        for _ in range(min(len(waiting), ADMITTED_AT_ONCE)):
+            if not waiting.has_before(urgent=False):
                 if self._room_in_log(leadership) <= 0:
                     return
-                leadership.waiting.release()
-            if not self._admit(leadership, leadership.waiting.first, began):
+                waiting.release()
+            if not self._admit(leadership, waiting.first, began):
                 return
-        if leadership.waiting and server.state.last_applied == server.state.log.last_index:
+        if waiting and server.state.last_applied == server.state.log.last_index:
             # All of them were refused, so no command will be applied.  The others follow when this entry is.
             server.append_no_op(leadership)
 
