@@ -496,6 +496,28 @@ async def test_urgent_commands_leave_room_for_a_held_renewal(autojump_clock, del
         assert leader.machine.times["renew"] < ends
 
 
+@pytest.mark.parametrize("how", ["urgent", "nowait"])
+async def test_large_commands_that_overtake_leave_room_for_a_sessions_held_renewal(autojump_clock, how):
+    async with (
+        busy_cluster(1, limits=trio_raft.Limits()) as (_, leader, _),
+        leader.session() as session,
+        leader.session(urgent=True) as urgent,
+    ):
+        await urgent.propose(work())
+        await session.propose(work("renew"))
+        await trio.sleep(TTL / 2)
+        async with trio.open_nursery() as calls:
+            await burst(calls, leader, 20, 0.05)
+            calls.start_soon(session.propose, work("renew"))
+            await trio.sleep(0.02)
+            for _ in range(20):
+                large = work("x" * 100_000, 0.1)
+                calls.start_soon(urgent.propose, large) if how == "urgent" else leader.submit_nowait(large)
+            await trio.sleep(TTL / 2 + 0.1)
+            await urgent.propose(work())
+        assert leader.machine.expiries == 0
+
+
 @pytest.mark.parametrize("ways", ["urgent", "nowait", "urgent nowait"])
 async def test_a_command_that_overtakes_ends_no_lease_that_is_not_applied_yet(autojump_clock, ways):
     async with busy_cluster(1, 0.1) as (cluster, leader, _), leader.session(urgent=True) as urgent:

@@ -194,6 +194,8 @@ class WaitingCommands:
         self._others = OrderedDict[WaitingCommand, None]()
         self.held = OrderedDict[WaitingCommand, None]()
         self.held_bytes = 0
+        self.held_in_sessions = 0
+        """How many of the held commands are paced."""
 
     def __len__(self) -> int:
         return len(self._urgent) + len(self._others) + len(self.held)
@@ -246,6 +248,7 @@ class WaitingCommands:
         else:
             self.held[command] = None
             self.held_bytes += record_size(len(command.data))
+            self.held_in_sessions += command.kind is not EntryKind.COMMAND
 
     def release(self) -> None:
         """Let the first held command join the others."""
@@ -258,6 +261,7 @@ class WaitingCommands:
         if command in self.held:
             del self.held[command]
             self.held_bytes -= record_size(len(command.data))
+            self.held_in_sessions -= command.kind is not EntryKind.COMMAND
         else:
             (self._urgent if command.is_urgent else self._others).pop(command, None)
 

@@ -224,6 +224,11 @@ class Leadership:
         """The time of the next entry: ``held_at`` if there is one, as far as log time does not go back by that."""
         return min(max(held_at, self.appended_time), self.time) if held_at else self.time
 
+    def has_room_for_held(self, *, after: int) -> bool:
+        """Could all held commands still enter the log, after so many bytes have overtaken them?"""
+        total = self.pending_bytes + after + self.waiting.held_bytes
+        return total < self.most_pending_bytes and (not self.waiting.held_in_sessions or self.pace.has_room(total))
+
     @property
     def has_room_in_queue(self) -> bool:
         """May ``queue_with_ticket`` be called?"""

@@ -240,8 +240,8 @@ class Proposals:
         server = self._server
         if self._has_no_room(leadership, _COMMAND, urgent):
             return True
-        if leadership.pending_bytes + size + leadership.waiting.held_bytes >= leadership.most_pending_bytes:
-            # Later there would be no room for them, and urgent commands would go first whatever their time.
+        if not leadership.has_room_for_held(after=size):
+            # Later they could not enter the log before an urgent command, whatever its time.
             self.admit_held(leadership)
             return True
         if leadership.time_for(leadership.first_held_at) == leadership.time:
