@@ -1,4 +1,6 @@
-"""The rules of the architecture that neither import-linter nor ruff can check.  pyproject.toml has all others.
+"""The rules of the architecture that neither import-linter nor ruff can check.
+
+importlinter.toml and pyproject.toml have all others.
 
 The checks read the source.  They follow import aliases but not variables, so they find mistakes, not intent.
 """
