@@ -422,7 +422,7 @@ def test_commit_index_that_rises_during_the_check_does_not_count(node):
     server = type("Server", (), {"state": State(), "environment": real.environment})
     leadership = type(real.leadership).__new__(type(real.leadership))
     leadership.no_op_index = 2
-    leadership.reads_after = 0
+    leadership.gate = real.leadership.gate
     assert not lease.covers_read(server, leadership)
 
 

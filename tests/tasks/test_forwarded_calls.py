@@ -481,14 +481,17 @@ async def test_a_waiting_call_ends_with_the_leadership(autojump_clock, nursery, 
     assert await call.settled() is NotLeader
 
 
-@pytest.mark.parametrize("obstacle", ["transfer", "is_trying_switch"])
+@pytest.mark.parametrize("obstacle", ["transfer", "trial"])
 async def test_no_mark_is_appended_during_a_transfer_or_a_trial_or_on_a_full_disk(autojump_clock, nursery, obstacle):
     server = await leader_of()
-    setattr(server.leadership, obstacle, True)
+    if obstacle == "transfer":
+        server.leadership.transfer = True
+    else:
+        server.leadership.gate.is_in_trial = True
     call = Call(nursery, carry_out, server, MarkForDigest())
     assert await call.settled() == WAITING
     server.journal.full = FULL
-    server.leadership.is_trying_switch = False
+    server.leadership.gate.end_trial()
     server.end_transfer(server.leadership)
     assert (await call.settled(), server.state.log.last_index) == (StorageFull, 1)
 

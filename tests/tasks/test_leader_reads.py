@@ -306,7 +306,7 @@ async def test_promises_alone_allow_no_read(autojump_clock, obstacle):
         case "unapplied":
             commit_one(server)
         case "switch":
-            leadership.reads_after = 2
+            leadership.gate.reads_after = 2
         case "successor":
             leadership.successor_asked = True
         case "leaving":

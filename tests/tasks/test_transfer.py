@@ -29,7 +29,15 @@ from trio_raft._server.raft.elections.transfer import (
 )
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex, Term
-from trio_raft._types.messages import Heartbeat, Purpose, RequestVote, ServerId, TimeoutNow, TimeoutNowReply
+from trio_raft._types.messages import (
+    Heartbeat,
+    HeartbeatReply,
+    Purpose,
+    RequestVote,
+    ServerId,
+    TimeoutNow,
+    TimeoutNowReply,
+)
 from trio_raft.testing._world.network import MemoryNetwork
 
 ORDER = TimeoutNow(Term(3), N2)
@@ -122,9 +130,9 @@ async def test_choose_successor(autojump_clock: MockClock) -> None:
     assert choose_successor(server, leadership) == N3
     followers[N3].progress.lost_data = True
     assert choose_successor(server, leadership) == N2
-    followers[N2].ready = False
+    followers[N2].reply = HeartbeatReply(server.state.current_term, 0, ready=False)
     assert choose_successor(server, leadership) is None
-    followers[N2].ready = True
+    followers[N2].reply = HeartbeatReply(server.state.current_term, 0, ready=True)
     await trio.sleep(server.config.timeouts.heartbeat_timeout)
     assert choose_successor(server, leadership) is None
 

@@ -155,6 +155,15 @@ class Versions:
         return self.switches[-1].version if self.switches else FIRST_VERSION
 
     @property
+    def has_switched(self) -> bool:
+        return bool(self.switches)
+
+    @property
+    def has_later_code(self) -> bool:
+        """Has the code a later version than the first?"""
+        return self.code.announced > FIRST_VERSION
+
+    @property
     def is_ahead(self) -> bool:
         """Has the code a later version than the cluster?"""
         return self.code.announced > self.newest

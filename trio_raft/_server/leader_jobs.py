@@ -131,7 +131,7 @@ async def _wait_to_begin(server: Server) -> tuple[Leadership, LogIndex]:
         leadership = server.leadership
         if leadership is None or leadership.transfer is not None or _earlier_jobs(server, leadership):
             await server.jobs.lot.park()
-        elif leadership.is_trying_switch:
+        elif leadership.gate.is_in_trial:
             await server.jobs.lot.park()  # The job's entry would void the trial.
         elif earlier_lease_lasts(server):
             with server.environment.clock.move_on_after(server.config.timeouts.heartbeat_interval / 2):

@@ -36,9 +36,7 @@ class SwitchTrial:
         if server.state.log.last_index > 1:  # In a new cluster, the leader's first entry serves.
             server.append_no_op(leadership, data)
         self._index = LogIndex(server.state.log.last_index + 1)
-        leadership.is_trying_switch = True
-        if server.is_alone:
-            leadership.reads_after = self._index  # Its program may expect the new tables in its first query.
+        leadership.gate.begin_trial(self._index, is_alone=server.is_alone)
 
     @contextmanager
     def holding_commands(self) -> Iterator[None]:
@@ -46,8 +44,8 @@ class SwitchTrial:
         try:
             yield
         finally:
-            self._leadership.is_trying_switch = False
-        self._leadership.reads_after = min(self._leadership.reads_after, self._server.state.log.last_index)
+            self._leadership.gate.end_trial()
+        self._leadership.gate.release_reads(self._server.state.log.last_index)
         if self._server.leadership is self._leadership:
             self._leadership.read_lot.unpark_all()
             self._server.change_lot.unpark_all()
@@ -74,7 +72,7 @@ class SwitchTrial:
         leadership = self._leadership
         leadership.time = self._time
         leadership.time_read_at = -math.inf
-        leadership.switch_index = self._server.append_no_op(leadership, switch)
+        leadership.gate.note_switch(self._server.append_no_op(leadership, switch))
 
 
 async def retry_switch(server: Server) -> int:

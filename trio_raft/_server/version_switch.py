@@ -39,6 +39,7 @@ class VersionSwitch:
     def __init__(self, server: Server, leadership: Leadership, nursery: trio.Nursery) -> None:
         self._server = server
         self._leadership = leadership
+        self._gate = leadership.gate
         self._nursery = nursery
         self._clock = server.environment.clock
         self._began = self._clock.now()
@@ -58,40 +59,36 @@ class VersionSwitch:
         """Call this once per heartbeat interval."""
         server = self._server
         leadership = self._leadership
-        if server.versions.code.announced == FIRST_VERSION and not server.host.has_formats:
+        if not server.versions.has_later_code and not server.host.has_formats:
             return
         self._note_agreed(self._agreed_version(), server.common_format(leadership))
-        if leadership.is_trying_switch:
+        if self._gate.is_in_trial:
             return
         self._append_record()  # First, or it would void the trial.
         if self._is_due():
             self._switch()
         is_late = self._clock.now() >= self._began + server.config.timeouts.heartbeat_timeout
-        is_decided = self._is_appended or self._agreed == FIRST_VERSION or leadership.is_trying_switch
-        if leadership.awaits_versions and (is_decided or is_late):
-            leadership.awaits_versions = False
+        is_decided = self._is_appended or self._agreed == FIRST_VERSION or self._gate.is_in_trial
+        if self._gate.stop_waiting(is_decided=is_decided, is_late=is_late):
             server.proposals.admit_waiting(leadership)
-        if leadership.needs_switch and (is_decided or not server.needs_first_switch()):
-            leadership.needs_switch = False
-            server.proposals.admit_waiting(leadership)
-        if leadership.needs_switch and is_late:
+        if self._gate.needs_switch and is_late:
             self._warn_of_silence()
 
     def _agreed_version(self) -> int:
         """0 while a follower does not answer."""
         versions = self._server.versions
-        followers = self._leadership.followers.values()
-        lowest = min([versions.code.announced, *(each.state_version for each in followers)])
+        replies = [follower.reply for follower in self._leadership.followers.values()]
+        lowest = min([versions.code.announced, *(each.state_version for each in replies)])
         if not self._needs_trial(lowest):
             return lowest
         # Those of a later class have another hash, and a member of release 0.6.0 tells none.
-        scripts = {each.scripts for each in followers if each.state_version == lowest and each.scripts}
+        scripts = {each.scripts for each in replies if each.state_version == lowest and each.scripts}
         if versions.code.announced == lowest:
             scripts.add(versions.code.scripts)
-        failed_at = max([self._failed_at, *(each.switch_failed_at for each in followers)])
-        if followers:  # Otherwise no member can lack a correction, so each start is a new attempt.
+        failed_at = max([self._failed_at, *(each.switch_failed_at for each in replies)])
+        if replies:  # Otherwise no member can lack a correction, so each start is a new attempt.
             failed_at = max(failed_at, versions.failed_at)
-        retry_at = max([versions.retry_at, *(each.retry_at for each in followers)])
+        retry_at = max([versions.retry_at, *(each.retry_at for each in replies)])
         return versions.newest if len(scripts) > 1 or failed_at > retry_at else lowest
 
     def _needs_trial(self, version: int) -> bool:
@@ -99,7 +96,7 @@ class VersionSwitch:
 
     def _closes_way_back(self, version: int) -> bool:
         """A new database has no earlier version that could stay in force."""
-        return version > self._server.versions.newest and not self._leadership.needs_switch
+        return version > self._server.versions.newest and not self._gate.needs_switch
 
     def _awaits_replay(self, version: int) -> bool:
         """If a lone node refuses its replay, only the earlier code can reach its state."""
@@ -112,7 +109,7 @@ class VersionSwitch:
         if not self._needs_trial(self._agreed) and not self._awaits_replay(self._agreed):
             index = server.append_no_op(self._leadership, switch_to(self._agreed, self._format))
             if self._agreed > server.versions.newest:
-                self._leadership.switch_index = index
+                self._gate.note_switch(index)
             self._is_appended = True
             return
         # The trial needs the rules that the switch will have.
@@ -155,7 +152,7 @@ class VersionSwitch:
         return leadership.transfer is None and server.journal.full is None and server.knows_log_time(leadership)
 
     def _warn_of_silence(self) -> None:
-        silent = [follower.id for follower in self._leadership.followers.values() if not follower.state_version]
+        silent = [follower.id for follower in self._leadership.followers.values() if not follower.reply.state_version]
         if silent and not self._has_warned:
             self._has_warned = True
             logging.getLogger("trio_raft").warning(
@@ -176,10 +173,10 @@ class VersionSwitch:
     def _is_due(self) -> bool:
         leadership = self._leadership
         # A new cluster's no-op has that format already.
-        knows_state = leadership.awaits_versions or self._server.state.last_applied >= leadership.no_op_index
+        knows_state = self._gate.awaits_versions or self._server.state.last_applied >= leadership.no_op_index
         brings_format = knows_state and self._format > self._server.versions.format
         lowest = FIRST_VERSION if brings_format else FIRST_VERSION + 1
         if self._agreed < lowest or self._is_appended or not self._may_append():
             return False
         contacts = [follower.progress.last_contact for follower in leadership.followers.values()]
-        return leadership.awaits_versions or all(contact >= self._agreed_since for contact in contacts)
+        return self._gate.awaits_versions or all(contact >= self._agreed_since for contact in contacts)

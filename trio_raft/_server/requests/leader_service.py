@@ -109,7 +109,7 @@ async def _tell_commits(server: Server, member: ServerId | None) -> None:
 
 async def _mark_for_digest(server: Server) -> LogIndex:
     # A successor must have every entry (T1, T2), and a trial would be void.
-    while (leadership := server.require_leadership()).transfer is not None or leadership.is_trying_switch:
+    while (leadership := server.require_leadership()).transfer is not None or leadership.gate.is_in_trial:
         await server.change_lot.park()
         server.check_open()
     if server.journal.full is not None:

@@ -13,9 +13,16 @@ from trio_raft._rules.window import Window
 from trio_raft._server.pacing.distance import Distance
 from trio_raft._settings.config import Config
 from trio_raft._transport.frames import EncodedMessage
-from trio_raft._types.entry import LogIndex
+from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.histogram import Histogram
-from trio_raft._types.messages import AppendEntries, Incarnation, InstallSnapshotReply, ServerId, SnapshotStatus
+from trio_raft._types.messages import (
+    AppendEntries,
+    HeartbeatReply,
+    Incarnation,
+    InstallSnapshotReply,
+    ServerId,
+    SnapshotStatus,
+)
 from trio_raft.abc import SnapshotReader, StoredSnapshot
 
 FREE_REFUSALS = 2
@@ -35,6 +42,8 @@ peer's largest frame."""
 
 SMOOTHING = 0.2
 """Weight of the newest round trip in the moving averages of the statistics."""
+
+_NO_REPLY = HeartbeatReply(Term(0), round=0, state_version=0)
 
 
 @attrs.define(eq=False)
@@ -150,20 +159,12 @@ class Follower:
     """The log's last index when the present round of catching up began (``has_caught_up``)."""
     round_began: float = NEVER
     """When that round began; seconds on the leader's clock."""
-    ready: bool = True
-    """Did its last heartbeat reply say that it may vote and acknowledge?"""
-    is_fenced: bool = False
-    """Did its last heartbeat reply say that it is fenced?  Then it cannot lead, and the log is kept for it."""
+    reply: HeartbeatReply = _NO_REPLY
+    """Its last reply to a heartbeat.  ``state_version`` is 0 until the present connection has brought one."""
     asks_to_return_since: float = NEVER
     """Since when a server with its id and another data directory asks for its place; seconds on the leader's clock."""
     process: str = ""
     """Boot id of the process that answers the heartbeats; empty while there is no connection for them."""
-    state_version: int = 0
-    """The version of the state machine that this process announces; 0 until it has answered."""
-    scripts: int = 0
-    switch_failed_at: LogIndex = LogIndex(0)
-    retry_at: LogIndex = LogIndex(0)
-    """This field, ``scripts`` and ``switch_failed_at`` are copied from its last ``HeartbeatReply``."""
     pipeline_boot_id: str = ""
     """Identifies the process at the other end of the replication connection."""
     pipeline_scope: trio.CancelScope | None = None
@@ -223,7 +224,11 @@ class Follower:
         It catches up in rounds.  A round ends when it has all entries that the log had when the round began.  If that
         took less than ``within`` seconds, it would not delay commits for longer as a voter.  Ask this now and then.
         """
-        if not self.ready or self.progress.match_index < self.round_end or self.progress.last_contact < now - within:
+        if (
+            not self.reply.ready
+            or self.progress.match_index < self.round_end
+            or self.progress.last_contact < now - within
+        ):
             return False
         took, self.round_end, self.round_began = now - self.round_began, last_index, now
         return took <= within
@@ -254,6 +259,11 @@ class Follower:
         if self.pipeline_scope is not None and self.pipeline_boot_id != boot_id:
             self.pipeline_scope.cancel()
 
+    def forget_process(self) -> None:
+        """The connection for heartbeats has ended.  The next process may have other code."""
+        self.process = ""
+        self.reply = attrs.evolve(self.reply, state_version=0)
+
     def reads_log_after(self, base_index: LogIndex, *, heard_since: float, advanced_since: float) -> LogIndex | None:
         """Return the index after which the log must be kept for this follower; None if it keeps nothing (N7).
 
@@ -263,7 +273,7 @@ class Follower:
         """
         progress = self.progress
         is_away = progress.last_contact < max(heard_since, self.refused_at)
-        if progress.lost_data or (is_away and not self.is_fenced):
+        if progress.lost_data or (is_away and not self.reply.is_fenced):
             return None
         if self.stalled_since is not None and self.stalled_since < advanced_since:
             return None

@@ -23,6 +23,7 @@ from trio_raft._server.pacing.pace import Pace
 from trio_raft._server.raft.core.backlog import Backlog
 from trio_raft._server.raft.core.confirmations import Confirmations
 from trio_raft._server.raft.core.follower_progress import EncodedRequest, Follower, HeartbeatSchedule
+from trio_raft._server.raft.core.switch_gate import SwitchGate
 from trio_raft._types.entry import NO_TIME, EntryKind, LogIndex, LogTime, Term, record_size
 from trio_raft._types.messages import Incarnation, ServerId
 
@@ -116,6 +117,8 @@ class Leadership:
     """Limits how much of ``pending_bytes`` the commands of sessions may fill."""
     backlog: Backlog
     """Limits the work that waits in the log for the machine."""
+    gate: SwitchGate
+    """Holds back what must come after a switch of the machine's version."""
     appended_time: LogTime = NO_TIME
     """The time of this leader's last entry."""
     time_read_at: float = NEVER
@@ -161,16 +164,6 @@ class Leadership:
     """The transfer of this leadership that is in progress."""
     transfer_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where the task for transfers waits for the next one."""
-    awaits_versions: bool = False
-    """Do commands wait, because the cluster may be about to switch its version (``version_switch.py``)?"""
-    needs_switch: bool = False
-    """Do commands wait for that switch however long it takes, because the machine is of no use before it?"""
-    is_trying_switch: bool = False
-    """Do commands wait for the trial of a switch (``switch_trial.py``)?"""
-    reads_after: LogIndex = LogIndex(0)
-    """Reads and refusals wait until this entry is committed, as they do for the no-op."""
-    switch_index: LogIndex = LogIndex(0)
-    """Of this leader's last switch to a higher version.  Refusals wait until it is applied."""
     needs_lease: bool = False
     """Has a lease read ever asked for the promises of the voters?"""
     lease_until: float = NEVER
@@ -181,7 +174,7 @@ class Leadership:
 
     def serves_reads(self, commit_index: LogIndex) -> bool:
         """May reads use this commit index?  Until the no-op commits, it may miss earlier leaders' commits (Q3)."""
-        return commit_index >= self.no_op_index and commit_index >= self.reads_after
+        return commit_index >= self.no_op_index and commit_index >= self.gate.reads_after
 
     def match_indexes(self) -> dict[ServerId, LogIndex]:
         """The match index of each follower whose acknowledgements count (R6)."""

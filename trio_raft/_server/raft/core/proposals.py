@@ -272,9 +272,7 @@ class Proposals:
             leadership.pending_bytes >= leadership.most_pending_bytes
             or (kind is not _COMMAND and not urgent and not leadership.pace.has_room(leadership.pending_bytes))
             or (self._command_check is not None and self._checks_wait(leadership))
-            or leadership.awaits_versions
-            or leadership.needs_switch
-            or leadership.is_trying_switch
+            or leadership.gate.holds_commands
             or not self._server.knows_log_time(leadership)
         )
 
@@ -357,7 +355,7 @@ class Proposals:
         """Does the state include every write that completed before this command arrived (C4, dissertation 6.4)?"""
         server = self._server
         state = server.state
-        if state.last_applied < max(state.commit_index, leadership.reads_after, leadership.switch_index):
+        if state.last_applied < max(state.commit_index, leadership.gate.refusals_after):
             return False
         return server.is_alone or (
             waited is not None

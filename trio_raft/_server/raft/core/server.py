@@ -68,6 +68,7 @@ from trio_raft._server.raft.core.proposals import Proposals
 from trio_raft._server.raft.core.reply_queue import ReplyQueue
 from trio_raft._server.raft.core.snapshot_state import ServerSnapshots
 from trio_raft._server.raft.core.standing import Standing
+from trio_raft._server.raft.core.switch_gate import SwitchGate
 from trio_raft._server.requests.late_commands import LateCommands
 from trio_raft._server.requests.leader_link import LeaderLinks
 from trio_raft._server.requests.roster import Roster
@@ -335,32 +336,29 @@ class Server:
     def _begin_leadership(self, term: Term) -> None:
         pace = Pace(self.environment.clock, self.config, PERIOD_OF_LOG)
         backlog = Backlog(self.environment.clock.stopwatch)
-        leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace, backlog)
+        gate = SwitchGate(self.versions, self.host.storage)
+        leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace, backlog, gate)
         self.leadership = leadership
-        is_founding = not self.state.commit_index
-        may_switch = self.versions.code.announced > FIRST_VERSION
-        leadership.needs_switch = self.needs_first_switch()
         self.logs_agree = {}
         self.counts.leader_changes += 1
         self.knows_log_time(leadership)
         if term not in (1, self.candidacy.ordered_term) and not self.is_alone:
             self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
         self._follow_configuration(leadership)
-        may_try = not (self.versions.failed_at and leadership.followers)
-        # After a deploy that has stopped all members, a command that needs a migration would halt them all.
-        is_ahead = self.host.storage is not None and self.versions.is_ahead and may_try
-        lacks_format = self.versions.format < self.common_format(leadership)
-        leadership.awaits_versions = is_ahead or (may_switch if is_founding else lacks_format)
         self.election_timer.elected()
-        # A new cluster has its format from its first entry on.  Its members have only just met.
-        data = switch_to_format(self.common_format(leadership)) if is_founding else b""
         # In the same step, so that the no-op comes before every command and every read (paper section 8).
-        leadership.no_op_index = self.append_no_op(leadership, data)
-        if self.versions.is_ahead and not leadership.followers:
-            # The no-op may commit before the next entry begins the switch, which a lone node's first query expects.
-            leadership.reads_after = LogIndex(leadership.no_op_index + 1)
+        self._open_term(leadership)
         if not self.trust.may.lead:
             self._lead_only_to_hand_over(leadership)
+
+    def _open_term(self, leadership: Leadership) -> None:
+        """Append the leader's no-op."""
+        is_founding = not self.state.commit_index
+        common_format = self.common_format(leadership)
+        # A new cluster has its format from its first entry on.  Its members have only just met.
+        index = self.append_no_op(leadership, switch_to_format(common_format) if is_founding else b"")
+        leadership.no_op_index = index
+        leadership.gate.begin(index, common_format, is_founding=is_founding, has_followers=bool(leadership.followers))
 
     def compares_outcomes(self, peer: ServerId) -> bool:
         """Can this server's checksums of outcomes be compared with that member's now (V3)?"""
@@ -403,11 +401,6 @@ class Server:
         self.change_lot.wake_all()
         self.apply_lot.unpark_all()
 
-    def needs_first_switch(self) -> bool:
-        """Is the first switch of the version still to come, and the machine of no use before it?"""
-        is_before_switch = self.versions.newest == FIRST_VERSION < self.versions.code.announced
-        return is_before_switch and self.host.storage is not None and self.host.storage.is_blank()
-
     def knows_log_time(self, leadership: Leadership) -> bool:
         """Bring ``leadership.time`` up to date.  False if that needs new dates of the voters, as after a pause (C2)."""
         date = self._date()  # For each command: the cheapest clock that also notices a suspend.
@@ -427,7 +420,7 @@ class Server:
         """
         self.knows_log_time(leadership)
         busy = self.state.last_applied < self.state.log.last_index or leadership.transfer is not None
-        if busy or leadership.is_trying_switch or self.journal.full is not None:
+        if busy or leadership.gate.is_in_trial or self.journal.full is not None:
             return
         if seconds_of(self.sessions.time) < self.log_clock.next_expiry() <= seconds_of(leadership.time):
             self.append_no_op(leadership)
@@ -686,18 +679,18 @@ class Server:
         version = self.versions.code.announced if self.trust.may.serve else FIRST_VERSION
         span = self.outcomes.next_span(self.state.last_applied) if self.compares_outcomes(request.leader) else None
         return HeartbeatReply(
-            self.state.current_term,
-            request.round,
-            self.standing.may_vote,
-            promise,
-            clock,
-            version,
-            span or (),
-            self.snapshots.asks_for,
-            not self.trust.may.lead,
-            self.versions.code.scripts if self.versions.is_ahead else 0,
-            self.versions.failed_at,
-            self.versions.retry_at,
+            term=self.state.current_term,
+            round=request.round,
+            ready=self.standing.may_vote,
+            lease_promise=promise,
+            clock=clock,
+            state_version=version,
+            outcomes=span or (),
+            asks_for_snapshot=self.snapshots.asks_for,
+            is_fenced=not self.trust.may.lead,
+            scripts=self.versions.code.scripts if self.versions.is_ahead else 0,
+            switch_failed_at=self.versions.failed_at,
+            retry_at=self.versions.retry_at,
         )
 
     def answer_confirm(self, request: Confirm, leader: ServerId) -> ConfirmReply:

@@ -86,9 +86,9 @@ def _why_not(server: Server, leadership: Leadership, to: ServerId) -> str:
         return f"{to} is no member; the members are {', '.join(sorted(configuration.members))}"
     if not configuration.is_voter(to):
         return f"{to} is a learner, which cannot lead; name a voter, or make it one"
-    if follower.progress.lost_data or not follower.ready:
+    if follower.progress.lost_data or not follower.reply.ready:
         return f"{to} may not vote yet; wait until it has caught up, or name another voter"
-    if follower.is_fenced:
+    if follower.reply.is_fenced:
         return f"{to} cannot lead, because it is fenced; name another voter"
     silence = server.environment.clock.now() - follower.progress.last_contact
     if silence >= server.config.timeouts.heartbeat_timeout:

@@ -147,7 +147,7 @@ def _why_not_readmitted(server: Server, leadership: Leadership, peer: ServerId) 
         member
         for member, follower in leadership.followers.items()
         if member != peer
-        and follower.ready
+        and follower.reply.ready
         and follower.progress.counts_for_quorum
         and now - follower.progress.last_contact < timeouts.heartbeat_timeout
     ]

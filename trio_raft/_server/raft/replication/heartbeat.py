@@ -77,8 +77,7 @@ class HeartbeatTask:
             except (ChannelBroken, ProtocolError) as error:
                 problem = error.reason
             finally:
-                self._follower.process = ""
-                self._follower.state_version = 0
+                self._follower.forget_process()
             if self._leads():
                 if self._silent_since is None and self._is_member():
                     self._silent_since = self._progress.last_contact
@@ -163,12 +162,7 @@ class HeartbeatTask:
         if reply.term > request.term:
             server.adopt_term(reply.term, self._follower.id)
             return False
-        self._follower.ready = reply.ready
-        self._follower.is_fenced = reply.is_fenced
-        self._follower.state_version = reply.state_version
-        self._follower.scripts = reply.scripts
-        self._follower.switch_failed_at = reply.switch_failed_at
-        self._follower.retry_at = reply.retry_at
+        self._follower.reply = reply
         self._compare_outcomes(reply)
         note_request(server, self._follower, reply.asks_for_snapshot)
         can_confirm = reply.ready and link.can_confirm and self._is_member()
@@ -237,7 +231,7 @@ class HeartbeatTask:
 
     async def _wait_for_next(self) -> None:
         # A follower that is not ready acknowledges no round, however often it is asked.
-        confirms_reads = self._follower.ready and self._is_member()
+        confirms_reads = self._follower.reply.ready and self._is_member()
         urgent_round = self._leadership.confirmations.for_all
         if confirms_reads and not self._leadership.reads.has_acknowledged(self._follower.id, urgent_round):
             return

@@ -130,7 +130,7 @@ class ReplicateTask:
         server = self._server
         if not server.trust.may.give:
             others = [each for each in self._leadership.followers.values() if each.progress.next_index > 1]
-            if any(server.state.configuration.is_voter(each.id) and not each.is_fenced for each in others):
+            if any(server.state.configuration.is_voter(each.id) and not each.reply.is_fenced for each in others):
                 raise ChannelBroken(self._follower.id, "the leader is fenced, so its successor gives the state")
             return False
         if would_decide_tie(server):

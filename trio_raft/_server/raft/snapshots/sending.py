@@ -404,7 +404,7 @@ class _SnapshotSender:
         """Raises ChannelBroken, or SnapshotCorrupt if the follower refused it because this server's file is damaged."""
         self._follower.chunk_taken_at = NEVER
         # In its first start, a follower refuses every snapshot.
-        if self._follower.ready or self._follower.progress.lost_data:
+        if self._follower.reply.ready or self._follower.progress.lost_data:
             self._follower.note_refusal(self._clock.now(), pause=self._timeouts.retry_backoff_cap)
         if reason != self._offer.refusal:
             self._offer.refusal = reason
