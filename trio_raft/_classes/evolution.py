@@ -128,7 +128,10 @@ def _first_state(declaration: Declaration) -> tuple[bytes, bytes]:
             codec.encode(others[name])
             plain[name] = others.pop(name)
     first = b"".join(first_format.write(codecs, plain, plain, size=1 << 40))
-    return first, declaration.state.as_oldest_graph(others) if others else b""
+    if not others:
+        return first, b""
+    _, pieces = declaration.state.oldest_copy(others)
+    return first, b"".join(pieces)
 
 
 def _names(group: Group, earlier: _Names | None) -> _Names:

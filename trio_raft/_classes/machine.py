@@ -247,7 +247,8 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
         declaration: Declaration = self.__raft_declaration__
         if self._raft_format is None:
             # A hand-written machine may wrap this instance.  No switch tells when all its members know a format.
-            return declaration.state.in_oldest_format(vars(self))
+            number, pieces = declaration.state.oldest_copy(vars(self))
+            return declaration.state.in_format(number, pieces)
         return declaration.state.in_format(self._raft_format, self._raft_copy().pieces)
 
     def restore(self, state: SavedState) -> None:

@@ -127,17 +127,11 @@ class DeclaredState:
             approximations=approximations,
         )
 
-    def as_oldest_graph(self, state: Mapping[str, Any]) -> bytes:
-        """A snapshot that release 0.7.0 can read, unless that could not have held these values."""
+    def oldest_copy(self, state: Mapping[str, Any]) -> tuple[int, Pieces]:
+        """A format and a copy for it.  Release 0.7.0 can read that, unless it could not have held these values."""
         with suppress(ValueError):
-            return b"".join(to_the_end(self.writing(state, SECOND_FORMAT)))
-        return b"".join(to_the_end(self.writing(state)))
-
-    def in_oldest_format(self, state: Mapping[str, Any]) -> Iterator[bytes]:
-        """A snapshot that release 0.7.0 can read, unless that could not have held these values."""
-        with suppress(ValueError):
-            return self.in_format(SECOND_FORMAT, to_the_end(self.writing(state, SECOND_FORMAT)))
-        return self.in_format(LATEST_FORMAT, to_the_end(self.writing(state)))
+            return SECOND_FORMAT, to_the_end(self.writing(state, SECOND_FORMAT))
+        return LATEST_FORMAT, to_the_end(self.writing(state))
 
     def in_format(self, number: int, pieces: Pieces) -> Iterator[bytes]:
         """What ``writing`` has returned for it.  The iterator raises TypeError and ValueError if it does not fit."""

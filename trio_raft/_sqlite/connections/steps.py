@@ -61,11 +61,6 @@ class Steps:
             return math.ceil(self._handler_steps / _PERIODS_OF_HANDLER)
         return math.ceil((self.budget or 0) / _PERIODS_OF_BUDGET)
 
-    def call_python_often(self) -> None:
-        """Be the progress handler even if there is nothing to count.  Python notices Ctrl-C only in its own code."""
-        if not self._period:
-            sqlite3.Connection.set_progress_handler(self._db, self._on_progress, _LONGEST_PERIOD)
-
     def begin(self, *, has_budget: bool) -> None:
         self.is_counting = True
         self._until_handler = self._handler_steps

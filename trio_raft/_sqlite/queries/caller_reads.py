@@ -47,7 +47,7 @@ class DatabaseCallerReads(CallerReads):
         self._readers = readers
         self._view = view
         self._running = running
-        self.kept = KeptPin(server, pulse, readers.for_plain_threads(), view)
+        self.kept = KeptPin(server, pulse, readers.second_pool(), view)
         self._runs: dict[int, QueryRun] = {}
         """Of the threads without the turn."""
         self._are_short = True

@@ -73,15 +73,9 @@ class Readers:
         self._further: list[Readers] = []
         """They are closed with these."""
 
-    def for_plain_threads(self) -> "Readers":
-        """Further connections, which are closed with these.  Ctrl-C ends their SQL with SQLITE_INTERRUPT."""
-
-        def connect() -> ReadConnection:
-            db = self._connect()
-            db.steps.call_python_often()
-            return db
-
-        self._further.append(Readers(connect, self.require_in_place, self.least_index))
+    def second_pool(self) -> "Readers":
+        """Further connections, which are closed with these, and can be closed before them."""
+        self._further.append(Readers(self._connect, self.require_in_place, self.least_index))
         return self._further[-1]
 
     def sharing_a_cache(self, connect: Callable[[], ReadConnection]) -> "Readers":
