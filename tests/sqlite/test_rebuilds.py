@@ -1,5 +1,6 @@
 """A database that is built again has the rows that were acknowledged, or its node refuses."""
 
+import json
 import sqlite3
 
 import attrs
@@ -71,6 +72,22 @@ async def test_a_rebuild_after_a_refactoring_names_that_cause_and_can_be_accepte
     with pytest.raises(trio_raft.StateMachineError, match=f"harmless rewrite.*accept_replay={charged}"):
         await amounts_after_start(config, Refactored(path))
     assert await amounts_after_start(attrs.evolve(config, accept_replay=charged), Refactored(path)) == [(5,), (7,)]
+
+
+async def test_a_rebuild_that_meets_another_order_in_a_parameter_names_sorted(one_node, config, path):
+    order = ["red", "green"]  # As a set has it in one process.
+
+    class Tagged(Fees):
+        @trio_raft.command
+        def tag(self) -> None:
+            self.db.execute("insert into fees (amount) values (?)", (json.dumps(order),))
+
+    async with one_node(Tagged(path)) as node:
+        await node.propose(Tagged.tag())
+    path.unlink()
+    order.reverse()
+    with pytest.raises(trio_raft.StateMachineError, match=r"order of a set.*use sorted\(\).*accept_replay"):
+        await amounts_after_start(config, Tagged(path))
 
 
 async def test_a_rebuild_passes_a_command_that_a_deferred_key_has_refused(one_node, config, path):

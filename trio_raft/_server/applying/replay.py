@@ -123,7 +123,10 @@ class ReplayCheck:
         server = self._server
         term = server.state.log.term_at(max(self.last, server.state.log.base_index))
         if server.host.storage is not None:
-            problem += " (the check compares statements and parameters, so a harmless rewrite of SQL can be the cause)"
+            problem += (
+                " (the check compares statements and parameters, so a harmless rewrite of SQL can be the cause. So can "
+                "the order of a set in a parameter: use sorted() there, as in json.dumps(sorted(tags)))"
+            )
         return ReplayDiffers(server.versions.code.name, self._first, self.last, term, problem)
 
 
