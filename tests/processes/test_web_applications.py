@@ -49,7 +49,7 @@ class Site:
     def save(self, name, text):
         for shown, port in enumerate(self.ports, start=7101):
             text = text.replace(f':{shown}"', f':{port}"')
-        others = r'(n\d = |"n\d": |, )"127.0.0.1:710\d"(,$)?'
+        others = r'(, n\d = |"n\d": |, )"127.0.0.1:710\d"(,$)?'
         (self.directory / name).write_text(re.sub(others, "", text, flags=re.MULTILINE))
 
     def append(self, name, text):
