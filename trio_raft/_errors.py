@@ -429,11 +429,11 @@ class NotYet(Exception):
 class NoLeader(RaftError):
     """No leader was found in time.  ``waited`` is in seconds; ``why`` is the reason.
 
-    The command was not appended.  Next step: try again later.
+    Nothing was written, so a command is not in the log.  Next step: try again later.
     """
 
     def __init__(self, waited: float, why: str) -> None:
-        super().__init__(f"no leader after {waited:.2f} s: {why}. The command was not appended; try again later.")
+        super().__init__(f"no leader after {waited:.2f} s: {why}. Nothing was written; try again later.")
         self.waited = waited
         self.why = why
 
