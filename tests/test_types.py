@@ -295,6 +295,25 @@ def use_sync_methods(config: trio_raft.Config) -> None:
         assert_type(store.query(Stock.names()), list[str])
 
 
+async def slip(node: trio_raft.Node[Stock], client: trio_raft.Client[Stock]) -> None:
+    await node.propose(Stock.take, "tea")  # wrong: propose
+    await node.propose(Stock.take("tea"), 2)  # wrong: propose
+    await node.submit(Stock.take, "tea")  # wrong: submit
+    await client.query(Stock.left, "tea")  # wrong: query
+    async with node.session() as session:
+        await session.propose(Stock.take, "tea")  # wrong: propose
+    node.subscribe("room")  # wrong: Query
+    client.subscribe("room")  # wrong: Query
+    await Stock.take("tea")  # wrong: wait
+
+
+async def slip_in_other_styles(on_loop: trio_raft.aio.Node[Stock], plain: trio_raft.sync.Node[Stock]) -> None:
+    await on_loop.propose(Stock.take, "tea")  # wrong: propose
+    on_loop.subscribe("room")  # wrong: Query
+    plain.propose(Stock.take, "tea")  # wrong: propose
+    plain.subscribe("room")  # wrong: Query
+
+
 Update = trio_raft.State[list[str]] | trio_raft.Message
 
 

@@ -3,5 +3,5 @@
 Reading order: ``machine_types``, ``machine_kinds``, ``command_codec``, ``command_encoder``, ``arguments``,
 ``bulk_copy``, ``outcome_codec``, ``rejection_codec``, ``method_results``, ``answer_limit``, ``tickets``, ``session``,
 ``command_key``, ``session_table``, ``leader_calls``, ``leader_outcomes``, ``versions``, ``while_leading``,
-``published``, ``subscription``, ``subscriber_calls``.
+``published``, ``subscription``, ``subscriber_calls``, ``misplaced``.
 """

@@ -25,6 +25,10 @@ LONGEST_TOPIC = 1024
 MOST_TOPICS = 1024
 """Of one subscriber."""
 
+HOW_TO_SUBSCRIBE = (
+    'subscribe takes a query for the first state, and then one or more topics, as in subscribe(Chat.history(), "room")'
+)
+
 SHARED_BYTES = 256
 """The subscribers on a node share an immutable message of at most this size, so that it is decoded only once."""
 
@@ -120,7 +124,9 @@ def checked_topic(topic: object) -> str:
 
 def checked_topics(topics: Sequence[object]) -> tuple[str, ...]:
     """Those of a subscriber, each once.  Raises TypeError and ValueError."""
-    if not 0 < len(topics) <= MOST_TOPICS:
+    if not topics:
+        raise ValueError(HOW_TO_SUBSCRIBE)
+    if len(topics) > MOST_TOPICS:
         raise ValueError(f"a subscriber names 1 to {MOST_TOPICS} topics after its query, not {len(topics)}")
     if isinstance(topics[0], list | tuple | set | frozenset):
         raise TypeError("each topic is a str, and an argument of its own: write subscribe(query, *topics)")

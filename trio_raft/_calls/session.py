@@ -19,6 +19,7 @@ import trio
 
 from trio_raft._calls.command_key import ORIGIN_DIGITS, CommandKey
 from trio_raft._calls.method_results import is_large
+from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
 from trio_raft._calls.session_table import MOST_IN_FLIGHT, encode_lifetime
 from trio_raft._calls.tickets import ADMITTED_AT_ONCE, Ticket
 from trio_raft._errors import (
@@ -174,7 +175,8 @@ class Session(Generic[CommandT, ResultT]):
 
     # Protected: see ``Ticket.begin_wait``.
     @trio.lowlevel.enable_ki_protection
-    async def propose(self, command: Any, *, key: CommandKey | None = None) -> Any:
+    @hides_misplaced
+    async def propose(self, command: Any, *misplaced: object, key: CommandKey | None = None) -> Any:
         """Replicate a command, and return the state machine's result for it, as ``Node.propose`` does.
 
         The first command opens the session.
@@ -200,6 +202,8 @@ class Session(Generic[CommandT, ResultT]):
 
         Cancelled: if the command is not in the log yet, it never will be.  Otherwise it may still be applied, once.
         """
+        if misplaced:
+            raise misplaced_error("propose", command)
         self._check_result_type()
         if (data := self._encode(command)) is None:
             data = await self._encode_in_turn(command)

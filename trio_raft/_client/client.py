@@ -21,6 +21,8 @@ from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.machine_types import Answers, CallCodecs, codecs_for_client
+from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.published import HOW_TO_SUBSCRIBE
 from trio_raft._calls.session import SESSION_LIFETIME, Session
 from trio_raft._calls.subscription import Subscription, subscribe
 from trio_raft._client.link import Link, OpenQuery, PendingCall
@@ -116,10 +118,11 @@ class Client(Generic[MachineT_co]):
         urgent: bool = False,
     ) -> ResultT: ...
 
+    @hides_misplaced
     async def propose(
         self: "Client[StateMachine[CommandT, ResultT]]",
         command: CommandT,
-        *,
+        *misplaced: object,
         key: CommandKey | None = None,
         urgent: bool = False,
     ) -> ResultT:
@@ -154,6 +157,8 @@ class Client(Generic[MachineT_co]):
 
         Cancelled: if the command was not sent yet, it is not applied.  Otherwise it may be, once.
         """
+        if misplaced:
+            raise misplaced_error("propose", command)
         try:
             result: ResultT = await (self._urgent_session if urgent else self._session).propose(command, key=key)
         except SessionExpired as error:
@@ -190,7 +195,8 @@ class Client(Generic[MachineT_co]):
         self: "Client[Answers[QuestionT_contra, AnswerT_co]]", question: QuestionT_contra
     ) -> AnswerT_co: ...
 
-    async def query(self: "Client[Any]", question: Any) -> Any:
+    @hides_misplaced
+    async def query(self: "Client[Any]", question: Any, *misplaced: object) -> Any:
         """Return the answer of the state machine's ``query``.
 
         It includes every write that completed before this call (linearizable), and writes nothing to the log.
@@ -202,6 +208,8 @@ class Client(Generic[MachineT_co]):
         TypeError and ValueError if the query or the answer does not have the declared type, or if ``query`` fails; and
         ValueError if too many queries wait.  Cancelled: no effect.
         """
+        if misplaced:
+            raise misplaced_error("query", question)
         data = question.data if isinstance(question, Encoded) else self._codecs.questions.encode(question)
         await trio.lowlevel.checkpoint_if_cancelled()
         return await self._ask(data, self._members.clock.now())
@@ -217,7 +225,12 @@ class Client(Generic[MachineT_co]):
         ValueError on a member of a release before 0.8.  ``permits_client`` must allow a limited client the query and
         each topic.  Cancelled: no effect.
         """
-        data = question.data if isinstance(question, Encoded) else self._codecs.questions.encode(question)
+        try:
+            data = question.data if isinstance(question, Encoded) else self._codecs.questions.encode(question)
+        except TypeError:
+            if isinstance(question, str):
+                raise TypeError(HOW_TO_SUBSCRIBE) from None
+            raise
 
         async def ask(asks: int, request: bytes) -> Any:
             return await self._ask(request, self._members.clock.now(), asks=asks)

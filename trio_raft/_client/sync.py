@@ -16,6 +16,7 @@ from trio_raft._bridge.feed import Feed, subscribed
 from trio_raft._calls.arguments import Encoded, copy_of
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
 from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._client.client import Addresses, Client, open_client, take_command, take_question
@@ -92,10 +93,11 @@ class SyncClient(Generic[MachineT_co]):
         timeout: float | None = None,
     ) -> ResultT: ...
 
+    @hides_misplaced
     def propose(
         self: "SyncClient[StateMachine[CommandT, ResultT]]",
         command: CommandT,
-        *,
+        *misplaced: object,
         key: CommandKey | None = None,
         urgent: bool = False,
         timeout: float | None = None,
@@ -112,6 +114,8 @@ class SyncClient(Generic[MachineT_co]):
         program, and under gevent; ``trio.ClosedResourceError``; and TimeoutError after ``timeout`` seconds.  After
         that, unless it is also a NoLeader, and after Ctrl-C, the command may still be applied, once.
         """
+        if misplaced:
+            raise misplaced_error("propose", command)
         client, direct = self._open()
         taken = take_command(client, command)
         if key is not None or urgent:
@@ -150,16 +154,19 @@ class SyncClient(Generic[MachineT_co]):
         timeout: float | None = None,
     ) -> AnswerT_co: ...
 
+    @hides_misplaced
     def query(
         self: "SyncClient[Any]",
         question: Any,
-        *,
+        *misplaced: object,
         timeout: float | None = None,
     ) -> Any:
         """Return the answer of the state machine's ``query``.  It includes every write that completed before this call.
 
         Raises the errors of ``Client.query``, and those of every call: see ``propose``.
         """
+        if misplaced:
+            raise misplaced_error("query", question)
         client, direct = self._open()
         taken = take_question(client, question)
         if direct.is_open_to(timeout):

@@ -10,6 +10,7 @@ from trio_raft._calls import session as on_trio
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
 from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._client import client as trio_client
@@ -58,8 +59,11 @@ class Session(_Keys, Generic[CommandT, ResultT]):
     @overload
     async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT: ...
 
-    async def propose(self, command: Any, *, key: CommandKey | None = None) -> Any:
+    @hides_misplaced
+    async def propose(self, command: Any, *misplaced: object, key: CommandKey | None = None) -> Any:
         """See ``trio_raft.Session.propose``."""
+        if misplaced:
+            raise misplaced_error("propose", command)
         return await self._portal.call(partial(self._inner.propose, key=key), self._take(command))
 
 
@@ -83,14 +87,17 @@ class Client(_Keys, Generic[MachineT_co]):
         urgent: bool = False,
     ) -> ResultT: ...
 
+    @hides_misplaced
     async def propose(
         self: "Client[StateMachine[CommandT, ResultT]]",
         command: CommandT,
-        *,
+        *misplaced: object,
         key: CommandKey | None = None,
         urgent: bool = False,
     ) -> ResultT:
         """See ``trio_raft.Client.propose``."""
+        if misplaced:
+            raise misplaced_error("propose", command)
         propose = (
             self._inner.propose if key is None and not urgent else partial(self._inner.propose, key=key, urgent=urgent)
         )
@@ -101,8 +108,11 @@ class Client(_Keys, Generic[MachineT_co]):
     @overload
     async def query(self: "Client[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
-    async def query(self: "Client[Any]", question: Any) -> Any:
+    @hides_misplaced
+    async def query(self: "Client[Any]", question: Any, *misplaced: object) -> Any:
         """See ``trio_raft.Client.query``."""
+        if misplaced:
+            raise misplaced_error("query", question)
         return await self._portal.call(self._inner.query, take_question(self._inner, question))
 
     def subscribe(

@@ -15,6 +15,7 @@ from trio_raft._bridge.from_asyncio import Portal, in_own_thread, wait_for_old_w
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers, Asking
 from trio_raft._calls.method_results import for_caller, is_large
+from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
 from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._calls.while_leading import run_while_leading
@@ -202,8 +203,11 @@ class Node(Generic[MachineT_co]):
     @overload
     async def propose(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> ResultT: ...
 
-    async def propose(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> ResultT:
+    @hides_misplaced
+    async def propose(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *misplaced: object) -> ResultT:
         """Replicate a command, and return the state machine's result for it."""
+        if misplaced:
+            raise misplaced_error("propose", command)
         return await self._call(self._inner.propose, self._take(command))
 
     @overload
@@ -211,8 +215,11 @@ class Node(Generic[MachineT_co]):
     @overload
     async def submit(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
 
-    async def submit(self, command: Any) -> Ticket[Any]:
+    @hides_misplaced
+    async def submit(self, command: Any, *misplaced: object) -> Ticket[Any]:
         """Append a command to the leader's log, and return a ticket.  Cancelled: it may be in the log."""
+        if misplaced:
+            raise misplaced_error("submit", command)
         return Ticket(self._portal, await self._call(self._inner.submit, self._take(command)))
 
     @overload
@@ -220,8 +227,11 @@ class Node(Generic[MachineT_co]):
     @overload
     def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
 
-    def submit_nowait(self, command: Any) -> Ticket[Any]:
+    @hides_misplaced
+    def submit_nowait(self, command: Any, *misplaced: object) -> Ticket[Any]:
         """``submit``, but raises ``trio.WouldBlock`` where that would wait."""
+        if misplaced:
+            raise misplaced_error("submit_nowait", command)
         return Ticket(self._portal, self._portal.call_now(partial(self._inner.submit_nowait, self._take(command))))
 
     @asynccontextmanager
@@ -259,13 +269,16 @@ class Node(Generic[MachineT_co]):
         consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
     ) -> T: ...
 
+    @hides_misplaced
     async def query(
         self: "Node[Any]",
         question: Any,
-        *,
+        *misplaced: object,
         consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
     ) -> Any:
         """Return the answer of the state machine's ``query``.  Waits while that raises NotYet."""
+        if misplaced:
+            raise misplaced_error("query", question)
         answer = await self.read(Asking(copy_of(question)), consistency=consistency)
         if is_large(answer):
             return await self._call(self._inner._decode_large, answer)  # noqa: SLF001

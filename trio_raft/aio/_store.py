@@ -11,6 +11,7 @@ from typing import Any, Generic, Never, TypeVar, cast, overload
 from trio_raft import store as on_trio
 from trio_raft._bridge.from_asyncio import Portal, current_task, in_own_thread, wait_for_old_worker
 from trio_raft._calls.arguments import copy_of
+from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
 from trio_raft._client.client import Addresses
 from trio_raft._settings.config import TLS, Config, Timeouts
 from trio_raft._values.method_calls import Command, Query
@@ -272,10 +273,16 @@ class Store(Generic[OwnT_co]):
         self: "Store[StateMachine[CommandT, ResultT]]", command: CommandT, *, holding: Lease | None = None
     ) -> ResultT: ...
 
+    @hides_misplaced
     async def propose(
-        self: "Store[StateMachine[CommandT, ResultT]]", command: CommandT, *, holding: Lease | None = None
+        self: "Store[StateMachine[CommandT, ResultT]]",
+        command: CommandT,
+        *misplaced: object,
+        holding: Lease | None = None,
     ) -> ResultT:
         """Apply a command to your own machine, once, and return its result."""
+        if misplaced:
+            raise misplaced_error("propose", command)
         return cast("ResultT", await self._call(self._own.proposal(command, held_id("holding", holding))))
 
     @overload
@@ -283,8 +290,11 @@ class Store(Generic[OwnT_co]):
     @overload
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
-    async def query(self: "Store[Any]", question: Any) -> Any:
+    @hides_misplaced
+    async def query(self: "Store[Any]", question: Any, *misplaced: object) -> Any:
         """Return the answer of your own machine's ``query``."""
+        if misplaced:
+            raise misplaced_error("query", question)
         return await self._call(self._own.inquiry(question))
 
     async def usage(self) -> Usage:

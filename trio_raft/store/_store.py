@@ -17,6 +17,7 @@ import trio
 
 import trio_raft
 from trio_raft import Client, Command, PermissionDenied, Query, StateMachine
+from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
 from trio_raft._errors import note_in_doubt
 from trio_raft.store._background.function import as_user_function, check_function
 from trio_raft.store._background.job_typing.choice import choose_value_type
@@ -565,13 +566,19 @@ class Store(Generic[OwnT_co]):
         self: "Store[StateMachine[CommandT, ResultT]]", command: CommandT, *, holding: Lease | None = None
     ) -> ResultT: ...
 
+    @hides_misplaced
     async def propose(
-        self: "Store[StateMachine[CommandT, ResultT]]", command: CommandT, *, holding: Lease | None = None
+        self: "Store[StateMachine[CommandT, ResultT]]",
+        command: CommandT,
+        *misplaced: object,
+        holding: Lease | None = None,
     ) -> ResultT:
         """Apply a command to the ``machine`` of this store, once, and return its result, as ``Client.propose`` does.
 
         Raises TypeError if the store was opened without a machine.
         """
+        if misplaced:
+            raise misplaced_error("propose", command)
         return cast("ResultT", await self._own.proposal(command, held_id("holding", holding))())
 
     @overload
@@ -579,8 +586,11 @@ class Store(Generic[OwnT_co]):
     @overload
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
-    async def query(self: "Store[Any]", question: Any) -> Any:
+    @hides_misplaced
+    async def query(self: "Store[Any]", question: Any, *misplaced: object) -> Any:
         """Return the answer of that machine's ``query``, as ``Client.query`` does, or on a member ``Node.query``."""
+        if misplaced:
+            raise misplaced_error("query", question)
         return await self._own.inquiry(question)()
 
     # ------------------------------------------------------------------------------------ the quota

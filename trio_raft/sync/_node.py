@@ -18,6 +18,7 @@ from trio_raft._bridge.gunicorn import has_several_workers
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers, Asking
 from trio_raft._calls.method_results import for_caller
+from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
 from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._types.event import Event
@@ -173,13 +174,19 @@ class Node(Generic[MachineT_co]):
         self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
     ) -> ResultT: ...
 
+    @hides_misplaced
     def propose(
-        self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
+        self: "Node[StateMachine[CommandT, ResultT]]",
+        command: CommandT,
+        *misplaced: object,
+        timeout: Duration | None = None,
     ) -> ResultT:
         """Replicate a command, and return the state machine's result for it.
 
         After Ctrl-C, and after a timeout that is not also a NoLeader, the command may still be applied.
         """
+        if misplaced:
+            raise misplaced_error("propose", command)
         return self._caller.write(timeout, partial(_propose, self._inner, self._take(command)))
 
     @overload
@@ -191,12 +198,15 @@ class Node(Generic[MachineT_co]):
         self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
     ) -> Ticket[ResultT]: ...
 
-    def submit(self, command: Any, *, timeout: Duration | None = None) -> Ticket[Any]:
+    @hides_misplaced
+    def submit(self, command: Any, *misplaced: object, timeout: Duration | None = None) -> Ticket[Any]:
         """Append a command to the leader's log, and return a ticket.
 
         After a timeout, it is not in the log.  Only if the state machine hangs, that may be unknown: then the
         TimeoutError is not also a NoLeader.
         """
+        if misplaced:
+            raise misplaced_error("submit", command)
         return Ticket(self._caller, self._caller.write(timeout, partial(self._inner.submit, self._take(command))))
 
     @overload
@@ -204,8 +214,11 @@ class Node(Generic[MachineT_co]):
     @overload
     def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
 
-    def submit_nowait(self, command: Any) -> Ticket[Any]:
+    @hides_misplaced
+    def submit_nowait(self, command: Any, *misplaced: object) -> Ticket[Any]:
         """``submit``, but raises ``trio.WouldBlock`` where that would wait."""
+        if misplaced:
+            raise misplaced_error("submit_nowait", command)
         return Ticket(self._caller, self._caller.now(partial(self._inner.submit_nowait, self._take(command))))
 
     def session(
@@ -265,14 +278,17 @@ class Node(Generic[MachineT_co]):
         timeout: Duration | None = None,
     ) -> T: ...
 
+    @hides_misplaced
     def query(
         self: "Node[Any]",
         question: Any,
-        *,
+        *misplaced: object,
         consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
         timeout: Duration | None = None,
     ) -> Any:
         """Return the answer of the state machine's ``query``.  Waits while that raises NotYet.  Runs as ``read``."""
+        if misplaced:
+            raise misplaced_error("query", question)
         if found := self._caller.read_here(Asking(question), consistency, timeout):  # A class copies it itself.
             return for_caller(found[0])
         return self._caller.ask(timeout, partial(self._inner.query, copy_of(question), consistency=consistency))

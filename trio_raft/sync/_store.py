@@ -27,6 +27,7 @@ from trio_raft._bridge.blocking import (
 )
 from trio_raft._bridge.thread import Block
 from trio_raft._calls.arguments import copy_of
+from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
 from trio_raft._client.client import Addresses, Client
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
@@ -375,14 +376,17 @@ class Store(Generic[OwnT_co]):
         timeout: Duration | None = None,
     ) -> ResultT: ...
 
+    @hides_misplaced
     def propose(
         self: "Store[StateMachine[CommandT, ResultT]]",
         command: CommandT,
-        *,
+        *misplaced: object,
         holding: Lease | None = None,
         timeout: Duration | None = None,
     ) -> ResultT:
         """Apply a command to your own machine, once, and return its result."""
+        if misplaced:
+            raise misplaced_error("propose", command)
         lease = held_id("holding", holding)
         return cast("ResultT", self._lone_call(timeout, lambda store: store._own.proposal(command, lease)))  # noqa: SLF001
 
@@ -395,8 +399,11 @@ class Store(Generic[OwnT_co]):
         self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT, *, timeout: Duration | None = None
     ) -> AnswerT: ...
 
-    def query(self: "Store[Any]", question: Any, *, timeout: Duration | None = None) -> Any:
+    @hides_misplaced
+    def query(self: "Store[Any]", question: Any, *misplaced: object, timeout: Duration | None = None) -> Any:
         """Return the answer of your own machine's ``query``."""
+        if misplaced:
+            raise misplaced_error("query", question)
         return self._lone_call(timeout, lambda store: store._own.inquiry(question), may_write=False)  # noqa: SLF001
 
     def usage(self, *, timeout: Duration | None = None) -> Usage:

@@ -12,6 +12,7 @@ import trio_raft
 from trio_raft._bridge.blocking import call, timed_out
 from trio_raft._bridge.thread import Block
 from trio_raft._calls.command_key import CommandKey
+from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._errors import TimedOutUnsent
 from trio_raft._values.method_calls import Command
@@ -97,8 +98,13 @@ class Session(Generic[CommandT, ResultT]):
         self, command: CommandT, *, key: CommandKey | None = None, timeout: Duration | None = None
     ) -> ResultT: ...
 
-    def propose(self, command: Any, *, key: CommandKey | None = None, timeout: Duration | None = None) -> Any:
+    @hides_misplaced
+    def propose(
+        self, command: Any, *misplaced: object, key: CommandKey | None = None, timeout: Duration | None = None
+    ) -> Any:
         """See ``trio_raft.Session.propose``.  After a timeout that is no NoLeader, it may still be applied, once."""
+        if misplaced:
+            raise misplaced_error("propose", command)
         return self._ask(timeout, partial(self._inner.propose, self._take(command), key=key))
 
     def new_key(self, *, lifetime: int = SESSION_LIFETIME, timeout: Duration | None = None) -> CommandKey:

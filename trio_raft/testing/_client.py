@@ -18,6 +18,7 @@ import trio
 
 from trio_raft._calls.machine_types import Answers, Asking
 from trio_raft._calls.method_results import for_caller
+from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
 from trio_raft._calls.session import Session
 from trio_raft._calls.tickets import Ticket
 from trio_raft._errors import (
@@ -166,10 +167,11 @@ class Client(Generic[MachineT_co]):
         within: float = CALL_SECONDS,
     ) -> ResultT: ...
 
+    @hides_misplaced
     async def propose(
         self: "Client[StateMachine[CommandT, ResultT]]",
         command: CommandT,
-        *,
+        *misplaced: object,
         key: Hashable = None,
         action: Hashable = None,
         within: float = CALL_SECONDS,
@@ -183,6 +185,8 @@ class Client(Generic[MachineT_co]):
         OutcomeUnknown if the outcome is unknown; Unanswered after ``within`` virtual seconds without an answer (its
         ``sent`` says whether the outcome is unknown).  Cancelled: the outcome is unknown.
         """
+        if misplaced:
+            raise misplaced_error("propose", command)
         call = self._begin(key, action if action is not None else command)
         if self._session is not None:
             return cast("ResultT", await self._propose_in_session(self._session, command, call, within=within))
@@ -264,15 +268,18 @@ class Client(Generic[MachineT_co]):
         within: float = CALL_SECONDS,
     ) -> AnswerT: ...
 
+    @hides_misplaced
     async def query(
         self: "Client[Any]",
         question: Any,
-        *,
+        *misplaced: object,
         key: Hashable = None,
         action: Hashable = None,
         within: float = CALL_SECONDS,
     ) -> Any:
         """Return the answer of the state machine's ``query``.  Otherwise as ``read``."""
+        if misplaced:
+            raise misplaced_error("query", question)
         return await self.read(_AskingForCaller(question), key=key, action=action, within=within)
 
     # ------------------------------------------------------------------------------------ sessions
