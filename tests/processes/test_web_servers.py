@@ -259,4 +259,4 @@ async def test_fastapi_example(tmp_path):
             for program in (first, second, third):
                 await program.end_with(signal.SIGKILL)
             await http.get("/value?seconds=0.5")
-            await add_and_expect(503, "was not appended")
+            await add_and_expect(503, "Nothing was written")

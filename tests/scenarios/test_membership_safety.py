@@ -87,7 +87,7 @@ async def test_error_of_a_change_that_may_commit(autojump_clock, caller):
         with pytest.raises(kind, match="may still happen") as caught:
             await (cluster.nodes["n4"] if caller == "follower" else leader).add_member("n4", "n4:1")
         assert isinstance(caught.value, trio_raft.OutcomeUnknown)
-        assert "not appended" not in str(caught.value)
+        assert "Nothing was written" not in str(caught.value)
         assert leader.members["n4"].role == "joining"
 
 
