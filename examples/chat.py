@@ -38,6 +38,9 @@ KEPT_LINES = 200
 MOST_PEOPLE = 1000
 MOST_MAILS = 1000
 NAME = "[A-Za-z0-9_]{1,20}"
+TICK_SECONDS = 1.0
+OUTAGE_SECONDS = 3.0  # A longer gap between two ticks was an outage.
+GRACE_SECONDS = 15.0  # After an outage, the pages have this long to reconnect and renew.
 
 RoomName = Literal["lobby", "tea", "trio"]
 
@@ -80,6 +83,7 @@ class Mail:
 class Chat(trio_raft.Replicated):
     """Each room is a topic."""
 
+    state_version = 2  # Version 1 has no ticks and no grace period.
     message_type = Line | Presence
 
     lines: dict[str, list[Line]] = {}
@@ -87,6 +91,8 @@ class Chat(trio_raft.Replicated):
     """Room → name → when that presence ends."""
     timers: list[tuple[float, str, str]] = []
     """A heap, with one (time, room, name) for each presence."""
+    last_tick: float = 0.0
+    grace_ends: float = 0.0
     outbox: dict[str, Mail] = {}
 
     @trio_raft.query
@@ -126,9 +132,21 @@ class Chat(trio_raft.Replicated):
         people[name] = until
 
     def next_expiry(self) -> float | None:
-        return self.timers[0][0] if self.timers else None
+        if not self.timers:
+            return None
+        return self.last_tick + TICK_SECONDS if self.state_version >= 2 else self.timers[0][0]
 
     def expire(self, time: float) -> None:
+        """Log time runs on through an outage, while nobody can renew. So after one, end no presence for a while.
+
+        Only regular ticks reveal every outage. One that ends just before a timer would not make that timer late.
+        """
+        if self.state_version >= 2:
+            if time - self.last_tick > OUTAGE_SECONDS:
+                self.grace_ends = time + GRACE_SECONDS
+            self.last_tick = time
+            if time < self.grace_ends:
+                return
         while self.timers and self.timers[0][0] <= time:
             _, room, name = heapq.heappop(self.timers)
             until = self.people[room][name]
