@@ -109,8 +109,7 @@ compatibility: $(WITH)-dev
 # Run every tool, even if an earlier one fails.
 lint: $(WITH)-dev
 	@status=0; \
-	for tool in 'ruff check' 'ruff format --check' 'lint-imports --config importlinter.toml --no-cache --no-logo' \
-	    'mypy' 'pyright --pythonpath $(RUN)'; do \
+	for tool in 'ruff check' 'ruff format --check' 'lint-imports --no-cache --no-logo' 'mypy' 'pyright --pythonpath $(RUN)'; do \
 	    echo "$$tool"; $(VENV)/bin/$$tool || status=1; \
 	done; \
 	exit $$status
