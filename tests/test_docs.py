@@ -18,7 +18,7 @@ from trio_raft.store import StoreMachine, use_store
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "trio_raft"
 ARCHITECTURE = ROOT / "docs" / "architecture.md"
-PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md")), ROOT / "tests" / "README.md"]
 
 CODE_SPAN = re.compile(r"`([^`]+)`")
 FILE = re.compile(r"[\w./-]+(/|\.(py|md|toml))")
@@ -149,7 +149,7 @@ def defined_by(node: ast.stmt) -> list[str]:
     return [target.id for target in targets if isinstance(target, ast.Name)]
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
 def test_public_names_exist(page: Path) -> None:
     """Every name that begins with `trio_raft.` exists."""
     names = set(re.findall(r"`(trio_raft(?:\.\w+)+)", page.read_text(encoding="utf-8")))
@@ -165,7 +165,7 @@ def is_public(name: str) -> bool:
     return True
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
 def test_links_lead_somewhere(page: Path) -> None:
     """Every link to a file of this repository finds the file, and the heading if it names one."""
     for target in re.findall(r"\]\((?!https?:)([^)]+)\)", page.read_text(encoding="utf-8")):
@@ -198,7 +198,7 @@ def test_only_one_table_has_commits() -> None:
     assert found
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
 def test_earlier_releases_have_their_own_pages(page: Path) -> None:
     """Apart from the changelog, only the pages on upgrades and formats speak of earlier releases."""
     numbers = "|".join(map(re.escape, releases()))
