@@ -1,14 +1,14 @@
-"""The README's classes run, and its sketch of replication agrees with the tasks of a running leader.
-
-tests/processes/test_examples.py runs its first program and its store.
-"""
+"""The README's programs run as printed, and its sketch of replication agrees with the tasks of a running leader."""
 
 import re
+import sys
 
+import pytest
 import trio
 
-import trio_raft
-from tests.support.manual import blocks, opening
+from tests.processes.programs import environment
+from tests.support.manual import DOCS, blocks, opening
+from tests.support.ports import held_ports
 
 
 def counter():
@@ -29,13 +29,19 @@ async def test_counter_counts_on_every_server(raft_cluster):
         assert totals == [1, 2, 3]
 
 
-async def test_notes_are_added(raft_cluster):
-    names = {"__name__": "readme", "trio_raft": trio_raft}
-    exec(*blocks("../README", "SQLite"), names)
-    async with raft_cluster(names["Notes"], size=1) as cluster:
-        node = await cluster.wait_leader()
-        await node.propose(names["Notes"].add("hello"))
-        assert await node.read(lambda notes: notes.db.execute("select * from notes").fetchall()) == [("hello",)]
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_programs_continue_in_one_directory(tmp_path):
+    """Each block but the sketch is a whole program, and finds its own data at its second run."""
+    *programs, sketch = re.findall(r"```python\n(.*?)```", (DOCS.parent / "README.md").read_text("utf-8"), re.DOTALL)
+    assert [sketch] == blocks("../README", "A nursery for each follower")
+    file, outputs = tmp_path / "program.py", []
+    with held_ports(1) as [port]:
+        for program in programs * 2:
+            file.write_text(program.replace(":7101", f":{port}"))
+            ended = await trio.run_process([sys.executable, file], cwd=tmp_path, env=environment(), capture_stdout=True)
+            outputs.append(ended.stdout.decode().strip())
+    assert outputs == ["1", "['hello']", "1", "2", "['hello', 'hello']", "2"]
 
 
 async def test_sketch_has_the_real_tasks(raft_cluster):
