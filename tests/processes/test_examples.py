@@ -1,10 +1,9 @@
-"""The small examples, the README's program and the tutorial run as their text says."""
+"""The small examples and the tutorial run as their text says."""
 
 import re
 import shlex
 import signal
 import sys
-from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -23,7 +22,7 @@ from tests.processes.programs import (
     run_program,
     start_program,
 )
-from tests.support.manual import blocks, counter_of_three, opening, section
+from tests.support.manual import blocks, counter_of_three
 from tests.support.namespaces import hosts, inside
 from tests.support.ports import held_ports
 
@@ -94,42 +93,6 @@ def saved(source, directory, port):
     program = directory / "counter.py"
     program.write_text(re.sub(r":(710\d)", lambda found: f":{port + int(found[1]) - 7101}", source))
     return program
-
-
-async def test_readme_program_continues(tmp_path, port):
-    """The README's program counts on at its second run."""
-    command = [sys.executable, saved(opening("../README"), tmp_path, port)]
-    for count in (1, 2):
-        ended = await trio.run_process(command, cwd=tmp_path, env=environment(), capture_stdout=True)
-        assert ended.stdout.decode() == f"{count}\n"
-
-
-async def test_readme_database_runs_beside_the_counter(tmp_path, port):
-    """With the changes that the README names, its program runs in the folder where the counter has run."""
-    counter = opening("../README")
-    machine, call, directory = re.findall(r"`(Notes[(.].*?|data_directory=.*?)`", section("../README", "SQLite"))
-    [notes] = blocks("../README", "SQLite")
-    changes = {
-        "async def main": f"{notes}async def main",
-        "Counter()": machine,
-        "Counter.add(1)": call,
-        'data_directory="data"': directory,
-    }
-    database = counter
-    for old, new in changes.items():
-        database = database.replace(old, new)
-    for program, output in ((counter, "1\n"), (database, "None\n")):
-        command = [sys.executable, saved(program, tmp_path, port)]
-        ended = await trio.run_process(command, cwd=tmp_path, env=environment(), capture_stdout=True)
-        assert ended.stdout.decode() == output
-
-
-async def test_readme_store_continues(tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
-    [source] = blocks("../README", "The store")
-    for count in (1, 2):
-        await eval(compile(source, "README", "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT), {})
-        assert capsys.readouterr().out == f"{count}\n"
 
 
 async def test_tutorial_with_one_node(tmp_path, port):

@@ -15,7 +15,8 @@ The simulator and ``check_machine`` make a new host for each call, without a nod
 To add a kind of machine:
 
 1. Derive its class from ``StateMachine`` and ``MachineKind`` (``_calls/machine_kinds.py``), in a package above
-   ``_server/``.  List that package in ``pyproject.toml``, in the layers and in "The engine knows no kind of machine".
+   ``_server/``.  List that package in ``importlinter.toml``, in the layers and in "The engine knows no kind of
+   machine".
 2. Derive a host from ``MachineHost``, and return a new one from the machine's ``_raft_host``.  Keep the state in the
    machine.
 3. If the engine lacks a hook, add one with a default.  Never test for the kind there.

@@ -17,6 +17,6 @@ A write is committed like this.  ``Server.append`` puts its entry into the log i
 While the journal writes it, a ``Pipeline`` sends it to each follower.  A follower replies once it has synced the entry.
 After each reply, and after the leader's own sync, ``Server.advance_commit`` checks whether a majority has it on disk.
 
-House rule: this package imports the rest of ``_server/``, and ``_calls/``, only where a contract in ``pyproject.toml``
-lists that import.
+House rule: this package imports the rest of ``_server/``, and ``_calls/``, only where a contract in
+``importlinter.toml`` lists that import.
 """
