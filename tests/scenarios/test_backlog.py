@@ -12,7 +12,7 @@ from tests.support.extent import extent
 from tests.support.scenario import Journal, limits_with, running_scenario
 from trio_raft._calls import tickets as tickets_module
 from trio_raft._server.raft.core.backlog import Backlog
-from trio_raft._server.requests import leader_link
+from trio_raft._server.requests import leader_link, leader_service
 from trio_raft._transport import handshake
 from trio_raft._types.messages import Feature
 from trio_raft.testing import ClusterSettings, Latency, run, running_cluster
@@ -283,6 +283,21 @@ async def test_a_followers_job_completes_in_order_beyond_the_window_of_its_link(
         tickets.append(await follower.submit(work()))
         assert [await ticket.wait() for ticket in tickets] == [*range(2, 73)]
         assert all(ticket.index for ticket in tickets)
+
+
+async def test_a_job_that_submits_beyond_the_window_and_closes_its_follower_completes(autojump_clock, monkeypatch):
+    for module in leader_link, leader_service:
+        monkeypatch.setattr(module, "MOST_UNANSWERED", 20)
+        monkeypatch.setattr(module, "MAX_FORWARDED_COMMANDS", 5)
+    async with busy_cluster() as (cluster, leader, _):
+        follower = follower_of(cluster, leader)
+        await follower.barrier()
+        for number in range(100):
+            follower.submit_nowait(work(number))
+            await trio.sleep(COST / 5)
+        await follower.aclose()
+        await leader.propose(work())
+        assert [*leader.machine.times] == ["first", *map(str, range(100)), ""]
 
 
 async def test_the_commands_of_an_old_follower_are_not_held(autojump_clock, monkeypatch):

@@ -120,9 +120,15 @@ async def find_leader(server: Server) -> None:
 
 async def finish_before_closing(server: Server) -> None:
     """Pass on no more calls, and wait a moment for the outcomes of commands that the leader has."""
-    server.links.stop()
+    clock = server.environment.clock
     timeouts = server.config.timeouts
-    with server.environment.clock.move_on_after(CLOSING_SHARE * timeouts.close_timeout):
+    ends = clock.now() + CLOSING_SHARE * timeouts.close_timeout
+    # A job may submit its commands and exit.  Only the leader's backlog has kept these here.
+    if (current := server.links.current) is not None and current.send_queued():
+        while current.has_unsent and clock.now() < ends:
+            await clock.sleep(timeouts.commit_timeout)
+    server.links.stop()
+    with clock.move_on_at(ends):
         while any(link.has_commands for link in server.links.open):
             await server.change_lot.park()
 

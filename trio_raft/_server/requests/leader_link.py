@@ -174,6 +174,11 @@ class LeaderLink:
         return bool(self._unanswered) or bool(self.tickets)
 
     @property
+    def has_unsent(self) -> bool:
+        """Does any command wait for the sending task?"""
+        return bool(self._unsent)
+
+    @property
     def may_return_more(self) -> bool:
         """Has the leadership ended, and the leader not yet said of every command whether it has appended it?"""
         return self.retired.is_set() and bool(self._unanswered)
@@ -202,6 +207,13 @@ class LeaderLink:
         self.waiting.add(_TicketedCommand(ticket.data, ticket.kind, None, promised=ticket))
         self._queued_bytes += ticket.size
         return ticket
+
+    def send_queued(self) -> bool:
+        """Pass on all that came through ``queue_with_ticket``, beyond the window.  Returns whether there were any."""
+        queued = [each for each in self.waiting if isinstance(each, _TicketedCommand)]
+        for command in queued:
+            self._admit(command)
+        return bool(queued)
 
     async def wait_for_room(self, data: bytes, kind: EntryKind, *, urgent: bool = False) -> Ticket[Any] | None:
         """As ``Leadership.wait_for_room``."""
@@ -489,8 +501,7 @@ class LeaderLink:
             ticket.fail(self._not_leader())
         self._next_read = None
         self._unsent_calls.clear()
-        for command in [each for each in self.waiting if isinstance(each, _TicketedCommand)]:
-            self._admit(command)
+        self.send_queued()
         for ticket in self._unsent:
             del self._unanswered[ticket.number]
             self._unanswered_bytes -= ticket.size

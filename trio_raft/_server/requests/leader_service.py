@@ -224,7 +224,11 @@ class _Service:
 
     async def take(self, request: ForwardedCommands, share: Share) -> None:
         """Append these commands, or let them wait for room.  Raises ProtocolError."""
-        if len(self._waiting) + len(request.commands) > MOST_UNANSWERED + MAX_FORWARDED_COMMANDS:
+        most_waiting = MOST_UNANSWERED + MAX_FORWARDED_COMMANDS - len(request.commands)
+        leadership = self._server.leadership
+        if len(self._waiting) > most_waiting and leadership is not None:
+            self._server.proposals.admit_held(leadership)  # A member that closes sends all that it has queued.
+        if len(self._waiting) > most_waiting:
             raise ProtocolError(self._channel.peer, f"it has more than {MOST_UNANSWERED} unanswered commands")
         if request.commands:
             if request.first <= self._newest:
