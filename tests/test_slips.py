@@ -1,8 +1,9 @@
 """A beginner's slip names its remedy, in each style.  ``test_types.py`` shows that type checkers reject it."""
 
+import functools
 import inspect
+import types
 from collections.abc import Awaitable
-from unittest.mock import create_autospec
 
 import pytest
 
@@ -110,15 +111,10 @@ async def test_on_a_store(tmp_path):
         *(sync.Node, trio_raft.SyncClient, sync.Session, sync.Store),
     ],
 )
-def test_signatures_and_mocks_take_no_further_arguments(kind):
-    for method, arguments, _ in slips(Counter, kind):
-        assert "*misplaced" not in str(inspect.signature(method))
-        assert "misplaced" not in method.__annotations__
-        if len(arguments) > 1:
-            with pytest.raises(TypeError, match="too many positional arguments"):
-                inspect.signature(method).bind(None, *arguments)
-    with pytest.raises(TypeError, match="too many positional arguments"):
-        create_autospec(kind.propose)(None, Counter.add, 1).send(None)
+def test_a_wrapper_of_a_bound_method_keeps_its_signature(kind):
+    """A tracing decorator binds the arguments.  A ``__signature__`` that hid the further ones would add ``self``."""
+    wrapper = functools.wraps(types.MethodType(kind.propose, object()))(lambda *_: None)
+    assert inspect.signature(wrapper).bind(Counter.add(1)).arguments.keys() == {"command"}
 
 
 @pytest.mark.parametrize("call", [Counter.add(1), Counter.get(1)])

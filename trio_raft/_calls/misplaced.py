@@ -4,21 +4,6 @@ Python would refuse it before the method runs.  So such methods collect ``*mispl
 wrapper would cost each correct call another frame.  Type checkers see only the overloads, which lack that parameter.
 """
 
-import inspect
-from collections.abc import Callable
-from typing import Any, TypeVar
-
-FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
-
-
-def hides_misplaced(method: FunctionT) -> FunctionT:
-    """Keep ``*misplaced`` from ``help``, ``inspect.signature`` and mocks.  Returns the same function."""
-    signature = inspect.signature(method)
-    shown = [each for each in signature.parameters.values() if each.name != "misplaced"]
-    vars(method)["__signature__"] = signature.replace(parameters=shown)
-    del method.__annotations__["misplaced"]
-    return method
-
 
 def misplaced_error(method: str, first: object) -> TypeError:
     """For a call of the method with this name, in which positional arguments follow the command or query."""

@@ -19,7 +19,7 @@ import trio
 
 from trio_raft._calls.command_key import ORIGIN_DIGITS, CommandKey
 from trio_raft._calls.method_results import is_large
-from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._calls.session_table import MOST_IN_FLIGHT, encode_lifetime
 from trio_raft._calls.tickets import ADMITTED_AT_ONCE, Ticket
 from trio_raft._errors import (
@@ -175,7 +175,6 @@ class Session(Generic[CommandT, ResultT]):
 
     # Protected: see ``Ticket.begin_wait``.
     @trio.lowlevel.enable_ki_protection
-    @hides_misplaced
     async def propose(self, command: Any, *misplaced: object, key: CommandKey | None = None) -> Any:
         """Replicate a command, and return the state machine's result for it, as ``Node.propose`` does.
 

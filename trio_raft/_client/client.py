@@ -21,7 +21,7 @@ from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.machine_types import Answers, CallCodecs, codecs_for_client
-from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._calls.published import HOW_TO_SUBSCRIBE
 from trio_raft._calls.session import SESSION_LIFETIME, Session
 from trio_raft._calls.subscription import Subscription, subscribe
@@ -118,7 +118,6 @@ class Client(Generic[MachineT_co]):
         urgent: bool = False,
     ) -> ResultT: ...
 
-    @hides_misplaced
     async def propose(
         self: "Client[StateMachine[CommandT, ResultT]]",
         command: CommandT,
@@ -195,7 +194,6 @@ class Client(Generic[MachineT_co]):
         self: "Client[Answers[QuestionT_contra, AnswerT_co]]", question: QuestionT_contra
     ) -> AnswerT_co: ...
 
-    @hides_misplaced
     async def query(self: "Client[Any]", question: Any, *misplaced: object) -> Any:
         """Return the answer of the state machine's ``query``.
 

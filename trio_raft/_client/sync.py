@@ -16,7 +16,7 @@ from trio_raft._bridge.feed import Feed, subscribed
 from trio_raft._calls.arguments import Encoded, copy_of
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_types import Answers
-from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._client.client import Addresses, Client, open_client, take_command, take_question
@@ -93,7 +93,6 @@ class SyncClient(Generic[MachineT_co]):
         timeout: float | None = None,
     ) -> ResultT: ...
 
-    @hides_misplaced
     def propose(
         self: "SyncClient[StateMachine[CommandT, ResultT]]",
         command: CommandT,
@@ -154,7 +153,6 @@ class SyncClient(Generic[MachineT_co]):
         timeout: float | None = None,
     ) -> AnswerT_co: ...
 
-    @hides_misplaced
     def query(
         self: "SyncClient[Any]",
         question: Any,

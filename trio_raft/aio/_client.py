@@ -10,7 +10,7 @@ from trio_raft._calls import session as on_trio
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_types import Answers
-from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._client import client as trio_client
@@ -59,7 +59,6 @@ class Session(_Keys, Generic[CommandT, ResultT]):
     @overload
     async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT: ...
 
-    @hides_misplaced
     async def propose(self, command: Any, *misplaced: object, key: CommandKey | None = None) -> Any:
         """See ``trio_raft.Session.propose``."""
         if misplaced:
@@ -87,7 +86,6 @@ class Client(_Keys, Generic[MachineT_co]):
         urgent: bool = False,
     ) -> ResultT: ...
 
-    @hides_misplaced
     async def propose(
         self: "Client[StateMachine[CommandT, ResultT]]",
         command: CommandT,
@@ -108,7 +106,6 @@ class Client(_Keys, Generic[MachineT_co]):
     @overload
     async def query(self: "Client[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
-    @hides_misplaced
     async def query(self: "Client[Any]", question: Any, *misplaced: object) -> Any:
         """See ``trio_raft.Client.query``."""
         if misplaced:

@@ -15,7 +15,7 @@ from trio_raft._bridge.from_asyncio import Portal, in_own_thread, wait_for_old_w
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers, Asking
 from trio_raft._calls.method_results import for_caller, is_large
-from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._calls.while_leading import run_while_leading
@@ -203,7 +203,6 @@ class Node(Generic[MachineT_co]):
     @overload
     async def propose(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> ResultT: ...
 
-    @hides_misplaced
     async def propose(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *misplaced: object) -> ResultT:
         """Replicate a command, and return the state machine's result for it."""
         if misplaced:
@@ -215,7 +214,6 @@ class Node(Generic[MachineT_co]):
     @overload
     async def submit(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
 
-    @hides_misplaced
     async def submit(self, command: Any, *misplaced: object) -> Ticket[Any]:
         """Append a command to the leader's log, and return a ticket.  Cancelled: it may be in the log."""
         if misplaced:
@@ -227,7 +225,6 @@ class Node(Generic[MachineT_co]):
     @overload
     def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
 
-    @hides_misplaced
     def submit_nowait(self, command: Any, *misplaced: object) -> Ticket[Any]:
         """``submit``, but raises ``trio.WouldBlock`` where that would wait."""
         if misplaced:
@@ -269,7 +266,6 @@ class Node(Generic[MachineT_co]):
         consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
     ) -> T: ...
 
-    @hides_misplaced
     async def query(
         self: "Node[Any]",
         question: Any,

@@ -11,7 +11,7 @@ from typing import Any, Generic, Never, TypeVar, cast, overload
 from trio_raft import store as on_trio
 from trio_raft._bridge.from_asyncio import Portal, current_task, in_own_thread, wait_for_old_worker
 from trio_raft._calls.arguments import copy_of
-from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._client.client import Addresses
 from trio_raft._settings.config import TLS, Config, Timeouts
 from trio_raft._values.method_calls import Command, Query
@@ -273,7 +273,6 @@ class Store(Generic[OwnT_co]):
         self: "Store[StateMachine[CommandT, ResultT]]", command: CommandT, *, holding: Lease | None = None
     ) -> ResultT: ...
 
-    @hides_misplaced
     async def propose(
         self: "Store[StateMachine[CommandT, ResultT]]",
         command: CommandT,
@@ -290,7 +289,6 @@ class Store(Generic[OwnT_co]):
     @overload
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
-    @hides_misplaced
     async def query(self: "Store[Any]", question: Any, *misplaced: object) -> Any:
         """Return the answer of your own machine's ``query``."""
         if misplaced:

@@ -17,7 +17,7 @@ import trio
 
 import trio_raft
 from trio_raft import Client, Command, PermissionDenied, Query, StateMachine
-from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._errors import note_in_doubt
 from trio_raft.store._background.function import as_user_function, check_function
 from trio_raft.store._background.job_typing.choice import choose_value_type
@@ -566,7 +566,6 @@ class Store(Generic[OwnT_co]):
         self: "Store[StateMachine[CommandT, ResultT]]", command: CommandT, *, holding: Lease | None = None
     ) -> ResultT: ...
 
-    @hides_misplaced
     async def propose(
         self: "Store[StateMachine[CommandT, ResultT]]",
         command: CommandT,
@@ -586,7 +585,6 @@ class Store(Generic[OwnT_co]):
     @overload
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
-    @hides_misplaced
     async def query(self: "Store[Any]", question: Any, *misplaced: object) -> Any:
         """Return the answer of that machine's ``query``, as ``Client.query`` does, or on a member ``Node.query``."""
         if misplaced:

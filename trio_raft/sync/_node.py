@@ -18,7 +18,7 @@ from trio_raft._bridge.gunicorn import has_several_workers
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers, Asking
 from trio_raft._calls.method_results import for_caller
-from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._types.event import Event
@@ -174,7 +174,6 @@ class Node(Generic[MachineT_co]):
         self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
     ) -> ResultT: ...
 
-    @hides_misplaced
     def propose(
         self: "Node[StateMachine[CommandT, ResultT]]",
         command: CommandT,
@@ -198,7 +197,6 @@ class Node(Generic[MachineT_co]):
         self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
     ) -> Ticket[ResultT]: ...
 
-    @hides_misplaced
     def submit(self, command: Any, *misplaced: object, timeout: Duration | None = None) -> Ticket[Any]:
         """Append a command to the leader's log, and return a ticket.
 
@@ -214,7 +212,6 @@ class Node(Generic[MachineT_co]):
     @overload
     def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
 
-    @hides_misplaced
     def submit_nowait(self, command: Any, *misplaced: object) -> Ticket[Any]:
         """``submit``, but raises ``trio.WouldBlock`` where that would wait."""
         if misplaced:
@@ -278,7 +275,6 @@ class Node(Generic[MachineT_co]):
         timeout: Duration | None = None,
     ) -> T: ...
 
-    @hides_misplaced
     def query(
         self: "Node[Any]",
         question: Any,

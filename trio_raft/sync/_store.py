@@ -27,7 +27,7 @@ from trio_raft._bridge.blocking import (
 )
 from trio_raft._bridge.thread import Block
 from trio_raft._calls.arguments import copy_of
-from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._client.client import Addresses, Client
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
@@ -376,7 +376,6 @@ class Store(Generic[OwnT_co]):
         timeout: Duration | None = None,
     ) -> ResultT: ...
 
-    @hides_misplaced
     def propose(
         self: "Store[StateMachine[CommandT, ResultT]]",
         command: CommandT,
@@ -399,7 +398,6 @@ class Store(Generic[OwnT_co]):
         self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT, *, timeout: Duration | None = None
     ) -> AnswerT: ...
 
-    @hides_misplaced
     def query(self: "Store[Any]", question: Any, *misplaced: object, timeout: Duration | None = None) -> Any:
         """Return the answer of your own machine's ``query``."""
         if misplaced:

@@ -12,7 +12,7 @@ import trio_raft
 from trio_raft._bridge.blocking import call, timed_out
 from trio_raft._bridge.thread import Block
 from trio_raft._calls.command_key import CommandKey
-from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._errors import TimedOutUnsent
 from trio_raft._values.method_calls import Command
@@ -98,7 +98,6 @@ class Session(Generic[CommandT, ResultT]):
         self, command: CommandT, *, key: CommandKey | None = None, timeout: Duration | None = None
     ) -> ResultT: ...
 
-    @hides_misplaced
     def propose(
         self, command: Any, *misplaced: object, key: CommandKey | None = None, timeout: Duration | None = None
     ) -> Any:

@@ -18,7 +18,7 @@ import trio
 
 from trio_raft._calls.machine_types import Answers, Asking
 from trio_raft._calls.method_results import for_caller
-from trio_raft._calls.misplaced import hides_misplaced, misplaced_error
+from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._calls.session import Session
 from trio_raft._calls.tickets import Ticket
 from trio_raft._errors import (
@@ -167,7 +167,6 @@ class Client(Generic[MachineT_co]):
         within: float = CALL_SECONDS,
     ) -> ResultT: ...
 
-    @hides_misplaced
     async def propose(
         self: "Client[StateMachine[CommandT, ResultT]]",
         command: CommandT,
@@ -268,7 +267,6 @@ class Client(Generic[MachineT_co]):
         within: float = CALL_SECONDS,
     ) -> AnswerT: ...
 
-    @hides_misplaced
     async def query(
         self: "Client[Any]",
         question: Any,
