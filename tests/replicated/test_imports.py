@@ -2,6 +2,7 @@
 
 import importlib
 import sys
+import threading
 
 import pytest
 
@@ -10,6 +11,7 @@ from tests.replicated.node_snapshots import node_snapshot
 from tests.replicated.test_hostile_graphs import leaf, snapshot_of
 from trio_raft._classes.snapshots import to_the_end
 from trio_raft._server.machine.host import host_of
+from trio_raft._state import lazy
 from trio_raft._state.graph import ROOT, TYPES, Form
 
 FILES = {
@@ -70,6 +72,8 @@ def get(name):
 
 cached = functools.cache(get)
 """,
+    "depot/main.py": "from depot import base; base.open_node()",
+    "depot/back.py": "import depot.main",
     "depot/other.py": "MISSING = object()",
     "depot/front.py": "from depot.helpers import get",
     "depot_parts.py": """
@@ -273,6 +277,25 @@ def test_a_renamed_class_loads_nothing(start):
 def test_an_import_that_fails_does_not_hide_the_next(start, module):
     snapshot = used_and_saved(start("", "return late_circle()"))
     assert restored(start("", f"import {module}; return late_circle()"), snapshot).value.size == 1
+
+
+@pytest.mark.parametrize("module", ["depot.main", "depot.back"])
+def test_a_restore_ends_although_the_module_that_opens_the_node_is_still_imported(start, module, monkeypatch):
+    """That module keeps its lock while it waits for the node's thread."""
+    monkeypatch.setattr(lazy, "IMPORT_SECONDS", 1)
+    snapshot = used_and_saved(start("", "return late_circle()"))
+    app = start("", f"import {module}; return late_circle()")
+    sizes = []
+
+    def open_node():
+        thread = threading.Thread(target=lambda: sizes.append(restored(app, snapshot).value.size))
+        thread.start()
+        thread.join(20)
+        assert sizes == [1]
+
+    sys.modules["depot.base"].open_node = open_node
+    importlib.import_module("depot.main")
+    importlib.import_module(module)
 
 
 @pytest.mark.parametrize("name", ["wipe", "depot.wipe", "depot.wipe.Thing", "depot.__main__", "depot_parts.Other"])

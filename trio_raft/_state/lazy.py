@@ -9,16 +9,22 @@ House rule: only the program's own code names a module to import.  A snapshot ne
 import ast
 import logging
 import sys
+import threading
 from collections.abc import Generator, Iterable, Iterator
+from concurrent.futures import Future  # noqa: TID251
 from contextlib import contextmanager
 from importlib import import_module
 from importlib.machinery import PathFinder
+from importlib.util import resolve_name
 from types import FunctionType, ModuleType
 from typing import Any
 
 from trio_raft._log_text import foreign_log_text
 from trio_raft._state import modules
 from trio_raft._values.classes import type_of
+
+IMPORT_SECONDS = 5.0
+"""The longest wait for an import that may need a module whose own import waits for this restore."""
 
 
 def load_name(name: str, classes: Iterable[type]) -> None:
@@ -98,7 +104,7 @@ def _used_by(function: ast.AST, module: ModuleType) -> list[object]:
                 return _member(value_of(owner), name)
             case ast.Call(called, [ast.Constant(str(name)), *_]) if value_of(called) is import_module:
                 with _loading():
-                    return import_module(name, module.__package__)
+                    return _import(resolve_name(name, module.__package__))
             case _:
                 pass
         return None
@@ -110,14 +116,33 @@ def _imported_by(statement: ast.Import | ast.ImportFrom, module: ModuleType) -> 
     """The names that it would bind, with their values."""
     for alias in statement.names:
         if isinstance(statement, ast.ImportFrom):
-            source = import_module(modules.source_name(statement, module))
+            source = _import(modules.source_name(statement, module))
             if not hasattr(source, alias.name):
-                import_module(f"{source.__name__}.{alias.name}")
+                _import(f"{source.__name__}.{alias.name}")
             yield alias.asname or alias.name, getattr(source, alias.name)
         else:
-            loaded = import_module(alias.name)
+            loaded = _import(alias.name)
             package = alias.name.partition(".")[0]
             yield (alias.asname, loaded) if alias.asname else (package, sys.modules[package])
+
+
+def _import(name: str) -> ModuleType:
+    """``import_module``, but it ends even if a module opens its node while it is imported, and so keeps its lock."""
+    if (loaded := sys.modules.get(name)) is not None:
+        return loaded
+    if not modules.is_any_being_imported():
+        return import_module(name)
+    outcome: Future[ModuleType] = Future()
+
+    def run() -> None:
+        try:
+            outcome.set_result(import_module(name))
+        except BaseException as error:
+            outcome.set_exception(error)
+
+    # No worker of the environment, because nothing may wait for this thread to end.
+    threading.Thread(target=run, name="trio_raft lazy import", daemon=True).start()  # noqa: TID251
+    return outcome.result(IMPORT_SECONDS)
 
 
 def _member(owner: object, name: str) -> object:

@@ -153,14 +153,16 @@ class ClosingSnapshots:
 
 def last_readable_close(stored: StoredData, read: Callable[[Iterable[bytes]], object]) -> int:
     """The index of the newest closing snapshot that the function accepts; 0 if there is none.  Blocks."""
-    last = 0
+    found: list[tuple[_Header, list[bytes]]] = []
     for name in CLOSING_NOTES:
         with suppress(ValueError, RaftError):
             first, *pieces = stored.notes(name).read()
-            header = _Header(*first)
+            found.append((_Header(*first), pieces))
+    for header, pieces in sorted(found, key=lambda each: each[0].last_index, reverse=True):
+        with suppress(ValueError, RaftError):
             stored.read_part(iter(pieces), read, has_sessions=header.has_sessions)
-            last = max(last, header.last_index)
-    return last
+            return header.last_index
+    return 0
 
 
 def _worth(code: int, place: _Place) -> tuple[bool, int]:
