@@ -279,7 +279,7 @@ def test_an_import_that_fails_does_not_hide_the_next(start, module):
     assert restored(start("", f"import {module}; return late_circle()"), snapshot).value.size == 1
 
 
-@pytest.mark.parametrize("module", ["depot.main", "depot.back"])
+@pytest.mark.parametrize("module", ["depot.main", "depot.back", "depot; depot.back"])
 def test_a_restore_ends_although_the_module_that_opens_the_node_is_still_imported(start, module, monkeypatch):
     """That module keeps its lock while it waits for the node's thread."""
     monkeypatch.setattr(lazy, "IMPORT_SECONDS", 1)
@@ -295,7 +295,7 @@ def test_a_restore_ends_although_the_module_that_opens_the_node_is_still_importe
 
     sys.modules["depot.base"].open_node = open_node
     importlib.import_module("depot.main")
-    importlib.import_module(module)
+    importlib.import_module("depot.back")
 
 
 @pytest.mark.parametrize("name", ["wipe", "depot.wipe", "depot.wipe.Thing", "depot.__main__", "depot_parts.Other"])

@@ -10,21 +10,27 @@ import ast
 import logging
 import sys
 import threading
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Future  # noqa: TID251
 from contextlib import contextmanager
 from importlib import import_module
 from importlib.machinery import PathFinder
 from importlib.util import resolve_name
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, TypeVar
+from weakref import WeakSet
 
 from trio_raft._log_text import foreign_log_text
 from trio_raft._state import modules
 from trio_raft._values.classes import type_of
 
+T = TypeVar("T")
+
 IMPORT_SECONDS = 5.0
 """The longest wait for an import that may need a module whose own import waits for this restore."""
+
+_waited_for: WeakSet[ModuleType] = WeakSet()
+"""Each module costs that wait only once."""
 
 
 def load_name(name: str, classes: Iterable[type]) -> None:
@@ -37,7 +43,7 @@ def load_name(name: str, classes: Iterable[type]) -> None:
         for module in own, *modules.imported_by(own):
             with _loading():
                 if not _names_a_module(name, module):
-                    getattr(module, name)
+                    _bounded(getattr, module, name)
 
 
 def _names_a_module(name: str, package: ModuleType) -> bool:
@@ -117,7 +123,7 @@ def _imported_by(statement: ast.Import | ast.ImportFrom, module: ModuleType) -> 
     for alias in statement.names:
         if isinstance(statement, ast.ImportFrom):
             source = _import(modules.source_name(statement, module))
-            if not hasattr(source, alias.name):
+            if not _bounded(hasattr, source, alias.name):
                 _import(f"{source.__name__}.{alias.name}")
             yield alias.asname or alias.name, getattr(source, alias.name)
         else:
@@ -127,29 +133,48 @@ def _imported_by(statement: ast.Import | ast.ImportFrom, module: ModuleType) -> 
 
 
 def _import(name: str) -> ModuleType:
-    """``import_module``, but it ends even if a module opens its node while it is imported, and so keeps its lock."""
-    if (loaded := sys.modules.get(name)) is not None:
-        return loaded
+    """If the module's own import does not end in time, returns what it has so far."""
+    unfinished = sys.modules.get(name)
+    if unfinished is not None and unfinished in _waited_for:
+        return unfinished
+    try:
+        return _bounded(import_module, name)
+    except TimeoutError:
+        if unfinished is None:
+            raise
+    _waited_for.add(unfinished)
+    return unfinished
+
+
+def _bounded(load: Callable[..., T], *arguments: object) -> T:
+    """Call what may import, and raise TimeoutError if it hangs.
+
+    A module that opens its node while it is imported keeps its lock, and waits for this restore.
+    """
     if not modules.is_any_being_imported():
-        return import_module(name)
-    outcome: Future[ModuleType] = Future()
+        return load(*arguments)
+    outcome: Future[T] = Future()
 
     def run() -> None:
         try:
-            outcome.set_result(import_module(name))
+            outcome.set_result(load(*arguments))
         except BaseException as error:
             outcome.set_exception(error)
 
     # No worker of the environment, because nothing may wait for this thread to end.
-    threading.Thread(target=run, name="trio_raft lazy import", daemon=True).start()  # noqa: TID251
-    return outcome.result(IMPORT_SECONDS)
+    thread = threading.Thread(target=run, name="trio_raft lazy import", daemon=True)  # noqa: TID251
+    thread.start()
+    thread.join(IMPORT_SECONDS)
+    if not outcome.done():
+        raise TimeoutError(f"it took over {IMPORT_SECONDS:g} s. Import the module before you open the node")
+    return outcome.result()
 
 
 def _member(owner: object, name: str) -> object:
     """None unless it is a module that has one.  The attributes of other objects may do anything."""
     if issubclass(type_of(owner), ModuleType):
         with _loading():
-            return getattr(owner, name)
+            return _bounded(getattr, owner, name)
     return None
 
 

@@ -126,7 +126,7 @@ async def finish_before_closing(server: Server) -> None:
     # A job may submit its commands and exit.  Only the leader's backlog has kept these here.
     if (current := server.links.current) is not None and current.send_queued():
         while current.has_unsent and clock.now() < ends:
-            await clock.sleep(timeouts.commit_timeout)
+            await clock.sleep(min(timeouts.commit_timeout, timeouts.close_timeout / 8))
     server.links.stop()
     with clock.move_on_at(ends):
         while any(link.has_commands for link in server.links.open):

@@ -52,7 +52,8 @@ from trio_raft._types.entry import EntryKind, LogIndex, Term, record_size
 from trio_raft._types.messages import CommandsReply, ForwardedCall, ForwardedCommands, ServerId
 
 MOST_UNANSWERED = 4 * MAX_FORWARDED_COMMANDS
-"""Commands that the leader has not answered, at most; urgent ones may add a frame.  It keeps those without room."""
+"""Commands that the leader has not answered, at most; urgent ones may add a frame.  It keeps those without room.
+A member that closes also sends all that it has queued."""
 
 MOST_CALLS = 32
 """Calls other than commands, at most, that one member has under way at the leader.  Further ones wait.  One request for
