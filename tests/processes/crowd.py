@@ -7,6 +7,7 @@ seen the key ``moved``.  It ends with an error if a lease is lost.
 """
 
 import gc
+import os
 import sys
 from collections import Counter
 
@@ -53,5 +54,6 @@ async def main(clients, certificates, addresses):
 
 if __name__ == "__main__":
     raise_open_file_limit()
+    os.nice(10)  # Real clients have machines of their own, and do not take the cores from the members.
     gc.set_threshold(50_000)  # A real client has a process of its own, and few objects to scan.
     trio.run(main, int(sys.argv[1]), sys.argv[2], sys.argv[3:])
