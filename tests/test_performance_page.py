@@ -21,6 +21,6 @@ def test_two_rates_give_their_ratio():
 
 def test_the_readme_quotes_the_manual():
     speed = section("../README", "Speed")
-    quoted = re.findall(rf"{RATE}\| [^|]+{RATIO}", speed)
+    quoted = re.findall(f"{RATE}{RATE}{RATIO}", speed)
     assert len(quoted) == speed.count("\n| ") - 1
-    assert set(quoted) <= set(re.findall(rf"{RATE}(?:\| [\d,]+ )?{RATIO}", PAGE))
+    assert set(quoted) <= set(re.findall(f"{RATE}{RATE}{RATIO}", PAGE))
