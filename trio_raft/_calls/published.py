@@ -124,10 +124,8 @@ def checked_topic(topic: object) -> str:
 
 def checked_topics(topics: Sequence[object]) -> tuple[str, ...]:
     """Those of a subscriber, each once.  Raises TypeError and ValueError."""
-    if not topics:
-        raise ValueError(HOW_TO_SUBSCRIBE)
-    if len(topics) > MOST_TOPICS:
-        raise ValueError(f"a subscriber names 1 to {MOST_TOPICS} topics after its query, not {len(topics)}")
+    if not 0 < len(topics) <= MOST_TOPICS:
+        raise ValueError(f"a subscriber names 1 to {MOST_TOPICS} topics, not {len(topics)}: {HOW_TO_SUBSCRIBE}")
     if isinstance(topics[0], list | tuple | set | frozenset):
         raise TypeError("each topic is a str, and an argument of its own: write subscribe(query, *topics)")
     return tuple(dict.fromkeys(map(checked_topic, topics)))

@@ -158,7 +158,7 @@ def _bounded(load: Callable[..., T], *arguments: object) -> T:
     def run() -> None:
         try:
             outcome.set_result(load(*arguments))
-        except BaseException as error:
+        except (Exception, SystemExit) as error:
             outcome.set_exception(error)
 
     # No worker of the environment, because nothing may wait for this thread to end.

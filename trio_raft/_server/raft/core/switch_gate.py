@@ -28,7 +28,7 @@ class KnownVersions(Protocol):
     def failed_at(self) -> LogIndex: ...
 
 
-class OwnStorage(Protocol):
+class StorageOfMachine(Protocol):
     """This protocol names what the gate needs of a machine's own storage."""
 
     def is_blank(self) -> bool: ...
@@ -37,7 +37,7 @@ class OwnStorage(Protocol):
 class SwitchGate:
     """The gate holds back the commands, reads and refusals of one leadership that must come after a switch."""
 
-    def __init__(self, versions: KnownVersions, storage: OwnStorage | None) -> None:
+    def __init__(self, versions: KnownVersions, storage: StorageOfMachine | None) -> None:
         self._versions = versions
         self._storage = storage
         self.needs_switch = self._needs_first_switch()
