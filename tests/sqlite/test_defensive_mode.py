@@ -50,16 +50,16 @@ def defensive_by_default():
 @pytest.mark.parametrize("way", ["snapshot", "vacuum"])
 async def test_free_pages_go_and_the_schema_keeps_its_order(application, one_node, path, way):
     with defensive_by_default():
-        async with one_node(machine := application.App(path)) as node:
+        async with one_node(application.App(path)) as node:
             await node.propose(Sql.script(ROWS + FREE_PAGES))
-            before = await node.query(Sql.rows(ORDER)), digest_of(machine)
+            before = await node.query(Sql.rows(ORDER)), await digest_of(node)
             await node.snapshot()
         if way == "vacuum":
             assert main(["vacuum", str(path), "--machine", "app:App"]) == 0
         else:
             path.unlink()
-        async with one_node(machine := application.App(path)) as node:
-            assert (await node.query(Sql.rows(ORDER)), digest_of(machine)) == before
+        async with one_node(application.App(path)) as node:
+            assert (await node.query(Sql.rows(ORDER)), await digest_of(node)) == before
     assert path.stat().st_size < SMALL
 
 
