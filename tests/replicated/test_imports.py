@@ -74,6 +74,19 @@ cached = functools.cache(get)
 """,
     "depot/main.py": "from depot import base; base.open_node()",
     "depot/back.py": "import depot.main",
+    "depot/pages/__init__.py": "from . import views",
+    "depot/pages/views.py": "from ..main import base\ndef index(): ...",
+    "depot/pages/plain.py": "",
+    "depot/typed.py": """
+import typing
+from depot_parts import Circle
+
+if typing.TYPE_CHECKING:
+    import depot.main
+
+def report():
+    import depot.main
+""",
     "depot/other.py": "MISSING = object()",
     "depot/front.py": "from depot.helpers import get",
     "depot_parts.py": """
@@ -175,7 +188,7 @@ def unload():
 @pytest.fixture
 def start(tmp_path, monkeypatch):
     """Makes an instance of a program whose modules are all new, as in a fresh process."""
-    (tmp_path / "depot").mkdir()
+    (tmp_path / "depot/pages").mkdir(parents=True)
     for name, source in FILES.items():
         (tmp_path / name).write_text(source)
     monkeypatch.syspath_prepend(tmp_path)
@@ -279,23 +292,51 @@ def test_an_import_that_fails_does_not_hide_the_next(start, module):
     assert restored(start("", f"import {module}; return late_circle()"), snapshot).value.size == 1
 
 
-@pytest.mark.parametrize("module", ["depot.main", "depot.back", "depot; depot.back"])
-def test_a_restore_ends_although_the_module_that_opens_the_node_is_still_imported(start, module, monkeypatch):
-    """That module keeps its lock while it waits for the node's thread."""
+@pytest.fixture
+def import_main(start, monkeypatch):
+    """That module keeps its lock while it waits for the node's thread, and ``then`` goes on."""
     monkeypatch.setattr(lazy, "IMPORT_SECONDS", 1)
-    snapshot = used_and_saved(start("", "return late_circle()"))
-    app = start("", f"import {module}; return late_circle()")
-    sizes = []
 
-    def open_node():
-        thread = threading.Thread(target=lambda: sizes.append(restored(app, snapshot).value.size))
-        thread.start()
-        thread.join(20)
-        assert sizes == [1]
+    def import_main(body, then=lambda: None):
+        snapshot = used_and_saved(start("", "return late_circle()"))
+        app = start("", body)
+        sizes = []
 
-    sys.modules["depot.base"].open_node = open_node
-    importlib.import_module("depot.main")
+        def open_node():
+            thread = threading.Thread(target=lambda: sizes.append(restored(app, snapshot).value.size))
+            thread.start()
+            thread.join(20)
+            assert sizes == [1]
+            then()
+
+        sys.modules["depot.base"].open_node = open_node
+        importlib.import_module("depot.main")
+
+    return import_main
+
+
+@pytest.mark.parametrize("module", ["depot.main", "depot.back", "depot; depot.back"])
+def test_a_restore_ends_although_the_module_that_opens_the_node_is_still_imported(import_main, module):
+    import_main(f"import {module}; return late_circle()")
     importlib.import_module("depot.back")
+
+
+@pytest.mark.parametrize("statement", ["import depot.pages.plain", "from .pages import views"])
+def test_a_restore_leaves_no_module_half_imported(import_main, statement):
+    import_main(f"{statement}; return late_circle()", then=lambda: importlib.import_module("depot.pages.views").index())
+
+
+def test_a_module_that_needs_the_opening_one_only_later_is_loaded(import_main):
+    import_main("from depot.typed import Circle")
+
+
+def test_a_changed_constant_is_sought_once_in_each_module(start):
+    snapshot = used_and_saved(start("TEXT = 'an old text'", "return TEXT"))
+    app = start("TEXT = 'a new text'", "pass")
+    asked = []
+    sys.modules["depot.base"].__getattr__ = asked.append
+    assert restored(app, snapshot).value == "an old text"
+    assert asked.count("TEXT") == 1
 
 
 @pytest.mark.parametrize("name", ["wipe", "depot.wipe", "depot.wipe.Thing", "depot.__main__", "depot_parts.Other"])

@@ -27,6 +27,7 @@ Saving it:
 Restoring it:
 
 * ``lazy.py``: loads the classes and constants that the program loads at their first use.
+* ``unfinished.py``: the imports under way, for which such a load would wait.
 * ``fitting.py``: converts a graph that was written with other types.
 * ``set_order.py``: sorts a set that becomes a sequence.
 * ``building.py``: from a graph to objects.

@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from trio_raft._log_text import foreign_log_text
-from trio_raft._state import modules
+from trio_raft._state import modules, unfinished
 from trio_raft._values.classes import type_of
 
 T = TypeVar("T")
@@ -37,13 +37,15 @@ def load_name(name: str, classes: Iterable[type]) -> None:
     """Ask the modules of these classes, and those that they import, for a name that comes from a snapshot."""
     if not name.isidentifier() or name.startswith("__"):
         return
+    asked: list[ModuleType] = []
     for own in modules.modules_of(classes):
         for each in modules.lazy_imports(modules.namespace_of(own)):
             _member(own, each)
-        for module in own, *modules.imported_by(own):
-            with _loading():
-                if not _names_a_module(name, module):
-                    _bounded(getattr, module, name)
+        asked += own, *modules.imported_by(own)
+    for module in {id(each): each for each in asked}.values():
+        with _loading():
+            if not _names_a_module(name, module):
+                _bounded(getattr, module, name)
 
 
 def _names_a_module(name: str, package: ModuleType) -> bool:
@@ -133,17 +135,24 @@ def _imported_by(statement: ast.Import | ast.ImportFrom, module: ModuleType) -> 
 
 
 def _import(name: str) -> ModuleType:
-    """If the module's own import does not end in time, returns what it has so far."""
-    unfinished = sys.modules.get(name)
-    if unfinished is not None and unfinished in _waited_for:
-        return unfinished
-    try:
+    """If the module's own import does not end in time, returns what it has so far.
+
+    It begins no import that would get stuck, because the program would then find that module half made.
+    """
+    if all(map(_ends_in_time, unfinished.needed_by(name))):
         return _bounded(import_module, name)
-    except TimeoutError:
-        if unfinished is None:
-            raise
-    _waited_for.add(unfinished)
-    return unfinished
+    if name not in sys.modules:
+        raise ImportError(f"{name} needs a module that is still being imported")
+    return sys.modules[name]
+
+
+def _ends_in_time(module: ModuleType) -> bool:
+    if module not in _waited_for:
+        try:
+            _bounded(import_module, module.__name__)
+        except TimeoutError:
+            _waited_for.add(module)
+    return module not in _waited_for
 
 
 def _bounded(load: Callable[..., T], *arguments: object) -> T:
@@ -151,7 +160,7 @@ def _bounded(load: Callable[..., T], *arguments: object) -> T:
 
     A module that opens its node while it is imported keeps its lock, and waits for this restore.
     """
-    if not modules.is_any_being_imported():
+    if not unfinished.being_imported():
         return load(*arguments)
     outcome: Future[T] = Future()
 

@@ -39,12 +39,6 @@ def namespace_of(module: ModuleType) -> dict[str, Any]:
     return namespace
 
 
-def is_any_being_imported() -> bool:
-    """Is some thread still running the top level of a module that it imports?"""
-    specs = [namespace_of(each).get("__spec__") for each in _loaded(list(sys.modules))]
-    return any(getattr(each, "_initializing", False) for each in specs)
-
-
 def imported_whole(module: ModuleType) -> list[ModuleType]:
     """What it has from ``import x`` and ``from x import submodule``."""
     return [each for each in list(namespace_of(module).values()) if issubclass(type_of(each), ModuleType)]
