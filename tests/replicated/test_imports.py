@@ -77,11 +77,16 @@ cached = functools.cache(get)
     "depot/pages/__init__.py": "from . import views",
     "depot/pages/views.py": "from ..main import base\ndef index(): ...",
     "depot/pages/plain.py": "",
+    "depot/optional.py": "if __name__:\n    import depot.pages",
+    "depot/fallback.py": "try:\n    import depot.missing\nexcept ImportError:\n    import depot.pages",
     "depot/typed.py": """
 import typing
 from depot_parts import Circle
 
 if typing.TYPE_CHECKING:
+    import depot.main
+
+if __name__ == "__main__":
     import depot.main
 
 def report():
@@ -321,7 +326,10 @@ def test_a_restore_ends_although_the_module_that_opens_the_node_is_still_importe
     importlib.import_module("depot.back")
 
 
-@pytest.mark.parametrize("statement", ["import depot.pages.plain", "from .pages import views"])
+@pytest.mark.parametrize(
+    "statement",
+    ["import depot.pages.plain", "from .pages import views", "import depot.optional", "import depot.fallback"],
+)
 def test_a_restore_leaves_no_module_half_imported(import_main, statement):
     import_main(f"{statement}; return late_circle()", then=lambda: importlib.import_module("depot.pages.views").index())
 

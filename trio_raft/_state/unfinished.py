@@ -1,11 +1,11 @@
 """Finds the modules that are still being imported, and tells from the sources whether another import would need them.
 
-House rule: nothing is imported.  Only an unconditional import counts, so ``if TYPE_CHECKING`` holds nothing up.
+House rule: nothing is imported.  A conditional import counts, because a load that gets stuck harms the program.
 """
 
 import ast
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from importlib.machinery import PathFinder
 from importlib.util import resolve_name
@@ -15,6 +15,8 @@ from typing import Any
 
 from trio_raft._state.modules import namespace_of
 from trio_raft._values.classes import type_of
+
+_FALSE_AT_IMPORT = ("TYPE_CHECKING", "__name__ == '__main__'")
 
 
 def being_imported() -> dict[str, ModuleType]:
@@ -57,15 +59,17 @@ def _imports_of(name: str, root: PurePath) -> list[str]:
     return []
 
 
-def _names_in(statements: list[ast.stmt], package: str) -> Iterator[str]:
-    for each in statements:
-        if getattr(each, "is_lazy", False):
+def _names_in(nodes: Iterable[ast.AST], package: str) -> Iterator[str]:
+    for each in nodes:
+        if getattr(each, "is_lazy", False) or isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef | ast.expr):
             continue
-        if isinstance(each, ast.Try):
-            yield from _names_in(each.body, package)
+        if isinstance(each, ast.If) and ast.unparse(each.test).rpartition(".")[2] in _FALSE_AT_IMPORT:
+            yield from _names_in(each.orelse, package)
         elif isinstance(each, ast.Import):
             for alias in each.names:
                 yield from (alias.name, alias.name.partition(".")[0])
         elif isinstance(each, ast.ImportFrom):
             source = resolve_name("." * each.level + (each.module or ""), package)
             yield from (source, *(f"{source}.{alias.name}" for alias in each.names))
+        else:
+            yield from _names_in(ast.iter_child_nodes(each), package)
