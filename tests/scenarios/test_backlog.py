@@ -3,6 +3,7 @@
 import math
 from contextlib import asynccontextmanager
 
+import attrs
 import pytest
 import trio
 import trio.testing
@@ -269,11 +270,11 @@ async def test_submit_nowait_starves_nobody(autojump_clock):
 @pytest.mark.parametrize("successor", [soak(None), 0, 1])
 async def test_a_followers_job_completes_in_order_beyond_the_window_of_its_link(autojump_clock, successor, monkeypatch):
     """Also if the leadership goes to that follower, or to the other one (T3)."""
-    monkeypatch.setattr(leader_link, "MOST_UNANSWERED", 30)
+    monkeypatch.setattr(leader_link, "MOST_UNANSWERED", 15)
     async with busy_cluster() as (cluster, leader, _):
         follower = follower_of(cluster, leader)
         await follower.barrier()
-        commands = [work(number) for number in range(70)]
+        commands = [work(number) for number in range(45)]
         tickets = []
         for command in commands:
             tickets.append(follower.submit_nowait(command))
@@ -281,23 +282,72 @@ async def test_a_followers_job_completes_in_order_beyond_the_window_of_its_link(
         if successor is not None:
             await leader.transfer_leadership(cluster.others(leader)[successor])
         tickets.append(await follower.submit(work()))
-        assert [await ticket.wait() for ticket in tickets] == [*range(2, 73)]
+        assert [await ticket.wait() for ticket in tickets] == [*range(2, 48)]
         assert all(ticket.index for ticket in tickets)
 
 
-async def test_a_job_that_submits_beyond_the_window_and_closes_its_follower_completes(autojump_clock, monkeypatch):
+@pytest.fixture
+def small_windows(monkeypatch):
+    sizes = {"MAX_FORWARDED_COMMANDS": 5, "MOST_UNANSWERED": 20, "MOST_HELD": 25, "MOST_EXTRA": 45}
     for module in leader_link, leader_service:
-        monkeypatch.setattr(module, "MOST_UNANSWERED", 20)
-        monkeypatch.setattr(module, "MAX_FORWARDED_COMMANDS", 5)
+        for name in sizes.keys() & vars(module):
+            monkeypatch.setattr(module, name, sizes[name])
+
+
+async def submit_without_waiting(follower, count):
+    await follower.barrier()
+    for number in range(count):
+        follower.submit_nowait(work(number))
+        await trio.sleep(COST / 5)
+
+
+@pytest.mark.usefixtures("small_windows")
+@pytest.mark.parametrize("steps_down", [False, True])
+async def test_a_job_that_submits_beyond_the_window_and_closes_its_follower_completes(autojump_clock, steps_down):
+    async with busy_cluster() as (cluster, leader, nursery):
+        follower = follower_of(cluster, leader)
+        await submit_without_waiting(follower, 100)
+        if steps_down:
+            nursery.start_soon(leader.step_down)
+            await trio.sleep(0.001)
+        await follower.aclose()
+        await trio.sleep(5)
+        assert [*leader.machine.times] == ["first", *map(str, range(100))]
+
+
+@pytest.mark.usefixtures("small_windows")
+async def test_a_followers_renewal_behind_its_submit_nowait_keeps_the_lease(autojump_clock):
     async with busy_cluster() as (cluster, leader, _):
         follower = follower_of(cluster, leader)
-        await follower.barrier()
-        for number in range(100):
-            follower.submit_nowait(work(number))
-            await trio.sleep(COST / 5)
-        await follower.aclose()
-        await leader.propose(work())
-        assert [*leader.machine.times] == ["first", *map(str, range(100)), ""]
+        await follower.propose(work("renew"))
+        await submit_without_waiting(follower, 150)
+        await follower.propose(work("renew"))
+        assert follower.machine.expiries == 0
+
+
+@pytest.mark.usefixtures("small_windows")
+async def test_a_rare_submit_nowait_beside_a_followers_job_leaves_the_backlog_short(autojump_clock):
+    async with busy_cluster() as (cluster, leader, nursery):
+        follower = follower_of(cluster, leader)
+        nursery.start_soon(job, follower, [work()] * 80)
+        for _ in range(5):
+            await trio.sleep(0.2)
+            assert backlog_of(leader) < 10
+            follower.submit_nowait(work())
+
+
+@pytest.mark.usefixtures("small_windows")
+async def test_submit_nowait_stops_before_a_full_leader_would_end_the_connection(autojump_clock):
+    async with busy_cluster(limits=limits_with(pending_bytes=200)) as (cluster, leader, _):
+        follower = follower_of(cluster, leader)
+        cluster.adjust_config = lambda config: attrs.evolve(config, limits=limits_with())
+        await cluster.kill(follower.node_id)
+        await cluster.start(follower.node_id)
+        follower = follower_of(cluster, leader)
+        with pytest.raises(trio.WouldBlock):
+            await submit_without_waiting(follower, 200)
+        assert await follower.propose(work()) > 65
+        assert not cluster.seen(leader.node_id, trio_raft.BadInput)
 
 
 async def test_the_commands_of_an_old_follower_are_not_held(autojump_clock, monkeypatch):

@@ -430,8 +430,8 @@ async def test_the_replies_tell_where_each_command_is(autojump_clock, nursery, s
 
 
 async def test_only_commands_that_still_wait_count_towards_the_bound(autojump_clock, nursery, monkeypatch):
-    monkeypatch.setattr(leader_service, "MOST_UNANSWERED", 3)
-    monkeypatch.setattr(leader_service, "MAX_FORWARDED_COMMANDS", 1)
+    monkeypatch.setattr(leader_service, "MOST_HELD", 3)
+    monkeypatch.setattr(leader_service, "MOST_EXTRA", 1)
     server, channel = await leader_and_channel(nursery)
     inbox = Inbox(nursery, channel)
     for first, admitted in [(1, 0), (5, 4)]:

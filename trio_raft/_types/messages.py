@@ -152,7 +152,8 @@ class Feature(enum.IntFlag):
     """Migrations that set ``synchronous``, or WAL mode in any spelling (``script_statements.py``)."""
 
     HELD_COMMANDS = 8192
-    """Replies to forwarded commands that come only when the leader's backlog lets them in (``backlog.py``)."""
+    """Replies to forwarded commands that come only when the leader's backlog lets them in (``backlog.py``), and extra
+    commands meanwhile (``leader_link.py``)."""
 
 
 # ---------------------------------------------------------------------------------------------- handshake

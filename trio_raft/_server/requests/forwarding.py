@@ -120,15 +120,9 @@ async def find_leader(server: Server) -> None:
 
 async def finish_before_closing(server: Server) -> None:
     """Pass on no more calls, and wait a moment for the outcomes of commands that the leader has."""
-    clock = server.environment.clock
-    timeouts = server.config.timeouts
-    ends = clock.now() + CLOSING_SHARE * timeouts.close_timeout
-    # A job may submit its commands and exit.  Only the leader's backlog has kept these here.
-    if (current := server.links.current) is not None and current.send_queued():
-        while current.has_unsent and clock.now() < ends:
-            await clock.sleep(min(timeouts.commit_timeout, timeouts.close_timeout / 8))
     server.links.stop()
-    with clock.move_on_at(ends):
+    timeouts = server.config.timeouts
+    with server.environment.clock.move_on_after(CLOSING_SHARE * timeouts.close_timeout):
         while any(link.has_commands for link in server.links.open):
             await server.change_lot.park()
 
@@ -379,6 +373,7 @@ def _new_link(server: Server, leader: ServerId, channel: Channel) -> LeaderLink:
         partial(_read_in_term, server) if channel.peer_features & Feature.READS_IN_TERM else ReadIndex,
         clock.now,
         Distance(server.config.timeouts.heartbeat_interval),
+        leader_holds=bool(channel.peer_features & Feature.HELD_COMMANDS),
     )
 
 

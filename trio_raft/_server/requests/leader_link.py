@@ -31,14 +31,7 @@ import trio
 
 from trio_raft._calls.leader_calls import LeaderCall, ReadIndex, encode_call
 from trio_raft._calls.leader_outcomes import Result, decode_outcome
-from trio_raft._calls.tickets import (
-    ADMITTED_AT_ONCE,
-    EndedCalls,
-    Ticket,
-    WaitingCommand,
-    WaitingCommands,
-    wait_for_room,
-)
+from trio_raft._calls.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, WaitingCommands, wait_for_room
 from trio_raft._errors import LeadershipLost, NotLeader, OutcomeUnknown, ProtocolError
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._server.members.features import MemberFeatures
@@ -52,8 +45,13 @@ from trio_raft._types.entry import EntryKind, LogIndex, Term, record_size
 from trio_raft._types.messages import CommandsReply, ForwardedCall, ForwardedCommands, ServerId
 
 MOST_UNANSWERED = 4 * MAX_FORWARDED_COMMANDS
-"""Commands that the leader has not answered, at most; urgent ones may add a frame.  It keeps those without room.
-A member that closes also sends all that it has queued."""
+"""Commands that the leader has not answered, at most; urgent ones may add a frame.  It keeps those without room."""
+
+MOST_HELD = MOST_UNANSWERED + MAX_FORWARDED_COMMANDS
+"""Commands of one member that the leader's backlog holds.  For each further one, the oldest enters the log."""
+
+MOST_EXTRA = MOST_HELD + MOST_UNANSWERED
+"""Commands of ``submit_nowait`` that may come on top of ``MOST_UNANSWERED``.  So held ones leave it a whole window."""
 
 MOST_CALLS = 32
 """Calls other than commands, at most, that one member has under way at the leader.  Further ones wait.  One request for
@@ -83,13 +81,8 @@ class ForwardedTicket(Ticket[Any]):
     is_urgent: bool = False
     is_watched: bool = False
     """May its outcome come from the leader (``late_commands.py``)?"""
-
-
-@attrs.define(eq=False)
-class _TicketedCommand(WaitingCommand):
-    """This command waits although its caller cannot: the caller already has its ticket."""
-
-    promised: ForwardedTicket = attrs.field(kw_only=True)
+    is_extra: bool = False
+    """Is it outside the window of unanswered commands?"""
 
 
 @protected_from_ctrl_c
@@ -108,12 +101,15 @@ class LeaderLink:
         read_call: Callable[[], LeaderCall] = ReadIndex,
         now: Callable[[], float] = lambda: 0.0,
         distance: Distance | None = None,
+        leader_holds: bool = False,
     ) -> None:
         """``max_frame_body``: that of the leader; by default, this server's.  ``check`` may refuse a command.
 
         While this server ``awaits_snapshot``, there is no room for a command without a session.
 
         ``read_call`` makes the request for reads, at the moment from which no more can join it (Q4).
+
+        ``leader_holds``: it has ``Feature.HELD_COMMANDS``, and so takes extra commands.
         """
         self._read_call = read_call
         self._now = now
@@ -138,11 +134,12 @@ class LeaderLink:
         self.pending_bytes = 0
         """Size of all commands that have no outcome yet."""
         self.waiting = WaitingCommands()
-        self._queued_bytes = 0
-        """Size of the waiting commands that came through ``queue_with_ticket``."""
+        self._most_extra = MOST_EXTRA if leader_holds else 0
+        self._extra = 0
+        """How many of the unanswered commands are extra."""
         self._count_since_reply = 0
         self._bytes_since_reply = 0
-        """Of the commands that have got a ticket since the leader's last reply."""
+        """Of the commands that had not left yet at the leader's last reply."""
         self.work_lot = trio.lowlevel.ParkingLot()
         """Where the sending task waits while there is nothing to send."""
         self.returned: list[ForwardedTicket] = []
@@ -150,8 +147,10 @@ class LeaderLink:
         self._unanswered: dict[int, ForwardedTicket] = {}
         """The commands that the leader has not answered, by number."""
         self._unanswered_bytes = 0
+        """Without the extra ones."""
         self._unsent: deque[ForwardedTicket] = deque()
         """The newest of them, which have not left yet."""
+        self._unsent_bytes = 0
         self._asks_whether_alive = False
         self._last_number = 0
         self._results: OrderedDict[LogIndex, tuple[Term, Any, Exception | None]] = OrderedDict()
@@ -175,11 +174,6 @@ class LeaderLink:
         return bool(self._unanswered) or bool(self.tickets)
 
     @property
-    def has_unsent(self) -> bool:
-        """Does any command wait for the sending task?"""
-        return bool(self._unsent)
-
-    @property
     def may_return_more(self) -> bool:
         """Has the leadership ended, and the leader not yet said of every command whether it has appended it?"""
         return self.retired.is_set() and bool(self._unanswered)
@@ -190,31 +184,29 @@ class LeaderLink:
         """Pass on an encoded command.  None if there is no room."""
         if self.waiting.has_before(urgent=urgent) or not self._has_room(kind, urgent=urgent):
             return None
-        return self._send(self._new_ticket(data, kind, urgent))
+        return self._submit(data, kind, urgent)
 
     @property
-    def has_room_in_queue(self) -> bool:
-        """May ``queue_with_ticket`` be called?  Each reply allows one window, so a silent leader stops the caller."""
+    def has_room_for_extra(self) -> bool:
+        """May ``submit_extra`` be called?  Each reply allows one window, so a silent leader stops the caller."""
         return (
-            self.pending_bytes + self._queued_bytes < self._limits.pending_bytes
+            self._extra < self._most_extra
+            and self.pending_bytes < self._limits.pending_bytes
             and self._count_since_reply < MOST_UNANSWERED
             and self._bytes_since_reply < self._limits.pipeline_bytes
             and not self._awaits_snapshot()
         )
 
-    def queue_with_ticket(self, data: bytes) -> Ticket[Any]:
-        """Queue a command whose caller cannot wait, while the leader's backlog holds the earlier ones."""
-        ticket = self._new_ticket(data, EntryKind.COMMAND, urgent=False)
-        self.waiting.add(_TicketedCommand(ticket.data, ticket.kind, None, promised=ticket))
-        self._queued_bytes += ticket.size
-        return ticket
+    def submit_extra(self, data: bytes) -> Ticket[Any]:
+        """Pass on a command whose caller cannot wait, although the leader's backlog holds a window of earlier ones.
 
-    def send_queued(self) -> bool:
-        """Pass on all that came through ``queue_with_ticket``, beyond the window.  Returns whether there were any."""
-        queued = [each for each in self.waiting if isinstance(each, _TicketedCommand)]
-        for command in queued:
-            self._admit(command)
-        return bool(queued)
+        It must not wait here: a job may submit its commands and exit.
+        """
+        ticket = self._submit(data, EntryKind.COMMAND, urgent=False)
+        ticket.is_extra = True
+        self._extra += 1
+        self._unanswered_bytes -= ticket.size
+        return ticket
 
     async def wait_for_room(self, data: bytes, kind: EntryKind, *, urgent: bool = False) -> Ticket[Any] | None:
         """As ``Leadership.wait_for_room``."""
@@ -226,36 +218,29 @@ class LeaderLink:
             command = self.waiting.first
             if not self._has_room(command.kind, urgent=command.is_urgent):
                 return
-            self._admit(command)
-
-    def _admit(self, command: WaitingCommand) -> None:
-        self.waiting.discard(command)
-        if isinstance(command, _TicketedCommand):
-            self._queued_bytes -= command.promised.size
-            self._send(command.promised)
-            return
-        try:
-            command.admit(self._send(self._new_ticket(command.data, command.kind, command.is_urgent)))
-        except ValueError as error:
-            command.admit(None, error)
+            self.waiting.discard(command)
+            try:
+                command.admit(self._submit(command.data, command.kind, command.is_urgent))
+            except ValueError as error:
+                command.admit(None, error)
 
     def _has_room(self, kind: EntryKind, *, urgent: bool) -> bool:
         if urgent:  # It must not wait for the answers to other commands (X15).
             return (
                 self.pending_bytes < 2 * self._limits.pending_bytes
                 and self._unanswered_bytes < 2 * self._limits.pipeline_bytes
-                and len(self._unanswered) < MOST_UNANSWERED + MAX_FORWARDED_COMMANDS
+                and len(self._unanswered) - self._extra < MOST_UNANSWERED + MAX_FORWARDED_COMMANDS
             )
         if kind is EntryKind.COMMAND and self._awaits_snapshot():
             return False
         return (
             self.pending_bytes < self._limits.pending_bytes
             and self._unanswered_bytes < self._limits.pipeline_bytes
-            and len(self._unanswered) < MOST_UNANSWERED
+            and len(self._unanswered) - self._extra < MOST_UNANSWERED
             and (kind is EntryKind.COMMAND or self._pace.has_room(self._unanswered_bytes))
         )
 
-    def _new_ticket(self, data: bytes, kind: EntryKind, urgent: bool) -> ForwardedTicket:
+    def _submit(self, data: bytes, kind: EntryKind, urgent: bool) -> ForwardedTicket:
         if self._check is not None:
             self._check(self.leader, data, kind)
         if self._features is not None:
@@ -266,22 +251,20 @@ class LeaderLink:
             raise too_large_for(self.leader, size, self._max_frame_body)
         self._count_since_reply += 1
         self._bytes_since_reply += size
-        return ForwardedTicket(*_NOWHERE, data=data, kind=kind, size=size, is_urgent=urgent)
-
-    def _send(self, ticket: ForwardedTicket) -> ForwardedTicket:
         self._last_number += 1
-        ticket.number = self._last_number
+        ticket = ForwardedTicket(*_NOWHERE, data=data, kind=kind, size=size, number=self._last_number, is_urgent=urgent)
         self._unanswered[self._last_number] = ticket
         self._unsent.append(ticket)
-        self._unanswered_bytes += ticket.size
-        self.pending_bytes += ticket.size
+        self._unsent_bytes += size
+        self._unanswered_bytes += size
+        self.pending_bytes += size
         self._wake()
         return ticket
 
     def note_reply(self, reply: CommandsReply, *, last_applied: LogIndex) -> None:
         """The leader has appended these commands, or never will.  Raises ProtocolError."""
-        self._count_since_reply = 0
-        self._bytes_since_reply = 0
+        self._count_since_reply = len(self._unsent)
+        self._bytes_since_reply = self._unsent_bytes
         error = None
         if reply.error:
             self._error_chunks += reply.error
@@ -296,7 +279,7 @@ class LeaderLink:
             ticket = self._unanswered.pop(number, None)
             if ticket is None:
                 raise ProtocolError(self.leader, f"it answered command {number}, which is not under way")
-            self._unanswered_bytes -= ticket.size
+            self._free_place(ticket)
             if reply.index:
                 ticket.index, ticket.term = LogIndex(reply.index + number - reply.first), reply.term
                 self._note_appended(ticket, last_applied)
@@ -309,6 +292,12 @@ class LeaderLink:
         self._pace.note_passed(unanswered_before - self._unanswered_bytes)
         if not self._unanswered:
             self._results.clear()
+
+    def _free_place(self, ticket: ForwardedTicket) -> None:
+        if ticket.is_extra:
+            self._extra -= 1
+        else:
+            self._unanswered_bytes -= ticket.size
 
     def _note_appended(self, ticket: ForwardedTicket, last_applied: LogIndex) -> None:
         ticket.data = b""
@@ -473,10 +462,12 @@ class LeaderLink:
         tickets: list[ForwardedTicket] = []
         room = min(self._limits.largest_batch, self._max_frame_body)
         while self._unsent and len(tickets) < MAX_FORWARDED_COMMANDS:
-            room -= self._unsent[0].size
+            size = self._unsent[0].size
+            room -= size
             if room < 0:
                 break
             tickets.append(self._unsent.popleft())
+            self._unsent_bytes -= size
         kinds = bytes([ticket.kind for ticket in tickets])
         urgent = bytes([ticket.is_urgent for ticket in tickets]).rstrip(b"\0")
         return ForwardedCommands(first, kinds, [ticket.data for ticket in tickets], urgent)
@@ -502,13 +493,13 @@ class LeaderLink:
             ticket.fail(self._not_leader())
         self._next_read = None
         self._unsent_calls.clear()
-        self.send_queued()
         for ticket in self._unsent:
             del self._unanswered[ticket.number]
-            self._unanswered_bytes -= ticket.size
+            self._free_place(ticket)
             self.pending_bytes -= ticket.size
         self.returned += self._unsent
         self._unsent.clear()
+        self._unsent_bytes = 0
 
     def end(self) -> list[ForwardedTicket]:
         """The connection has ended.  Returns the tickets of commands whose outcome stays unknown."""

@@ -43,10 +43,10 @@ from trio_raft._server.raft.elections.transfer import transfer_leadership
 from trio_raft._server.raft.membership.reconfiguration import add_member, change_members, remove_member, replace_member
 from trio_raft._server.raft.reads.read_index import confirm_own_entry, confirm_read_index, read_index_for
 from trio_raft._server.requests.bounds import Bounds, Share
-from trio_raft._server.requests.leader_link import MOST_CALLS, MOST_UNANSWERED
+from trio_raft._server.requests.leader_link import MOST_CALLS, MOST_EXTRA, MOST_HELD
 from trio_raft._server.trust.digests import MARK
 from trio_raft._transport.channel import Channel
-from trio_raft._transport.frames import MAX_FORWARDED_COMMANDS, MAX_HEADER_BYTES, encode_frame
+from trio_raft._transport.frames import MAX_HEADER_BYTES, encode_frame
 from trio_raft._types.entry import COMMAND_ID_BYTES, CommandId, EntryKind
 from trio_raft._types.messages import (
     CommandsReply,
@@ -224,12 +224,8 @@ class _Service:
 
     async def take(self, request: ForwardedCommands, share: Share) -> None:
         """Append these commands, or let them wait for room.  Raises ProtocolError."""
-        most_waiting = MOST_UNANSWERED + MAX_FORWARDED_COMMANDS - len(request.commands)
-        leadership = self._server.leadership
-        if len(self._waiting) > most_waiting and leadership is not None:
-            self._server.proposals.admit_held(leadership)  # A member that closes sends all that it has queued.
-        if len(self._waiting) > most_waiting:
-            raise ProtocolError(self._channel.peer, f"it has more than {MOST_UNANSWERED} unanswered commands")
+        if len(self._waiting) + len(request.commands) > MOST_HELD + MOST_EXTRA:
+            raise ProtocolError(self._channel.peer, f"it has more than {MOST_HELD + MOST_EXTRA} unanswered commands")
         if request.commands:
             if request.first <= self._newest:
                 raise ProtocolError(self._channel.peer, f"it used the number {request.first} for two commands")
@@ -248,6 +244,10 @@ class _Service:
                 self._note(number, None, refusal)
                 self._send_due()
             elif self._append_some(commands, share):
+                await share.renew()
+        # Only ``submit_nowait`` sends so many, and it would fail without answers.
+        while len(self._waiting) > MOST_HELD and self._server.proposals.admit_oldest():
+            if share.spend():
                 await share.renew()
 
     async def _refusal(self, data: bytes, kind: EntryKind) -> ValueError | None:

@@ -128,8 +128,8 @@ class Proposals:
             if not server.config.forwarding:
                 raise server.not_leader()
             link = server.links.current
-            if link is not None and not server.links.are_returning and link.has_room_in_queue:
-                return link.queue_with_ticket(data)
+            if link is not None and not server.links.are_returning and link.has_room_for_extra:
+                return link.submit_extra(data)
             server.links.seek()
         elif not server.links.are_returning and server.leadership.has_room_in_queue:
             if refusal := server.vocabularies.refusal(server.state.configuration, data, _COMMAND):
@@ -392,6 +392,13 @@ class Proposals:
         while any(self._admit(leadership, command, began) for command in waiting.heads()):
             pass
         waiting.put_urgent_first()
+
+    def admit_oldest(self) -> bool:
+        """One step of ``admit_held``, whose caller bounds the time of the checks.  False if no command can go on."""
+        leadership = self._server.leadership
+        if leadership is None or not leadership.waiting.held:
+            return False
+        return any(self._admit(leadership, command, began=math.inf) for command in leadership.waiting.heads())
 
     def _admit(self, leadership: Leadership, command: WaitingCommand, began: float) -> bool:
         """Append or refuse a waiting command.  False if it waits on.  ``began``: the stopwatch before the first one."""
