@@ -190,6 +190,28 @@ async def test_the_machine_never_lacks_work(autojump_clock, slow):
         assert seconds < (90 * COST + 30 * thread_of(leader).sync_seconds) / 0.95
 
 
+@pytest.mark.parametrize(("cost", "count"), [(COST, 30), pytest.param(1e-5, 300, marks=pytest.mark.soak)])
+async def test_a_followers_writes_go_on_while_only_the_leaders_machine_stalls(autojump_clock, cost, count):
+    async with busy_cluster(first_cost=cost) as (cluster, leader, _):
+        follower = follower_of(cluster, leader)
+        thread_of(leader).sync_seconds = 4
+        with trio.fail_after(2):
+            for _ in range(count):
+                await follower.propose(work(seconds=cost))
+        thread_of(leader).sync_seconds = 0
+
+
+@pytest.mark.parametrize(("cost", "count", "speedup"), [(COST, 60, 10), (0.7, 12, 1)])
+async def test_neither_a_faster_follower_nor_slow_commands_lengthen_the_backlog(autojump_clock, cost, count, speedup):
+    async with busy_cluster() as (cluster, leader, nursery):
+        follower = follower_of(cluster, leader)
+        thread_of(follower).slowness = 1 / speedup
+        await burst(nursery, follower, count, cost)
+        while leader.statistics().pending_proposals:
+            assert backlog_of(leader) < 8
+            await trio.sleep(0.1)
+
+
 async def call_at_once(_worker, function):
     return function()
 

@@ -411,6 +411,8 @@ class HeartbeatReply:
     """The entry that says that they have failed."""
     retry_at: LogIndex = LogIndex(0)
     """The operator wants a new attempt after all failures up to this entry."""
+    idle_after: LogIndex = LogIndex(0)
+    """Its last entry, if it has applied that, and has commands that the leader has not answered (``backlog.py``)."""
 
 
 @attrs.define

@@ -174,6 +174,11 @@ class LeaderLink:
         return bool(self._unanswered) or bool(self.tickets)
 
     @property
+    def has_unanswered(self) -> bool:
+        """Does any command wait for the leader's reply?"""
+        return bool(self._unanswered)
+
+    @property
     def may_return_more(self) -> bool:
         """Has the leadership ended, and the leader not yet said of every command whether it has appended it?"""
         return self.retired.is_set() and bool(self._unanswered)

@@ -6,6 +6,9 @@ the machine can apply in ``BACKLOG_SECONDS``, and while an entry is replicated. 
 A command's cost is known only afterwards, and cheap ones say little about a burst that follows.  So a burst begins with
 a small window, which grows with each round of entries that passes the log, as in TCP's slow start.
 
+The leader's machine may stall by itself, as in a slow read or sync.  Followers can still serve their callers, so the
+window then begins after what a waiting follower has applied.
+
 ``Pace`` bounds bytes, for the sake of links and disks.  It cannot serve here: it sees only what has passed, and so
 cannot tell a busy machine from one that waits for distant members.
 """
@@ -32,6 +35,9 @@ FEWEST_ENTRIES = 4
 
 APPLIED_PER_ADMITTED = 4
 """So many applied entries make room for one, even in a full log.  Or commands that are never held could starve all."""
+
+STALL_SECONDS = 0.5
+"""The machine has stalled if no batch ends for so long, beyond the cost of ``FEWEST_ENTRIES``."""
 
 
 class Backlog:
@@ -91,6 +97,11 @@ class Backlog:
             self._in_round = 0
         share = applied // APPLIED_PER_ADMITTED - (applied - count) // APPLIED_PER_ADMITTED
         self.most_entries = max(self._window(), last_index - applied + share)
+
+    def note_idle_follower(self, lead: int) -> None:
+        """A follower waits for work, and has applied so many entries more than the leader."""
+        if lead > 0 and self._stopwatch() > self._last_batch_at + STALL_SECONDS + FEWEST_ENTRIES * self._cost:
+            self.most_entries = max(self.most_entries, lead + self._window())
 
     def _note_cost(self, count: int, seconds: float) -> None:
         """The cost rises at once, but falls only with the average, because cheap and costly commands may alternate."""

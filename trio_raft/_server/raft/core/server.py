@@ -678,6 +678,8 @@ class Server:
         # A switch would close the way back.
         version = self.versions.code.announced if self.trust.may.serve else FIRST_VERSION
         span = self.outcomes.next_span(self.state.last_applied) if self.compares_outcomes(request.leader) else None
+        link = self.links.current
+        is_idle = link is not None and link.has_unanswered and self.state.last_applied == self.state.log.last_index
         return HeartbeatReply(
             term=self.state.current_term,
             round=request.round,
@@ -691,6 +693,7 @@ class Server:
             scripts=self.versions.code.scripts if self.versions.is_ahead else 0,
             switch_failed_at=self.versions.failed_at,
             retry_at=self.versions.retry_at,
+            idle_after=self.state.last_applied if is_idle else LogIndex(0),
         )
 
     def answer_confirm(self, request: Confirm, leader: ServerId) -> ConfirmReply:

@@ -173,6 +173,7 @@ class HeartbeatTask:
             note_promise(server, leadership, self._follower, lease_begins, reply.lease_promise)
             server.log_clock.note_date(self._follower.id, reply.clock, asked_at=lease_begins)
             if leadership.waiting:
+                leadership.backlog.note_idle_follower(reply.idle_after - server.state.last_applied)
                 server.proposals.admit_waiting(leadership)
         return True
 
