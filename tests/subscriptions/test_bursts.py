@@ -1,7 +1,7 @@
 """Reads that become ready together take turns with other tasks, and a client's messages wait for no round."""
 
 from collections import Counter
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 
 import pytest
@@ -10,6 +10,7 @@ import trio
 from tests.simulation.simulated import simulated
 from tests.subscriptions.machines import Ledger, LedgerDatabase, drained, paid
 from trio_raft import NoLeader, NotYet, State, query
+from trio_raft._runtime import read_turns
 from trio_raft.testing import ClusterSettings, Latency, running_cluster
 
 CROWD = 300
@@ -208,3 +209,31 @@ async def test_a_machine_that_hangs_keeps_no_applied_message_from_a_crowd():
             assert len(arrivals) < 80
             await trio.sleep(0.02)
             assert arrivals == paid("a", 1) * 80
+
+
+@pytest.mark.parametrize("kind", ["new", "woken"])
+@simulated
+async def test_a_close_finishes_the_reads_that_wait_for_their_turn(kind, monkeypatch):
+    """But it does not wait for tasks that read in a loop."""
+    monkeypatch.setattr(read_turns, "SLICE_READS", 4)
+
+    async def ask(node):
+        assert await node.query(Counted.once_paid("a"), consistency="stale") == [1]
+
+    async def read_for_ever():
+        with suppress(trio.ClosedResourceError):
+            while True:
+                await node.read(id, consistency="stale")
+
+    async with running_cluster(Counted, size=1) as cluster, trio.open_nursery() as nursery:
+        node = await cluster.wait_leader()
+        await node.propose(Counted.pay("a" if kind == "new" else "b", 1))
+        async with crowd(ask, [node]):
+            if kind == "woken":
+                await trio.sleep(0.5)
+                await node.propose(Counted.pay("a", 1))
+            for _ in range(20):
+                nursery.start_soon(read_for_ever)
+            for _ in range(5):
+                await trio.lowlevel.checkpoint()
+            await node.aclose()

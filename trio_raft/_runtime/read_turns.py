@@ -40,6 +40,10 @@ class ReadTurns:
         """Whether each task sleeps.  A woken one keeps its place, because the slice may end before it runs."""
         self._slice_lot = trio.lowlevel.ParkingLot()
 
+    @property
+    def has_line(self) -> bool:
+        return bool(self._line)
+
     def take(self, is_next: bool = False) -> bool:
         """Count a read that runs in this step, or return False.  ``is_next``: it comes before those in line."""
         if self._line and not is_next:
@@ -72,6 +76,17 @@ class ReadTurns:
                     return
         finally:
             self._line.pop(task, None)
+
+    @trio.lowlevel.enable_ki_protection
+    async def wait_for_line(self) -> None:
+        """Wait until all that are in line now have left it.  ``wait`` keeps their order only roughly."""
+        task = trio.lowlevel.current_task()
+        self._line[task] = False
+        try:
+            while next(iter(self._line)) is not task:
+                await trio.lowlevel.checkpoint()
+        finally:
+            del self._line[task]
 
     @trio.lowlevel.enable_ki_protection
     async def run(self) -> None:

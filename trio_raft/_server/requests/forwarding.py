@@ -119,12 +119,22 @@ async def find_leader(server: Server) -> None:
 
 
 async def finish_before_closing(server: Server) -> None:
-    """Pass on no more calls, and wait a moment for the outcomes of commands that the leader has."""
+    """Pass on no more calls, and wait a moment for the reads in line, and for the commands that the leader has."""
     server.links.stop()
     timeouts = server.config.timeouts
     with server.environment.clock.move_on_after(CLOSING_SHARE * timeouts.close_timeout):
+        if server.read_turns.has_line and not server.closed:
+            await _finish_reads(server)
         while any(link.has_commands for link in server.links.open):
             await server.change_lot.park()
+
+
+async def _finish_reads(server: Server) -> None:
+    """Wait for the reads that lack only their turn.  Later ones do not count, because a task may read in a loop."""
+    await server.waiters.wait((), is_due=True)
+    for _ in range(2):  # A query that was woken in the same turn passes a checkpoint before it joins the line.
+        await trio.lowlevel.checkpoint()
+    await server.read_turns.wait_for_line()
 
 
 async def submit(
