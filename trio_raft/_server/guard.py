@@ -65,12 +65,23 @@ class Guard:
         self.replay.accept()
 
     async def wait_until_checked(self) -> None:
-        """Returns early if the node fails.  No checkpoint if there is nothing to replay."""
+        """Returns early if the node fails.  No checkpoint if there is nothing to wait for."""
         server = self._server
-        if self.replay.last > self._begins_after:
-            with server.environment.clock.move_on_after(OPENING_SECONDS):
-                while server.state.last_applied < self.replay.last and not server.closed and self._may_pass():
-                    await server.change_lot.park()
+        with server.environment.clock.move_on_after(OPENING_SECONDS):
+            while (self._is_replaying() or self._delays_switch()) and not server.closed and self._may_pass():
+                await server.change_lot.park()
+
+    def _is_replaying(self) -> bool:
+        return self.replay.last > max(self._begins_after, self._server.state.last_applied)
+
+    def _delays_switch(self) -> bool:
+        """Does a lone node's switch wait only for its state?  ``submit_nowait`` could not append meanwhile."""
+        server = self._server
+        if not server.is_alone or not server.versions.is_ahead or server.versions.code.scripts:
+            return False
+        if server.leadership is not None and server.leadership.gate.is_in_trial:
+            return True
+        return server.state.last_applied < server.start_index
 
     def _may_pass(self) -> bool:
         return self._server.trust.condition in (Condition.ABLE, Condition.WAITING)
