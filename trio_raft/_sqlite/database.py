@@ -68,6 +68,8 @@ class Database:
         self.readers = Readers(self._connect_reader, self._require_in_place, self._least_index)
         self._shared_readers = self.readers.sharing_a_cache(partial(self._connect_reader, options="&cache=shared"))
         self._quick_readers: QuickReaders | None = None
+        self._copying = threading.Lock()
+        """Held while a snapshot uses the name of the temporary file."""
         self.writer = self._open_writer()
         self.connection: Connection = self.writer.db
         """What the program gets outside a query."""
@@ -152,7 +154,23 @@ class Database:
 
     # ------------------------------------------------------------------------------------ for a node
 
+    @property
+    def is_claimed(self) -> bool:
+        return self.writer.file is not None
+
+    @property
+    def is_of_other_thread(self) -> bool:
+        """Then the caller must keep off the writer, and may use only the readers."""
+        return self.writer.db.thread not in (None, threading.get_ident())
+
+    def require_own_thread(self) -> None:
+        """Raises RuntimeError."""
+        if self.is_of_other_thread:
+            raise RuntimeError("a node runs this database. Change it with node.propose")
+
     def applied_index(self) -> LogIndex:
+        if self.is_of_other_thread:
+            return LogIndex(self.writer.committed)
         with reporting_faults(self._definition.path):
             return LogIndex(_label_of(self.writer.db).applied)
 
@@ -197,8 +215,8 @@ class Database:
             if not file.is_whole(label) and label.applied <= claim.last_index:
                 label = self._empty(file, label.owned_by(owner))
             unless_taken.pop_all()
+        writer.db.thread = threading.get_ident()  # First, because other threads take no lock once it is claimed.
         writer.file = file
-        writer.db.thread = threading.get_ident()
         writer.continue_from(label.owned_by(owner))
         writer.store(label.applied)
         writer.commit()
@@ -333,14 +351,21 @@ class Database:
         return self._quick_readers
 
     def snapshot(self) -> Iterator[bytes]:
-        self.writer.commit()
+        compacts = self._prepare_snapshot()
+        return snapshots.chunks_of(self._pin(), LastingPin(self._shared_readers) if compacts else None, self._copying)
+
+    def _prepare_snapshot(self) -> bool:
+        """True if it should be compacted."""
         file = self.writer.file
-        compacts = False
-        if file is not None:  # Without a node, the index does not tell one state from another.
-            with reporting_faults(self._definition.path):
-                file.truncate_wal()
-                compacts = snapshots.should_compact(self.writer.db)
-        return snapshots.chunks_of(self._pin(), LastingPin(self._shared_readers) if compacts else None)
+        if file is None:  # Without a node, the index does not tell one state from another.
+            return False
+        if self.is_of_other_thread:
+            with Pin(self.readers) as pin, reporting_faults(self._definition.path):
+                return snapshots.should_compact(pin.db)
+        self.writer.commit()
+        with reporting_faults(self._definition.path):
+            file.truncate_wal()
+            return snapshots.should_compact(self.writer.db)
 
     def used_bytes(self) -> int:
         """Of the pages that are not free.  For any thread.  Raises sqlite3.Error, and as ``Pin``."""
@@ -351,11 +376,13 @@ class Database:
         return DatabaseDigest(self._pin())
 
     def _pin(self) -> Pin:
-        self.writer.commit()
+        if not self.is_of_other_thread:
+            self.writer.commit()
         return LastingPin(self.readers)
 
     def restore(self, state: SavedState) -> None:
-        """Raises ValueError for the snapshot of another class."""
+        """Raises ValueError for the snapshot of another class, and as ``require_own_thread``."""
+        self.require_own_thread()
         name, path, scripts, *_ = self._definition
         writer = self.writer
         contents = contents_of(state, name, scripts)

@@ -1,14 +1,19 @@
 """This module defines ``ReplicatedSQLite``, the class from which a program derives its database.
 
 The class imports ``sqlite3`` only at its first use, because Python may be built without it.
+
+House rule: two threads on the connection of the commands can crash Python.  Once a node has claimed the database, only
+the machine's thread uses that connection.  Until then, and after the close, the methods for a node take turns.
 """
 
 import inspect
 import os
+import threading
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
 from functools import wraps
 from pathlib import Path, PurePath
-from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, cast
 
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._classes.declaration import TypedMethod
@@ -30,6 +35,8 @@ if TYPE_CHECKING:
 
     from trio_raft._sqlite.database import Database
     from trio_raft._sqlite.queries.readers import Pin, QueryRun
+
+T = TypeVar("T")
 
 
 class ReplicatedSQLite(Replicated):
@@ -60,10 +67,12 @@ class ReplicatedSQLite(Replicated):
     The class statement raises TypeError for annotated attributes, because all state is in the database.
     """
 
-    __slots__ = ("_raft_database", "_raft_path", "_raft_pin")
+    __slots__ = ("_raft_database", "_raft_lock", "_raft_path", "_raft_pin")
     if TYPE_CHECKING:
         _raft_path: Path | None
         _raft_database: Database | None
+        _raft_lock: threading.RLock | None
+        """Held to replace the database, and to use one that no node has claimed.  None without a path."""
         _raft_pin: Pin | None
         """Set in the read-only copy of the machine that a query gets."""
     __raft_slots__ = (*Replicated.__raft_slots__, *__slots__)
@@ -124,6 +133,7 @@ class ReplicatedSQLite(Replicated):
         type(self).state_version = FIRST_VERSION + len(self.migrations)  # The list may have grown since.
         is_file = os.fspath(path) != ":memory:"
         object.__setattr__(self, "_raft_path", Path(path).absolute() if is_file else Path(path))
+        object.__setattr__(self, "_raft_lock", threading.RLock())
 
     @property
     def db(self) -> "sqlite3.Connection":
@@ -169,13 +179,21 @@ class ReplicatedSQLite(Replicated):
     # ------------------------------------------------------------------------------------ as a state machine
 
     def applied_index(self) -> LogIndex:
-        """Open the database.  Only a node should call this and the next methods."""
-        return self._raft_open().applied_index()
+        """Open the database.  Only a node should call this and the next methods.
+
+        Other threads than a running node's get the last committed state from this, ``snapshot`` and ``state_digest``.
+        For them, ``apply`` and ``restore`` raise RuntimeError, and ``node_closed`` does nothing.
+        """
+        return self._raft_use(lambda database: database.applied_index())
 
     def apply(self, entry: Committed[Command[Any]]) -> Any:
         """Call the command's method as a transaction."""
+        return self._raft_use(lambda database: self._raft_transact(database, entry))
+
+    def _raft_transact(self, database: "Database", entry: Committed[Command[Any]]) -> Any:
+        database.require_own_thread()
         try:
-            return self._raft_open().apply(entry, self._raft_apply)
+            return database.apply(entry, self._raft_apply)
         except BaseException:
             self._raft_withdraw(entry)
             raise
@@ -195,15 +213,15 @@ class ReplicatedSQLite(Replicated):
 
     def snapshot(self) -> Iterable[bytes]:
         """Pin the present state.  The iterator copies it."""
-        return self._raft_open().snapshot()
+        return self._raft_use(lambda database: database.snapshot())
 
     def restore(self, state: SavedState) -> None:
         """Replace the database in one transaction."""
-        self._raft_open().restore(state)
+        self._raft_use(lambda database: database.restore(state))
 
     def state_digest(self) -> object:
         """Pin the present state.  The node hashes its rows in a thread."""
-        return self._raft_open().digest()
+        return self._raft_use(lambda database: database.digest())
 
     def node_closed(self) -> None:
         """Close the database.  If you override this, call it."""
@@ -232,11 +250,13 @@ class ReplicatedSQLite(Replicated):
         return None if pin is None else (pin.applied, pin.began_at)
 
     def _raft_close(self) -> None:
-        """Idempotent."""
-        database = self._raft_database
-        object.__setattr__(self, "_raft_database", None)
-        if database is not None:
-            database.close()
+        """Idempotent.  A node's database is left to its thread, which closes it after its last call."""
+        with self._raft_lock or nullcontext():
+            database = self._raft_database
+            if database is None or database.is_of_other_thread:
+                return
+            object.__setattr__(self, "_raft_database", None)
+        database.close()
 
     def _raft_read(self, time: float) -> "QueryRun":
         """``time``: the present log time, in seconds since 1970.  Never waits."""
@@ -278,19 +298,36 @@ class ReplicatedSQLite(Replicated):
 
     # ------------------------------------------------------------------------------------ opening
 
+    def _raft_use(self, use: Callable[["Database"], T]) -> T:
+        """A claimed database needs no lock, so nobody waits for a node's command."""
+        database = self._raft_database
+        if database is None or not database.is_claimed:
+            with self._raft_lock or nullcontext():
+                database = self._raft_open()
+                if not database.is_claimed:
+                    return use(database)
+        return use(database)
+
     def _raft_open(self) -> "Database":
-        if self._raft_database is not None and self._raft_database.is_without_node:
-            self._raft_close()
-        return self._raft_database or self._raft_connect()
+        database = self._raft_database
+        if database is not None and not database.is_without_node:
+            return database
+        with self._raft_lock or nullcontext():
+            if self._raft_database is not None and self._raft_database.is_without_node:
+                self._raft_close()
+            return self._raft_database or self._raft_connect()
 
     def _raft_open_without_node(self) -> "Database":
-        database = self._raft_connect()
-        try:
-            database.use_without_node(self.entry)
-        except BaseException:
-            self._raft_close()
-            raise
-        return database
+        with self._raft_lock or nullcontext():
+            if self._raft_database is not None:  # Another thread was first.
+                return self._raft_database
+            database = self._raft_connect()
+            try:
+                database.use_without_node(self.entry)
+            except BaseException:
+                self._raft_close()
+                raise
+            return database
 
     def _raft_connect(self) -> "Database":
         from trio_raft._sqlite.database import Database, Definition  # noqa: PLC0415

@@ -16,7 +16,6 @@ House rule: a probe finds nothing on the connection that an earlier method has l
 
 import inspect
 import logging
-import threading
 from collections.abc import Callable, Iterator
 from functools import partial, wraps
 from itertools import islice
@@ -48,7 +47,7 @@ def _guard(cls: type, base: type, hook: str, probe: Callable[..., Any], *, witho
             return method(self, *arguments, **named)
         database: Database = self._raft_database or self._raft_open_without_node()
         db = database.writer.db
-        if db.thread not in (None, threading.get_ident()):  # Its statements are refused.
+        if database.is_of_other_thread:  # Its statements are refused.
             return method(self, *arguments, **named)
         if not db.has_known_tables() and not database.has_tables():
             return without_tables

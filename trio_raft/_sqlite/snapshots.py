@@ -18,7 +18,7 @@ import logging
 import os
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -63,13 +63,14 @@ def should_compact(db: Connection) -> bool:
     return not room.has_room(db.path, _file_bytes(db)) and not compaction.has_page_limit(db)
 
 
-def chunks_of(pin: Pin, shared: Pin | None) -> Iterator[bytes]:
+def chunks_of(pin: Pin, shared: Pin | None, copying: AbstractContextManager[object]) -> Iterator[bytes]:
     """Releases the pins as early as it can.  Raises OSError, and what ``connection_opened`` raises.
 
     With ``shared``, the copy is compacted.  It holds the same state, and comes from ``Readers.sharing_a_cache``.
+    ``copying``: a lock, because all snapshots of a database give their temporary file one name.
     """
     path = pin.db.path
-    with ExitStack() as afterwards:
+    with copying, ExitStack() as afterwards:
         try:
             with pin.for_whole_file(), shared or nullcontext():
                 [(file_format,)] = pin.db.run("select format from _trio_raft")

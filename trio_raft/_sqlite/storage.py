@@ -49,7 +49,7 @@ class DatabaseStorage:
 
     def _claim(self, claim: "Claim") -> None:
         tried = migration_hash(self._machine, type(self._machine).state_version)
-        self._machine._raft_open().claim(claim, tried, has_hook=self._has_own_switch)
+        self._machine._raft_use(lambda database: database.claim(claim, tried, has_hook=self._has_own_switch))
 
     def close(self) -> None:
         """An override of ``node_closed`` may not have called ours."""

@@ -16,6 +16,7 @@ House rule: nothing that a method leaves on the connection reaches the next meth
 import errno
 import operator
 import sqlite3
+import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -131,6 +132,8 @@ class Connection(sqlite3.Connection):
         super().__init__(address, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False, uri=True)
         self._is_open = True
         self.path = path
+        self.thread: int | None = None
+        """The only one that may run statements, on the connection of a node's commands."""
         self.time = 0.0
         """What ``'now'`` means, in seconds since 1970."""
         self.statement = 0
@@ -580,6 +583,8 @@ class Cursor(sqlite3.Cursor):
     @trio.lowlevel.enable_ki_protection
     def _execute(self, method: Callable[..., object], sql: str, parameters: Any, *, is_many: bool = False) -> Self:
         connection = self.connection
+        if connection.thread is not None and connection.thread != threading.get_ident():  # Before any bookkeeping.
+            raise RuntimeError("a node runs this database. Read it with node.query or node.read")
         outer = connection.statement  # The generator of an ``executemany`` may run statements, too.
         try:
             sql = connection.begin_statement(sql)

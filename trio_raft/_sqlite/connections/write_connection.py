@@ -15,7 +15,6 @@ Beside the refusals in ``refused_sql.py``, it prevents these:
 
 import logging
 import sqlite3
-import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -62,8 +61,6 @@ class WriteConnection(Connection):
 
     def __init__(self, path: Path, address: str, budget: int | None) -> None:
         super().__init__(path, address, budget)
-        self.thread: int | None = None
-        """The only one that may run statements, once a node has the database."""
         self.has_foreign_keys = False
         """Are they enforced after the running method?"""
         self.has_own_secure_delete = False
@@ -229,8 +226,6 @@ class WriteConnection(Connection):
     # ------------------------------------------------------------------------------------ a method's statements
 
     def begin_statement(self, sql: str) -> str:
-        if self.thread is not None and self.thread != threading.get_ident():
-            raise RuntimeError("a node runs this database. Read it with node.query or node.read")
         if self._is_in_probe:
             sql = _PROBE_MARK + sql
         super().begin_statement(sql)
