@@ -6,6 +6,7 @@ from tests.simulation.simulated import simulated
 from tests.subscriptions.machines import Ledger, again, drained, paid
 from tests.subscriptions.test_buffer_model import Member
 from trio_raft import Committed, Limits, State
+from trio_raft._calls.published import GAP
 from trio_raft._server.applying import message_buffer
 from trio_raft._server.applying.outbox import COMMAND, EXPIRY_AFTER, end_of
 from trio_raft.testing import ClusterSettings, running_cluster
@@ -87,3 +88,28 @@ def test_subscriber_of_many_topics_compares_each_message_a_few_times(followed, m
     member.end_batch(1)
     assert count_all(member, list(dict(messages))[:followed], cursor) == 150 * followed
     assert 0 < len(looks) < 3 * 150 * followed
+
+
+def test_subscriber_of_a_large_topic_does_not_go_through_the_messages_of_others(monkeypatch):
+    def counted(*arguments):
+        return (looks.append(each) or each for each in kept_after(*arguments))
+
+    looks, kept_after = [], message_buffer._kept_after
+    monkeypatch.setattr(message_buffer, "_kept_after", counted)
+    member = Member(room=ROOM)
+    member.publish(1, COMMAND, [("all", b"x")] * 1000)
+    member.end_batch(1)
+    cursor = member.cursor()
+    member.publish(2, COMMAND, [("all", b"x"), *messages_on(100, 2000), ("ada", b"x")])
+    member.end_batch(2)
+    assert count_all(member, ["all", "ada"], cursor) == 2
+    assert len(looks) < 50
+
+
+def test_gap_is_found_among_many_with_its_position():
+    member = Member(room=ROOM)
+    cursor = member.cursor()
+    member.publish(1, COMMAND, [*messages_on(100, 100), ("ada", b"x")], fails=True, keeps_changes=True)
+    member.publish(2, COMMAND, [("all", b"x")])
+    member.end_batch(2)
+    assert member.buffer.read(["all", "ada"], cursor) is GAP

@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 BATCH_MESSAGES = 256
 """One read returns at most so many, and at most ``QUICK_RESULT_BYTES`` unless it returns only one."""
 
-DENSE_SHARE = 0.2
-"""A read goes through the messages of all topics if its own are more than this share of them."""
+SCANNED_PER_TOPIC = 8
+"""To look at so many messages of any topic costs less than to search one topic."""
 
 SPARE_TOPICS = 1024
 """So many topics without messages are remembered at least."""
@@ -195,14 +195,19 @@ class MessageBuffer:
         end = max(position, end_of(self._server.state.last_applied)) if has_all else messages[-1].position
         return MessageBatch(messages, Cursor(after.source, end))
 
-    def _in_order(self, topics: dict[str, deque[Published]], after: Position) -> Iterable[Published]:
-        """A merge must first search each topic.  If they fill much of the buffer, skipping the others costs less."""
-        if len(topics) == 1:
-            [kept] = topics.values()
-            return _kept_after(kept, after)
-        if sum(map(len, topics.values())) > DENSE_SHARE * len(self._kept):
-            return (each for each in _kept_after(self._kept, after) if each.topic in topics)
-        return merge(*(_kept_after(kept, after) for kept in topics.values()), key=_position)
+    def _in_order(self, topics: dict[str, deque[Published]], after: Position) -> Iterator[Published]:
+        """A merge must first search each topic.  A short scan of the buffer may fill the batch without that."""
+        if len(topics) <= 1:
+            for kept in topics.values():
+                yield from _kept_after(kept, after)
+            return
+        for count, each in enumerate(_kept_after(self._kept, after)):
+            if count >= SCANNED_PER_TOPIC * len(topics) and each.position != after:  # Gaps may share a position.
+                yield from merge(*(_kept_after(kept, after) for kept in topics.values()), key=_position)
+                return
+            after = each.position
+            if each.topic in topics:
+                yield each
 
 
 def _size_of(published: Published) -> int:
