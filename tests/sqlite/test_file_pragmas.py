@@ -7,6 +7,7 @@ import trio
 
 from tests.sqlite.machines import Sql, with_migrations
 from tests.sqlite.test_scripts import TABLES, migrated
+from trio_raft._sqlite.migrations import script_statements
 from trio_raft._sqlite.migrations.migrations import MigrationFailed
 from trio_raft._transport import handshake
 from trio_raft._types.messages import Feature
@@ -31,6 +32,7 @@ from trio_raft._types.messages import Feature
 def test_each_spelling_is_skipped_but_only_in_a_migration(path, pragma):
     machine = with_migrations(f"{pragma}; create table u (n)")(path)
     assert machine.rows(TABLES) == [("u",)]
+    assert script_statements.new_file_pragma_in(pragma)
     assert machine._raft_database.writer.db.run("pragma synchronous") == [(1,)]
     with pytest.raises(sqlite3.NotSupportedError, match="Leave it out"):
         machine.run(f"{pragma};")
@@ -51,6 +53,11 @@ def test_each_spelling_is_skipped_but_only_in_a_migration(path, pragma):
 def test_a_mistake_is_not_skipped(script):
     with pytest.raises(MigrationFailed, match="line 1"):
         migrated(script).rows(TABLES)
+
+
+def test_a_dump_is_not_split_again_in_search_of_them(monkeypatch):
+    monkeypatch.delattr(script_statements, "statements_in")
+    assert script_statements.new_file_pragma_in("PRAGMA foreign_keys=OFF; BEGIN; CREATE TABLE t (n); COMMIT;") is None
 
 
 async def test_a_snapshot_spares_an_earlier_release_the_first_migration(raft_cluster):

@@ -105,6 +105,9 @@ def as_meant(script: str) -> Reading:
 
 def new_file_pragma_in(script: str) -> Statement | None:
     """The first one that fails on a member without ``Feature.FILE_PRAGMAS``.  Its text has no comments."""
+    lowered = script.lower()
+    if "synchronous" not in lowered and "journal_mode" not in lowered:  # It takes long to split a dump.
+        return None
     with suppress(Unreadable):  # Such a script fails on every member.
         for statement in _up_statements(normalized(script)):
             words = _words_of(statement.sql)
