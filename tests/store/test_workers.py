@@ -440,8 +440,8 @@ def test_an_exit_in_a_task_ends_the_program_and_uses_no_attempt(style, tmp_path)
 @pytest.mark.parametrize(
     ("kind", "error"), [("worker", SystemExit), ("worker", KeyboardInterrupt), ("singleton", SystemExit)]
 )
-def test_no_call_begins_while_asyncio_run_cleans_up_after_an_exit(kind, error, tmp_path, monkeypatch):
-    """A second exit would stop the event loop for good, and leave the store open."""
+def test_a_second_exit_is_the_last_call_while_asyncio_run_cleans_up(kind, error, tmp_path, monkeypatch):
+    """It must not stop the event loop for good, which would leave the store open."""
 
     async def leave(_):
         await is_entered.wait()
@@ -473,9 +473,34 @@ def test_no_call_begins_while_asyncio_run_cleans_up_after_an_exit(kind, error, t
     monkeypatch.setattr("trio_raft.store._background.attempt.STOPPING_SECONDS", 0)
     with pytest.raises(error):
         asyncio.run(main())
-    assert steps == ["exit", "cleaned up"]
+    assert steps == ["exit", "exit", "cleaned up"]
     with sync.open_store(tmp_path) as store:
         assert [(job.attempts, job.is_taken) for job in store.list_jobs("mail").items] == [(0, False)]
+
+
+def test_a_cleanup_drains_its_queue_after_an_exit(tmp_path):
+    async def leave_once(job):
+        await is_entered.wait()
+        calls.append(job.value)
+        if len(calls) == 1:
+            sys.exit()
+        if len(calls) == 3:
+            is_drained.set()
+
+    async def main():
+        async with aio.open_store(tmp_path) as store, store.worker("mail", leave_once):
+            await store.push("mail", 1)
+            await store.push("mail", 2)
+            try:
+                is_entered.set()
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.wait_for(is_drained.wait(), 60)
+
+    calls, is_entered, is_drained = [], asyncio.Event(), asyncio.Event()
+    with pytest.raises(SystemExit):
+        asyncio.run(main())
+    assert sorted(calls) == [1, 1, 2]
 
 
 def test_a_worker_goes_on_if_its_program_catches_the_exit(tmp_path):

@@ -45,6 +45,7 @@ class Portal:
         self._opener = current_task()
         self._has_exited = False
         """Has a task of ``start_task`` stopped the event loop, with SystemExit or KeyboardInterrupt?"""
+        self._has_exited_again = False
         self._outgoing: list[BridgedCall] = []
         self._finished: list[BridgedCall] = []
         """Filled by Trio's thread."""
@@ -131,7 +132,7 @@ class Portal:
 
         async def run() -> None:
             if self._is_exiting():
-                await _decline()
+                await self._call_while_exiting(call)
             elif inspect.isawaitable(result := call()):
                 await result
 
@@ -161,6 +162,17 @@ class Portal:
         A program may also catch the exit, and run its loop again as before.
         """
         return self._has_exited and self._opener.cancelling() > 0 and not self._opener.done()
+
+    async def _call_while_exiting(self, call: Callable[[], object]) -> None:
+        """The program's cleanup may wait for its jobs, so the calls go on until one exits again."""
+        if self._has_exited_again:
+            await _decline()
+        try:
+            if inspect.isawaitable(result := call()):
+                await result
+        except (SystemExit, KeyboardInterrupt):
+            self._has_exited_again = True
+            await _decline()
 
     def _send_to_loop(self, function: Callable[[], object]) -> None:
         self._for_loop.append(function)
