@@ -479,6 +479,48 @@ async def test_a_closing_leader_returns_all_commands_of_a_followers_job(autojump
         assert leader.machine.times.keys() >= {*map(str, range(10))}
 
 
+class Checked(Journal):
+    checks = 0
+
+    def check(self, command):
+        Checked.checks += 1
+        if command == b"bad":
+            raise trio_raft.Rejected("bad")
+
+
+@pytest.fixture
+def slow_checks(stopwatch, monkeypatch):
+    """Each takes 4 ms, and the log takes one command at a time."""
+    monkeypatch.setattr(Checked, "checks", 0)
+    monkeypatch.setattr(SimulatedClock, "stopwatch", lambda clock: clock.now() + 0.004 * Checked.checks)
+    monkeypatch.setattr(Backlog, "_window", lambda _: 1)
+
+
+@pytest.mark.usefixtures("slow_checks")
+@pytest.mark.parametrize("leave", ["aclose", "step_down"])
+async def test_a_leader_with_a_check_leaves_out_no_command_of_a_follower_that_has_gone(autojump_clock, leave):
+    async with running_scenario(5, machine=Checked, disk=Latency(0.02)) as cluster:
+        leader = await cluster.elected()
+        follower, other, *_ = (cluster.nodes[name] for name in cluster.others(leader))
+        await follower.propose(work())
+        await submit_without_waiting(follower, 100)
+        await follower.aclose()
+        await getattr(leader, leave)()
+        await trio.sleep(5)
+        assert len(other.machine.applied) == Checked.checks == 101
+
+
+@pytest.mark.usefixtures("slow_checks")
+async def test_a_check_refuses_a_followers_held_command(autojump_clock):
+    async with running_scenario(3, machine=Checked, disk=Latency(0.02)) as cluster:
+        follower = follower_of(cluster, await cluster.elected())
+        await submit_without_waiting(follower, 20)
+        ticket = await follower.submit(b"bad")
+        assert await follower.propose(work()) == 21
+        with pytest.raises(trio_raft.Rejected):
+            await ticket.wait()
+
+
 async def test_a_close_does_not_wait_for_a_held_command_behind_long_work(autojump_clock):
     async def propose(node):
         with pytest.raises(trio_raft.LeadershipLost):

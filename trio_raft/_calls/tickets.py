@@ -175,6 +175,8 @@ class WaitingCommand:
     """The end of the log when it was first refused, in a state that may be stale.  Its later copies wait behind it."""
     held_at: LogTime | None = None
     """Set if the machine's backlog has held it: the time for its entry, or 0 for that at which it is appended."""
+    is_checked: bool = False
+    """Has it passed the machine's ``check`` already?"""
 
     def admit(self, ticket: Ticket[Any] | None, refusal: Exception | None = None) -> None:
         """The command is in the log, or never will be.  Its task goes on."""

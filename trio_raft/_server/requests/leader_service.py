@@ -302,6 +302,7 @@ class _Service:
             waiting.read_round, waiting.is_urgent = leadership.reads.next_unsent, urgent
             if self._may_hold or urgent:
                 waiting.held_at = proposals.hold_time(leadership, kind, urgent=urgent)
+                proposals.check_on_arrival(waiting)
             self._waiting[number] = waiting
             leadership.waiting.add(waiting)
         else:

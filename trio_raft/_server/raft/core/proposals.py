@@ -17,6 +17,7 @@ throughput.
 
 import math
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any, Protocol
 
 import trio
@@ -106,6 +107,8 @@ class Proposals:
         """Present if the state machine defines ``check``."""
         self._check_was_slow = False
         """Did ``check`` take long for the last command, or for the last that waited together?  Then it may again."""
+        self._check_seconds = 0.0
+        """What ``check`` has taken for the commands that are being admitted together."""
         self.checks_rest_until = -math.inf
         """Until then a slow ``check`` is not called: a heartbeat interval after the machine's last slow call."""
 
@@ -207,6 +210,17 @@ class Proposals:
         leadership.waiting.add(command)
         return True
 
+    def check_on_arrival(self, command: WaitingCommand) -> None:
+        """Check a held command whose sender may exit.  A leader that hands over has no time to check them all.
+
+        A refusal waits for its turn, as do a session's command, which may be a copy (C1), and a large one (K1).
+        """
+        is_plain = command.kind is _COMMAND and len(command.data) <= QUICK_BYTES
+        if self._command_check is not None and command.held_at and is_plain:
+            with suppress(Exception):
+                self._check(self._command_check, command.data, command.kind)
+                command.is_checked = True
+
     def forget(self, commands: Iterable[WaitingCommand]) -> None:
         """The connection of these waiting commands has ended, so they are dropped.
 
@@ -296,6 +310,7 @@ class Proposals:
             check.run(data, kind, server.state, server.sessions)
         finally:
             seconds = stopwatch() - began
+            self._check_seconds += seconds
             self._check_was_slow = len(data) > QUICK_BYTES and seconds > server.config.timeouts.loop_blocked_threshold
             if self._check_was_slow:
                 server.note_blocked("check of a large command", seconds)
@@ -319,7 +334,9 @@ class Proposals:
                     raise refusal
                 self._refuse_later(leadership, waited)
                 return None
-        if self._command_check is not None:
+        if waited is not None and waited.is_checked:
+            self._check_was_slow = False
+        elif self._command_check is not None:
             try:
                 self._check(self._command_check, data, kind)
             except Exception:
@@ -371,13 +388,13 @@ class Proposals:
         waiting = leadership.waiting
         if waiting.urgent_since and not self._make_way(leadership, waiting.next_urgent_bytes, urgent=True):
             return
-        began = server.stalls.begin()
+        self._check_seconds = 0.0
         for _ in range(min(len(waiting), ADMITTED_AT_ONCE)):
             if not waiting.has_before(urgent=False):
                 if self._room_in_log(leadership) <= 0:
                     return
                 waiting.release()
-            if not self._admit(leadership, waiting.first, began):
+            if not self._admit(leadership, waiting.first):
                 return
         if waiting and server.state.last_applied == server.state.log.last_index:
             # All of them were refused, so no command will be applied.  The others follow when this entry is.
@@ -388,8 +405,8 @@ class Proposals:
         waiting = leadership.waiting
         if not waiting.held:
             return
-        began = self._server.stalls.begin()
-        while any(self._admit(leadership, command, began) for command in waiting.heads()):
+        self._check_seconds = 0.0
+        while any(self._admit(leadership, command) for command in waiting.heads()):
             pass
         waiting.put_urgent_first()
 
@@ -398,10 +415,11 @@ class Proposals:
         leadership = self._server.leadership
         if leadership is None or not leadership.waiting.held:
             return False
-        return any(self._admit(leadership, command, began=math.inf) for command in leadership.waiting.heads())
+        self._check_seconds = -math.inf
+        return any(self._admit(leadership, command) for command in leadership.waiting.heads())
 
-    def _admit(self, leadership: Leadership, command: WaitingCommand, began: float) -> bool:
-        """Append or refuse a waiting command.  False if it waits on.  ``began``: the stopwatch before the first one."""
+    def _admit(self, leadership: Leadership, command: WaitingCommand) -> bool:
+        """Append or refuse a waiting command.  False if it waits on."""
         server = self._server
         ticket = None
         refusal = None
@@ -419,7 +437,7 @@ class Proposals:
         leadership.waiting.discard(command)
         command.admit(ticket, refusal)
         if self._command_check is not None and not server.is_alone and not self._check_was_slow:
-            seconds = server.environment.clock.stopwatch() - began
+            seconds = self._check_seconds
             if seconds > server.config.timeouts.loop_blocked_threshold:
                 # Quick checks add up, too (K1).
                 self._check_was_slow = True
