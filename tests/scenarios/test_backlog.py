@@ -338,6 +338,16 @@ async def test_a_job_that_submits_beyond_the_window_and_closes_its_follower_comp
 
 
 @pytest.mark.usefixtures("small_windows")
+async def test_a_followers_submit_nowait_goes_on_while_the_leaders_machine_stalls(autojump_clock):
+    async with busy_cluster() as (cluster, leader, _):
+        follower = follower_of(cluster, leader)
+        thread_of(leader).sync_seconds = 2
+        await submit_without_waiting(follower, 60)
+        thread_of(leader).sync_seconds = 0
+        assert await follower.propose(work()) == 62
+
+
+@pytest.mark.usefixtures("small_windows")
 async def test_a_followers_renewal_behind_its_submit_nowait_keeps_the_lease(autojump_clock):
     async with busy_cluster() as (cluster, leader, _):
         follower = follower_of(cluster, leader)

@@ -231,8 +231,7 @@ class _Service:
                 raise ProtocolError(self._channel.peer, f"it used the number {request.first} for two commands")
             self._newest = request.first + len(request.commands) - 1
         else:
-            self._runs.append(_Run(request.first, 0, self._server.state.current_term, LogIndex(0)))
-            self._send_due()
+            self._say_alive(request)
             if share.spend():
                 await share.renew()
         urgent = request.urgent.ljust(len(request.kinds), b"\0")
@@ -249,6 +248,12 @@ class _Service:
         while len(self._waiting) > MOST_HELD and self._server.proposals.admit_oldest():
             if share.spend():
                 await share.renew()
+        if request.commands and (newest := self._waiting.get(self._newest)) is not None and newest.held_at:
+            self._say_alive(request)  # The machine may stall, and ``submit_nowait`` fails if the leader is silent.
+
+    def _say_alive(self, request: ForwardedCommands) -> None:
+        self._runs.append(_Run(request.first, 0, self._server.state.current_term, LogIndex(0)))
+        self._send_due()
 
     async def _refusal(self, data: bytes, kind: EntryKind) -> ValueError | None:
         """The member that has forwarded a large command may have other settings, or a version without this bound."""
