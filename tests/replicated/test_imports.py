@@ -347,6 +347,15 @@ def test_a_changed_constant_is_sought_once_in_each_module(start):
     assert asked.count("TEXT") == 1
 
 
+def test_each_of_many_removed_constants_is_sought_once(start, monkeypatch):
+    texts = {f"TEXT{number}": f"text {number}" for number in range(1500)}
+    snapshot = used_and_saved(start(f"globals().update({texts})", f"return [{', '.join(texts)}] * 3"))
+    sought = []
+    monkeypatch.setattr(lazy, "load_name", lambda name, _: sought.append(name))
+    assert restored(start("", "pass"), snapshot).value == [*texts.values()] * 3
+    assert len(sought) == len(texts)
+
+
 @pytest.mark.parametrize("name", ["wipe", "depot.wipe", "depot.wipe.Thing", "depot.__main__", "depot_parts.Other"])
 @pytest.mark.parametrize("role", ["class", "factory", "sentinel"])
 def test_a_snapshot_chooses_no_module_even_of_a_package_that_imports_any_name(start, name, role):

@@ -13,7 +13,7 @@ import copy
 import threading
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import suppress
-from functools import lru_cache
+from functools import cache
 from itertools import chain, islice, repeat
 from operator import length_hint
 from typing import Any, NamedTuple
@@ -64,7 +64,7 @@ class Constants:
         self._namespaces = namespaces
         self._layout_of = layout_of
         self._load = load
-        self._seek_once = lru_cache(1024)(self._seek)
+        self._seek_once = cache(self._seek)
         """Each column may have the mark of a constant that is gone."""
         self._lock = threading.Lock()
         self._near: _Watch | None = None
