@@ -44,8 +44,14 @@ def load_name(name: str, classes: Iterable[type]) -> None:
         asked += own, *modules.imported_by(own)
     for module in {id(each): each for each in asked}.values():
         with _loading():
-            if not _names_a_module(name, module):
+            if _may_load(name, module) and not _names_a_module(name, module):
                 _bounded(getattr, module, name)
+
+
+def _may_load(name: str, module: ModuleType) -> bool:
+    """Most modules load nothing.  To ask one takes long, and a snapshot may have thousands of changed constants."""
+    namespace = modules.namespace_of(module)
+    return type_of(module) is not ModuleType or "__getattr__" in namespace or name in namespace
 
 
 def _names_a_module(name: str, package: ModuleType) -> bool:
