@@ -22,6 +22,7 @@ class Guarded(Member):
         super().__init__()
         self.state = SimpleNamespace(last_applied=applied, leader=leader)
         self.closed = closed
+        self.is_alone = False
         self.change_lot = trio.lowlevel.ParkingLot()
         self.journal = SimpleNamespace(overdue=lambda _now: is_disk_hung)
         self.machine_thread = None
