@@ -7,19 +7,14 @@ seen the key ``moved``.  It ends with an error if a lease is lost.
 """
 
 import gc
-import os
 import sys
 from collections import Counter
 
 import trio
 
-from trio_raft import Timeouts, open_client
-from trio_raft._client.client import settings_of
 from trio_raft._runtime.platform import raise_open_file_limit
-from trio_raft._runtime.threads import client_environment
-from trio_raft._settings.variables import as_tls
-from trio_raft._transport.default import own_transport
-from trio_raft.store import StoreMachine, use_store
+from trio_raft._transport import default
+from trio_raft.store import connect_store
 
 ARRIVAL_SECONDS = 20
 """A client needs 5 ms of CPU time to start.  These clients have no machines of their own."""
@@ -28,8 +23,7 @@ ARRIVAL_SECONDS = 20
 async def main(clients, certificates, addresses):
     async def run(delay):
         await trio.sleep(delay)
-        opening = open_client(addresses, "store", StoreMachine, transport=transport)
-        async with opening as client, use_store(client) as store, store.lease(10):
+        async with connect_store(addresses, tls=certificates or None) as store, store.lease(10):
             watch = store.watch("moved")
             await anext(watch)
             count("arrived")
@@ -42,18 +36,29 @@ async def main(clients, certificates, addresses):
         if counts[state] == clients:
             print(state, flush=True)  # noqa: T201
 
-    # One for all, because loading certificates takes ten times as long as the rest of a client's start.
-    settings = settings_of(addresses, "store", as_tls(certificates or None), Timeouts(), insecure=False)
-    transport, counts = await own_transport(settings, client_environment()), Counter()
-    if certificates:
-        transport.credentials.keep_current = lambda *_: trio.Event().wait()
+    counts = Counter()
     async with trio.open_nursery() as nursery:
         for number in range(clients):
             nursery.start_soon(run, number * ARRIVAL_SECONDS / clients)
 
 
+def share_certificates():
+    """Loading them takes ten times as long as the rest of a client's start.
+
+    A shared ``transport=`` would not do: only a client with ``tls=`` keeps a spare connection, and takes longer turns.
+    """
+    load, loaded = default.load_credentials, {}
+
+    def load_once(config, tls):
+        if tls not in loaded:
+            loaded[tls] = load(config, tls)
+        return loaded[tls]
+
+    default.load_credentials = load_once
+
+
 if __name__ == "__main__":
+    share_certificates()
     raise_open_file_limit()
-    os.nice(10)  # Real clients have machines of their own, and do not take the cores from the members.
     gc.set_threshold(50_000)  # A real client has a process of its own, and few objects to scan.
     trio.run(main, int(sys.argv[1]), sys.argv[2], sys.argv[3:])
