@@ -18,7 +18,6 @@ VALUES = {
     "checkpoint_fullfsync": 1,
     "fullfsync": 1,
     "ignore_check_constraints": 1,
-    "legacy_alter_table": 1,
     "max_page_count": 12345,
     "mmap_size": 65536,
     "recursive_triggers": 1,
@@ -106,15 +105,10 @@ async def test_the_refusals_of_a_query_lead_to_what_works(one_node, path):
             assert "Use @trio_raft.command" in await refusal_in_query(node, write)
             await node.propose(Sql.run(write))
 
-        assert "savepoint" not in await refusal_in_query(node, "begin")
-        with pytest.raises(sqlite3.NotSupportedError, match="Leave them out"):
-            await node.read(lambda machine: machine.db.commit())
-
 
 @pytest.mark.parametrize(
     ("refused", "advice", "followed"),
     [
-        ("begin", "use a savepoint", "savepoint s; insert into t values (2); rollback to s; insert into t values (1)"),
         ("attach ':memory:' as other", "into this one", "create table u as select 1; insert into t select * from u"),
         ("create temp table u (n)", "common table", "with u as (select 1) insert into t select * from u"),
         ("insert into d values (date('now'))", "current_timestamp", "insert into d values (date(current_timestamp))"),
@@ -139,6 +133,39 @@ async def test_a_pragma_that_is_in_vain_in_connection_opened_is_reported(one_nod
             await node.snapshot()
     for name in ("auto_vacuum", "page_size", "optimize"):
         assert f"pragma {name} has no effect in connection_opened" in caplog.text
+
+
+def test_a_table_under_a_view_is_rebuilt_without_the_legacy_pragma():
+    tables = "create table t (n); insert into t values (1); create view v as select n from t"
+    assert "drop the views and triggers" in refusal(Sql(":memory:").run, "pragma legacy_alter_table = on")
+    rebuild = "create table u as select * from t; drop table t; alter table u rename to t"
+    machine = with_migrations(tables, f"drop view v; {rebuild}; create view v as select n from t")(":memory:")
+    assert machine.rows("select n from v") == [(1,)]
+
+
+def test_deferred_keys_replace_turning_them_off_but_cascade():
+    keys = "create table p (id primary key); create table c (p references p on delete cascade); pragma foreign_keys = 1"
+    machine = with_migrations(keys)(":memory:")
+    with pytest.raises(sqlite3.NotSupportedError, match=r"defer_foreign_keys = on.* Cascades still run"):
+        machine.run("pragma foreign_keys = off")
+    machine.script("pragma defer_foreign_keys = on; insert into c values (1), (2); insert into p values (1), (2)")
+    machine.script("pragma defer_foreign_keys = on; delete from p where id = 1")
+    assert machine.rows("select p from c") == [(2,)]
+
+
+@pytest.mark.parametrize(
+    ("pragma", "advice"),
+    [
+        ("legacy_alter_table = on", "Set it in connection_opened"),
+        ("ignore_check_constraints = on", "Set it in connection_opened"),
+        ("foreign_keys = off", "Put it into a migration"),
+    ],
+)
+def test_the_third_format_keeps_its_advice(pragma, advice):
+    machine = with_migrations("pragma foreign_keys = on")(":memory:")
+    assert advice not in refusal(machine.run, f"pragma {pragma}")
+    machine.db.format = 3
+    assert refusal(machine.run, f"pragma {pragma}").endswith(advice)
 
 
 def test_the_first_format_keeps_the_text_that_a_method_may_have_stored():

@@ -112,9 +112,7 @@ def test_a_command_learns_nothing_from_those_before_it(sql):
 @pytest.mark.parametrize(
     ("statement", "text"),
     [
-        ("commit", "one transaction already"),
-        ("begin", "one transaction already"),
-        ("rollback", "one transaction already"),
+        ("release _trio_raft_nested", "belong to trio_raft"),
         ("attach ':memory:' as other", "only one database"),
         ("create temp table u (n)", "temporary tables"),
         ("create table temp.u as select 1", "temporary tables"),
@@ -149,17 +147,13 @@ def test_what_would_differ_between_members_is_refused(sql, statement, text):
 @pytest.mark.parametrize(
     "misuse",
     [
-        lambda db: db.commit(),
-        lambda db: db.rollback(),
         lambda db: db.close(),
-        lambda db: db.__enter__(),
         lambda db: db.create_function("one", 0, lambda: 1),
         lambda db: db.set_authorizer(None),
-        lambda db: db.executescript("insert into t values (2); commit"),
         lambda db: setattr(db, "isolation_level", None),
     ],
 )
-def test_a_method_cannot_end_its_transaction_or_change_the_connection(misuse):
+def test_a_method_cannot_change_the_connection(misuse):
     class Misusing(with_migrations("create table t (n)")):
         @trio_raft.command
         def misuse(self) -> None:

@@ -27,7 +27,7 @@ RECORDED_MESSAGES = 10_000
 
 LONGEST_WITHOUT_NODE = Limits().max_command_bytes
 
-_logged_in_check = ContextVar[set[object] | None]("logged_in_check", default=None)
+logged_in_check = ContextVar[set[object] | None]("logged_in_check", default=None)
 
 
 class _Problem(NamedTuple):
@@ -53,16 +53,16 @@ def publish(outbox: "Outbox", declaration: Declaration, entry: Committed[Any], t
 @contextmanager
 def checking_messages() -> Iterator[None]:
     """For ``check_machine``: in the block, the instances without a node log their bad messages."""
-    token = _logged_in_check.set(set())
+    token = logged_in_check.set(set())
     try:
         yield
     finally:
-        _logged_in_check.reset(token)
+        logged_in_check.reset(token)
 
 
 def check_message(declaration: Declaration, entry: Committed[Any], topic: object, message: object) -> None:
     """Only in ``checking_messages``.  Never raises.  The log shows the wrong value, which is a test's."""
-    logged = _logged_in_check.get()
+    logged = logged_in_check.get()
     if logged is None:
         return
     _, _, problem = _encode(declaration, topic, message, LONGEST_WITHOUT_NODE)
@@ -115,8 +115,10 @@ class Recorder:
             raise ValueError(f"a message may have {longest} bytes, not {len(published.data)}. Publish a key instead")
         (self.messages if self.of_command is None else self.of_command).append(codec.decode(published))
 
-    def mark(self) -> Callable[[], None]:
-        """A function that drops the messages from now on."""
+    def mark(self, *, at_start: bool = False) -> Callable[[], None]:
+        """A function that drops the messages from now on, or from the command's start."""
+        if at_start and self.of_command is not None:
+            return self.of_command.clear
         messages = self.messages if self.of_command is None else self.of_command
         last = messages[-1] if messages else None
 

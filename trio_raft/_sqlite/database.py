@@ -15,10 +15,11 @@ from trio_raft._calls.arguments import CONSTANTS, copy_of
 from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION
 from trio_raft._errors import ConfigurationError, MethodFailed, Rejected
 from trio_raft._server.machine.stored_data import Claim
-from trio_raft._sqlite import snapshots
+from trio_raft._sqlite import results, snapshots
 from trio_raft._sqlite.connections import own_tables, temporary_directory
 from trio_raft._sqlite.connections.connection import Connection, host_error
 from trio_raft._sqlite.connections.descriptors import lacks_descriptors
+from trio_raft._sqlite.connections.transactions import Autocommit, Transaction
 from trio_raft._sqlite.connections.write_connection import WriteConnection
 from trio_raft._sqlite.digest import DatabaseDigest
 from trio_raft._sqlite.file import compaction
@@ -293,6 +294,7 @@ class Database:
     def hook(self, entry: Committed[None]) -> Iterator[None]:
         """For ``expire``."""
         with self.writer.method(entry, "expiry"):
+            self.writer.db.allow_transactions("expire")
             yield
         self.writer.commit()  # The block cannot be repeated.
 
@@ -411,16 +413,30 @@ class Database:
         self.writer.store(self.writer.committed)
         self.switch(Committed(entry.index, entry.term, None, entry.time, FIRST_VERSION + len(scripts)), None)
         self.writer.commit()
+        self.writer.db.outside_methods = _transaction_in_unit_test
 
-    def call_without_node(self, entry: Committed[Any], call: Callable[[], Any]) -> Any:
-        """Call a command as a transaction.  Raises what it raises, and RuntimeError on a member's file."""
+    def call_without_node(self, entry: Committed[Any], name: str, call: Callable[[], Any]) -> Any:
+        """Call a command or ``expire`` as a transaction.  Raises as that does, and RuntimeError on a member's file."""
         if self.writer.label.owner != own_tables.NO_NODE:
             problem = f"{self._definition.path} belongs to a member, so a command would change this replica alone"
             raise RuntimeError(f"{problem}. Use node.propose")
         self._calls_without_node += 1  # They may all have one entry, but need other random numbers.
-        with self.writer.batch(), self.writer.method(entry, f"call {self._calls_without_node}"):
-            self.writer.db.bound_method()
-            return call()
+        try:
+            with self.writer.method(entry, f"call {self._calls_without_node}"):
+                self.writer.db.allow_transactions(name)
+                if name != "expire":
+                    self.writer.db.bound_method()
+                return call()
+        finally:
+            self.writer.commit()
+
+
+def _transaction_in_unit_test() -> Transaction | None:
+    """Outside a command.  As on a node, a query's ``commit`` does nothing, and a hook's is refused."""
+    running = results.running.get()
+    if running.machine is None:
+        return Autocommit()
+    return None if running.is_hook else Transaction()
 
 
 def contents_of(snapshot: Iterable[bytes], name: str, scripts: Sequence[str]) -> snapshots.Contents:

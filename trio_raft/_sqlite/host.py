@@ -226,6 +226,10 @@ class DatabaseHost(ClassHost):
         if hooks_of(self._machine).expiry:
             due = self._machine.next_expiry()
             if due is not None and due <= entry.time:
+                db = self._machine._raft_open().writer.db
+                db.allow_transactions("expire")
+                if db.nested is not None:
+                    db.nested.begin()  # So the hook's rollback keeps the operator's rows.
                 self._expire(entry.time, entry.index, entry.term)
 
     # ------------------------------------------------------------------------------------ migrations

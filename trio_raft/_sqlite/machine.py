@@ -7,17 +7,19 @@ the machine's thread uses that connection.  Until then, and after the close, the
 """
 
 import inspect
+import logging
 import os
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, cast
 
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._classes.declaration import TypedMethod
 from trio_raft._classes.machine import Replicated
+from trio_raft._classes.publishing import logged_in_check
 from trio_raft._runtime.topics import is_run_by_node
 from trio_raft._sqlite import results
 from trio_raft._sqlite.host import DatabaseHost
@@ -57,6 +59,9 @@ class ReplicatedSQLite(Replicated):
     Each command is one transaction.  An exception rolls it back, and reaches the caller as in ``Replicated``: an error
     of SQL as ``MethodFailed``.  So does a result that does not fit its annotation.  A full disk or a damaged file stops
     this node with StorageError instead.
+
+    Inside a command or ``expire``, ``commit()``, ``rollback()`` and ``with self.db:`` work as with
+    ``autocommit=False``, but an exception that leaves the method also undoes its commits.  In a query they do nothing.
 
     The time of SQL is log time, and a command's random numbers are the same on all members, so they are no secret.  SQL
     that would differ between members raises ``sqlite3.NotSupportedError``.
@@ -160,9 +165,11 @@ class ReplicatedSQLite(Replicated):
 
         It may set these pragmas: ``analysis_limit``, ``automatic_index``, ``busy_timeout``, ``cache_size``,
         ``cache_spill``, ``case_sensitive_like``, ``cell_size_check``, ``checkpoint_fullfsync``, ``fullfsync``,
-        ``hard_heap_limit``, ``ignore_check_constraints``, ``legacy_alter_table``, ``max_page_count``, ``mmap_size``,
-        ``recursive_triggers``, ``reverse_unordered_selects``, ``secure_delete``, ``soft_heap_limit``, ``temp_store``,
-        ``threads`` and ``wal_autocheckpoint``.
+        ``hard_heap_limit``, ``max_page_count``, ``mmap_size``, ``recursive_triggers``, ``reverse_unordered_selects``,
+        ``secure_delete``, ``soft_heap_limit``, ``temp_store``, ``threads`` and ``wal_autocheckpoint``.
+
+        Two more take effect, but do harm if they stay on: ``ignore_check_constraints`` ends all checks, and with
+        ``legacy_alter_table``, renaming a table breaks the foreign keys and triggers that name it.
 
         Leave out all others, such as ``journal_mode`` and ``synchronous``, because the node manages the file.
         ``auto_vacuum``, ``page_size`` and ``optimize`` only cause a warning.  Instead of ``optimize``, run ``analyze``
@@ -236,13 +243,26 @@ class ReplicatedSQLite(Replicated):
         if self._raft_outbox is not None:
             self._raft_outbox.withdraw(entry, keeps_changes=False)
 
-    def _raft_mark_messages(self) -> Callable[[], None] | None:
-        """At a savepoint: a function that takes back what the method publishes from now on."""
+    def _raft_mark_messages(self, *, at_start: bool = False) -> Callable[[], None] | None:
+        """A function that takes back what the method publishes from now on, or from its start."""
         if self._raft_is_in_unit_test():
-            return self._raft_recording().mark()
+            return self._raft_recording().mark(at_start=at_start)
         if self._raft_outbox is None or self._raft_entry is None:
             return None
-        return self._raft_outbox.mark(self._raft_entry)
+        return self._raft_outbox.mark(self._raft_entry, at_start=at_start)
+
+    def _raft_warn_of_undone_commit(self, logged_here: set[object], method: str) -> None:
+        """Once for each method.  The further replicas of a simulation or a check stay silent."""
+        logged = logged_here if is_run_by_node(self) or self._raft_is_without_node() else logged_in_check.get()
+        if logged is None or method in logged:
+            return
+        logged.add(method)
+        logging.getLogger("trio_raft").warning(
+            "%s.%s has failed after a commit. It is one transaction, so what it had committed is undone too. To keep "
+            "those writes, return a value instead of raising",
+            type(self).__name__,
+            method,
+        )
 
     @staticmethod
     def _raft_pin_of(view: Any) -> tuple[int, int] | None:
@@ -277,10 +297,13 @@ class ReplicatedSQLite(Replicated):
             return results.prepared(codec, result)
         return codec.prepare_in_first_format(result)
 
+    def _raft_is_without_node(self) -> bool:
+        database = self._raft_database
+        return not self._raft_pin and not is_run_by_node(self) and (database is None or database.is_without_node)
+
     def _raft_checking(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
         """The method checks its result if no node has the instance."""
-        database = self._raft_database
-        if self._raft_pin or is_run_by_node(self) or not (database is None or database.is_without_node):
+        if not self._raft_is_without_node():
             return method
         return results.checking(self, method, self.__raft_declaration__.methods[name].results)
 
@@ -291,7 +314,7 @@ class ReplicatedSQLite(Replicated):
             if database is None or database.writer.db.is_in_method:
                 return command(*arguments, **named)
             as_transaction = self._raft_publishing_at_end(database.call_without_node)
-            return as_transaction(self.entry, lambda: command(*arguments, **named))
+            return as_transaction(self.entry, command.__name__, lambda: command(*arguments, **named))
 
         vars(call).pop("__signature__", None)  # That of the unbound method, which has ``self``.
         return call
@@ -338,6 +361,7 @@ class ReplicatedSQLite(Replicated):
         scripts = tuple(self.migrations)
         database = Database(Definition(name, self._raft_path, scripts, self.connection_opened, self.max_command_steps))
         database.writer.db.savepoints.mark_messages = self._raft_mark_messages
+        database.writer.note_undone_commit = partial(self._raft_warn_of_undone_commit, set())
         object.__setattr__(self, "_raft_database", database)
         return database
 

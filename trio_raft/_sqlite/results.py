@@ -10,17 +10,26 @@ import inspect
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import wraps
-from typing import Any, cast
+from types import MethodType
+from typing import Any, NamedTuple, cast
 
 from trio_raft._log_text import with_log_text
 from trio_raft._sqlite.result_codec import DatabaseResultCodec
+from trio_raft._values.classes import type_of
 
 _HOOKS = ("check", "expire", "next_expiry", "status_figures", "switch_version")
 
 _MISFIT = "its result does not have the declared type"
 
-_running = ContextVar[object]("running", default=None)
-"""The machine whose hook, or whose checked method, is being called."""
+
+class Running(NamedTuple):
+    """Names the machine whose hook, or whose checked method, is being called."""
+
+    machine: object = None
+    is_hook: bool = False
+
+
+running = ContextVar("running", default=Running())  # noqa: B039  # It is immutable.
 
 
 def prepared(codec: DatabaseResultCodec, result: object) -> bytes | None:
@@ -33,17 +42,17 @@ def prepared(codec: DatabaseResultCodec, result: object) -> bytes | None:
 
 def checking(machine: object, method: Callable[..., Any], codec: DatabaseResultCodec) -> Callable[..., Any]:
     """For one call of a bound method of an instance that no node has.  The outermost raises TypeError for a misfit."""
-    if _running.get() is machine:
+    if running.get().machine is machine:
         return method
 
     @wraps(method)
     def call(*arguments: Any, **named: Any) -> Any:
-        token = _running.set(machine)
+        token = running.set(Running(machine))
         try:
             result = method(*arguments, **named)
             data = prepared(codec, result)
         finally:
-            _running.reset(token)
+            running.reset(token)
         return result if data is None else codec.decode(data)
 
     return call
@@ -56,10 +65,22 @@ def mark_hooks(cls: type, base: type) -> None:
         hook = vars(owner)[name]
         if not inspect.isfunction(hook) or inspect.iscoroutinefunction(hook) or hook is getattr(base, name):
             continue
-        if owner is cls:
-            setattr(cls, name, _marked(hook))
-        elif not issubclass(owner, base):  # A mixin, which other classes may share.
-            setattr(cls, name, _marked(_inherited(cls, name, hook)))
+        if not issubclass(owner, base):  # A mixin, which other classes may share.
+            hook = _inherited(cls, name, hook)
+        elif owner is not cls:
+            continue
+        setattr(cls, name, _marked(_like_command(hook, base) if name == "expire" else hook))
+
+
+def _like_command(expire: Callable[..., Any], base: type[Any]) -> Callable[..., Any]:
+    @wraps(expire)
+    def call(self: Any, /, *arguments: Any, **named: Any) -> Any:
+        bound: Callable[..., Any] = MethodType(expire, self)
+        if issubclass(type_of(self), base) and self._raft_is_without_node():  # A test may pass a stand-in.
+            bound = self._raft_as_transaction(bound)
+        return bound(*arguments, **named)
+
+    return call
 
 
 def _inherited(cls: Any, name: str, hook: Callable[..., Any]) -> Callable[..., Any]:
@@ -75,10 +96,10 @@ def _inherited(cls: Any, name: str, hook: Callable[..., Any]) -> Callable[..., A
 def _marked(hook: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(hook)
     def call(self: object, /, *arguments: Any, **named: Any) -> Any:
-        token = _running.set(self)
+        token = running.set(Running(self, is_hook=True))
         try:
             return hook(self, *arguments, **named)
         finally:
-            _running.reset(token)
+            running.reset(token)
 
     return call

@@ -110,6 +110,8 @@ class Writer:
         """Are some of them rolled back, and not yet repeated?"""
         self.note_change: Callable[[int, int], object] | None = None
         """A node's.  It gets the index and the checksum of each command, which is rolled back if it raises."""
+        self.note_undone_commit: Callable[[str], object] = lambda _method: None
+        """The machine's.  It gets the name of a method that has failed after its own ``commit``."""
         self._erasing = Erasing(db)
         db.run("pragma synchronous = normal")
         migrations.enforce_stored_setting(db)
@@ -222,6 +224,7 @@ class Writer:
     def _call(self, entry: Committed[Any], call: Callable[[], Any], *, is_bounded: bool = True) -> Any:
         """As ``method``, which is slower, and notes no change."""
         self._begin_or_roll_back(entry, "command")
+        self.db.allow_transactions(type(entry.command).__name__)
         if is_bounded:
             self.db.bound_method()
         try:
@@ -231,7 +234,7 @@ class Writer:
                 self._finish_method()
             self._note_change(entry.index)
             self._returned = entry.index, result
-            self._keep_method(entry.index)
+            self._keep_method(entry)
         except BaseException as error:
             self._undo_after(error)
             raise
@@ -246,7 +249,7 @@ class Writer:
                 yield
             finally:
                 self._finish_method()
-            self._keep_method(entry.index)
+            self._keep_method(entry)
         except BaseException as error:
             self._undo_after(error)
             raise
@@ -338,11 +341,14 @@ class Writer:
             self._reload()
         self.begin()
         self._run("savepoint _trio_raft")
+        self._store_entry(entry)
+        self.db.begin_entry(entry.time, Draws(entry.index, entry.time, purpose))
+
+    def _store_entry(self, entry: Committed[Any]) -> None:
         if self.db.has_second_format:
             self._run(STORE_INDEX_AND_TIME, (*self._row_at(entry.index), entry.time))
         else:
             self._run(STORE_INDEX, self._row_at(entry.index))
-        self.db.begin_entry(entry.time, Draws(entry.index, entry.time, purpose))
 
     def _reload(self) -> None:
         self.commit()
@@ -403,7 +409,10 @@ class Writer:
         may_violate = self.db.has_foreign_keys and self.db.may_violate_deferred_key()
         return may_violate and bool(self._run("select 1 from pragma_foreign_key_check limit 1"))
 
-    def _keep_method(self, index: int) -> None:
+    def _keep_method(self, entry: Committed[Any]) -> None:
+        index = entry.index
+        if self.db.nested is not None and self.db.nested.has_undone_label:
+            self._store_entry(entry)
         try:
             if not self.db.may_violate_deferred_key():
                 self.db.run("release _trio_raft")
@@ -437,6 +446,8 @@ class Writer:
             self._undo_method()
 
     def _undo_method(self) -> None:
+        if self.db.nested is not None and self.db.nested.has_committed_writes:
+            self.note_undone_commit(self.db.nested.method)
         if not self.db.in_transaction:
             self._repeat_lost_commands()
             return

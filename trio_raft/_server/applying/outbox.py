@@ -114,10 +114,12 @@ class Outbox:
         """Has the running step more messages than the buffer could keep?  Then all subscribers have a gap."""
         return self._step_room < 0 and (step := self._step_of(entry)) is not None and bool(self.steps.get(step))
 
-    def mark(self, entry: Committed[Any]) -> Callable[[], None] | None:
-        """A function that turns the running step's messages from now on into gaps.  All keep their positions."""
+    def mark(self, entry: Committed[Any], *, at_start: bool = False) -> Callable[[], None] | None:
+        """A function that turns the running step's messages after the mark into gaps.  All keep their positions."""
         step = self._step_of(entry)
-        return None if step is None else partial(self._turn_into_gaps, step, after=len(self.steps.get(step, ())))
+        if step is None:
+            return None
+        return partial(self._turn_into_gaps, step, after=0 if at_start else len(self.steps.get(step, ())))
 
     def _turn_into_gaps(self, step: Step, *, after: int = 0) -> None:
         for each in self.steps.get(step, [])[after:]:

@@ -10,6 +10,7 @@
 * ``callbacks.py``: wraps the program's functions and aggregates.
 * ``changes.py``: the checksum of what a command writes.
 * ``savepoints.py``: takes messages back when a method rolls back to a savepoint.
+* ``transactions.py``: a method's ``commit`` and ``rollback``.
 * ``own_tables.py``: what a file says about itself, and whether a node may use it.
 * ``schema.py``: the tables that need care.
 * ``scripts.py``: splits SQL into statements, and quotes names.

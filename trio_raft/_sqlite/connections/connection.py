@@ -22,11 +22,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import lru_cache, partial, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, Self
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Self
 
 import trio
 
-from trio_raft._calls.versions import LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
+from trio_raft._calls.versions import FOURTH_FORMAT, LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._sqlite.connections import functions
 from trio_raft._sqlite.connections.callbacks import reporting, reporting_aggregate
@@ -36,6 +36,7 @@ from trio_raft._sqlite.connections.refused_sql import NO_SETTINGS, NO_TRANSACTIO
 from trio_raft._sqlite.connections.script_text import BYTE_ORDER_MARK
 from trio_raft._sqlite.connections.scripts import statements_in
 from trio_raft._sqlite.connections.steps import CALL_STEPS, DATE_STEPS, ROW_STEPS, STATEMENT_STEPS, Steps
+from trio_raft._sqlite.connections.transactions import Transaction
 from trio_raft._sqlite.connections.unwritable import unwritable_path
 
 BUSY_SECONDS = 5.0
@@ -397,6 +398,9 @@ class Connection(sqlite3.Connection):
         if schema == "temp" and first == "sqlite_master":  # As for ``create table temp.x``.
             first = "sqlite_temp_master"
         refusal = self._judge(action, (first or "").lower(), (second or "").lower())
+        if refusal is self.no_transactions and self.format >= FOURTH_FORMAT:
+            self._note_savepoint(first or "", None)
+            return sqlite3.SQLITE_IGNORE  # The statement does nothing, and ``note_executed`` acts in its place.
         if refusal:
             self._refusal = refusal
             return sqlite3.SQLITE_DENY
@@ -406,8 +410,8 @@ class Connection(sqlite3.Connection):
             self._note_savepoint(first or "", second or "")
         return sqlite3.SQLITE_OK
 
-    def _note_savepoint(self, operation: str, name: str) -> None:
-        """SQLite is preparing a statement that begins, releases or rolls back this savepoint."""
+    def _note_savepoint(self, operation: str, name: str | None) -> None:
+        """SQLite is preparing a statement that begins or ends this savepoint; without a name, a transaction."""
 
     def _judge(self, action: int, first: str, second: str) -> str:
         """See ``refused_sql.py``."""
@@ -483,16 +487,40 @@ class Connection(sqlite3.Connection):
         if self.collation_error is None:
             self.collation_error = error
 
-    # ------------------------------------------------------------------------------------ what a method must not call
+    # ------------------------------------------------------------------------------------ a method's transactions
 
-    def commit(self) -> NoReturn:
-        raise sqlite3.NotSupportedError(self.no_transactions)
+    def commit(self) -> None:
+        self._require_transaction()
+        self.execute("commit")
 
-    def rollback(self) -> NoReturn:
-        raise sqlite3.NotSupportedError(self.no_transactions)
+    def rollback(self) -> None:
+        self._require_transaction()
+        self.execute("rollback")
 
-    def __enter__(self) -> NoReturn:
-        raise sqlite3.NotSupportedError(self.no_transactions)
+    def __enter__(self) -> Self:
+        self._require_transaction()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
+        if kind is not None:
+            self.rollback()
+            return False
+        try:
+            self.commit()
+        except sqlite3.Error:
+            self.rollback()
+            raise
+        return False
+
+    def _require_transaction(self) -> Transaction:
+        transaction = self._transaction()
+        if transaction is None:
+            raise sqlite3.NotSupportedError(self.no_transactions)
+        return transaction
+
+    def _transaction(self) -> Transaction | None:
+        """See ``transactions.py``."""
+        return Transaction() if self.is_in_method else None
 
 
 def _only_if_trusted(name: str) -> Callable[..., Any]:

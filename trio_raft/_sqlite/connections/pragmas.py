@@ -1,7 +1,12 @@
 """This module words the advice for a refused pragma, so that the error says what to do instead.
 
-House rule: a test follows each piece of advice.  A pragma that is not known here gets none but to leave it out.
+House rules:
+
+* A test follows each piece of advice.  A pragma that is not known here gets none but to leave it out.
+* A command may store the text, so each format keeps its own.
 """
+
+from trio_raft._calls.versions import FIRST_FORMAT, FOURTH_FORMAT, LATEST_FORMAT
 
 SETTINGS = frozenset(
     {
@@ -14,6 +19,19 @@ SETTINGS = frozenset(
 """They last if ``connection_opened`` sets them."""
 
 FOREIGN_KEYS_ADVICE = "all members must change pragma foreign_keys at one entry. Put it into a migration"
+
+_DEFER_KEYS = (
+    "only a migration can turn foreign keys off. Use pragma defer_foreign_keys = on, which checks them at the end of "
+    "the write. Cascades still run, so a delete may also delete or change the rows that refer to it"
+)
+
+_HARMFUL_IF_LASTING = {
+    "legacy_alter_table": "Leave it out: drop the views and triggers that name the table, and then create them again",
+    "ignore_check_constraints": (
+        "Leave it out, and correct the rows or the constraint. In connection_opened, it would end all checks for good"
+    ),
+}
+"""Scripts turn these settings on for a few statements."""
 
 _FREE_PAGES = "Leave it out: free pages are reused, and trio-raft vacuum gives them back"
 _CHECKPOINTS = "Leave it out: the node runs checkpoints, as often as pragma wal_autocheckpoint says"
@@ -36,16 +54,28 @@ _FIXED = {
 }
 
 
-def advice_for(pragma: str, argument: str) -> str:
+def advice_for(pragma: str, argument: str, file_format: int = LATEST_FORMAT) -> str:
+    if file_format == FIRST_FORMAT:
+        return "Set it in connection_opened, or read it in a query"
     if pragma in _ACTIONS:
         return _ACTIONS[pragma]
     if not argument:
         return "Read it in a query"
+    if pragma in _HARMFUL_IF_LASTING and file_format >= FOURTH_FORMAT:
+        return _HARMFUL_IF_LASTING[pragma]
     if pragma in SETTINGS:
         return "Set it in connection_opened"
     if pragma == "defer_foreign_keys":
         return "Set it in the command that needs it"
     return _FIXED.get(pragma, "Leave it out")
+
+
+def foreign_keys_advice(argument: str, file_format: int = LATEST_FORMAT) -> str:
+    return FOREIGN_KEYS_ADVICE if is_on(argument) or file_format < FOURTH_FORMAT else _DEFER_KEYS
+
+
+def is_on(argument: str) -> bool:
+    return argument in ("on", "yes", "true", "1")
 
 
 def is_in_vain(pragma: str, argument: str) -> bool:

@@ -8,7 +8,8 @@ House rule: the answer depends only on the question.  A statement from Python's 
 
 import sqlite3
 
-from trio_raft._sqlite.connections.pragmas import FOREIGN_KEYS_ADVICE, advice_for
+from trio_raft._calls.versions import SECOND_FORMAT
+from trio_raft._sqlite.connections.pragmas import advice_for, foreign_keys_advice
 
 OWN_PREFIX = "_trio_raft"
 """Of the names of our tables and our savepoint."""
@@ -65,17 +66,14 @@ _NAME_COMES_SECOND = frozenset(
 )
 
 
-def refusal_in_command(action: int, first: str, second: str, *, has_second_format: bool) -> str:
-    """``first`` and ``second`` are in lower case.  The first format keeps its texts, which a method may have stored."""
+def refusal_in_command(action: int, first: str, second: str, file_format: int) -> str:
+    """``first`` and ``second`` are in lower case.  Each format keeps its texts, which a method may have stored."""
     if action == sqlite3.SQLITE_PRAGMA:
         is_allowed = first in _PRAGMAS_OF_COMMANDS or (first in _READ_PRAGMAS_OF_COMMANDS and not second)
         if is_allowed:
             return ""
-        advice = (
-            advice_for(first, second) if has_second_format else "Set it in connection_opened, or read it in a query"
-        )
-        return f"pragma {first} may differ between members. {advice}"
-    if action == sqlite3.SQLITE_FUNCTION and second == "load_extension" and has_second_format:
+        return f"pragma {first} may differ between members. {advice_for(first, second, file_format)}"
+    if action == sqlite3.SQLITE_FUNCTION and second == "load_extension" and file_format >= SECOND_FORMAT:
         return f"load_extension() {NO_SETTINGS}, with db.load_extension"
     if action == sqlite3.SQLITE_FUNCTION and second in _FUNCTIONS_OF_THIS_HOST:
         return f"{second}() may differ between members, so only a query may call it"
@@ -105,7 +103,7 @@ def refusal_in_query(action: int, first: str, second: str) -> str:
     """SQLite refuses the writes itself, because the connection is read-only."""
     if action == sqlite3.SQLITE_PRAGMA and second and first not in _PRAGMAS_WITH_ARGUMENTS:
         if first == "foreign_keys":
-            return FOREIGN_KEYS_ADVICE
+            return foreign_keys_advice(second)
         return f"pragma {first} would change this member alone. {advice_for(first, second)}"
     if action == sqlite3.SQLITE_TRANSACTION:
         return NO_TRANSACTIONS_IN_QUERIES

@@ -12,7 +12,7 @@ TakeBack = Callable[[], None]
 
 
 class _Savepoint(NamedTuple):
-    name: bytes
+    name: str
     take_back: TakeBack | None
 
 
@@ -20,18 +20,25 @@ class Savepoints:
     """Mirrors SQLite's stack of the running method's savepoints.  A statement is known by the hash of its text."""
 
     def __init__(self) -> None:
-        self.mark_messages: Callable[[], TakeBack | None] = lambda: None
+        self.mark_messages: Callable[..., TakeBack | None] = lambda **_: None
         """The machine's.  It returns None if its messages go nowhere."""
-        self.statements: dict[int, tuple[str, bytes]] = {}
-        """The operation and the name of each that begins, releases or rolls back a savepoint."""
+        self.statements: dict[int, tuple[str, str | None]] = {}
+        """The operation and the name of each that begins or ends a savepoint.  A transaction has no name."""
         self.stack: list[_Savepoint] = []
 
-    def note_prepared(self, statement: int, operation: str, name: str) -> None:
-        self.statements[statement] = operation, name.encode().lower()  # SQLite ignores the case only in ASCII.
+    def note_prepared(self, statement: int, operation: str, name: str | None) -> None:
+        if name is not None:
+            name = name.encode().lower().decode()  # SQLite ignores the case only in ASCII.
+        self.statements[statement] = operation, name
 
-    def note_executed(self, statement: int) -> None:
-        """One of ``statements`` has succeeded."""
-        operation, name = self.statements[statement]
+    def note_all_undone(self) -> None:
+        """The method has rolled back to its start."""
+        self.stack.clear()
+        if take_back := self.mark_messages(at_start=True):
+            take_back()
+
+    def note(self, operation: str, name: str) -> None:
+        """A statement has begun, released or rolled back this savepoint."""
         if operation == "BEGIN":
             self._begin(name)
             return
@@ -41,10 +48,10 @@ class Savepoints:
                 savepoint.take_back()
             self._begin(name)  # It stays open.
 
-    def _begin(self, name: bytes) -> None:
+    def _begin(self, name: str) -> None:
         self.stack.append(_Savepoint(name, self.mark_messages()))
 
-    def _end(self, name: bytes) -> _Savepoint | None:
+    def _end(self, name: str) -> _Savepoint | None:
         """Remove the newest with this name, and all inside it.  None for one that a virtual table has made."""
         for depth in reversed(range(len(self.stack))):
             savepoint = self.stack[depth]

@@ -20,14 +20,20 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
-from trio_raft._calls.versions import THIRD_FORMAT
+from trio_raft._calls.versions import FOURTH_FORMAT, THIRD_FORMAT
 from trio_raft._errors import text_of
 from trio_raft._sqlite.connections import functions
 from trio_raft._sqlite.connections.changes import Writes
 from trio_raft._sqlite.connections.connection import Connection, code_of, host_error, is_from_module
 from trio_raft._sqlite.connections.full_disks import has_room
 from trio_raft._sqlite.connections.own_tables import time_of_state
-from trio_raft._sqlite.connections.pragmas import FOREIGN_KEYS_ADVICE, advice_for, is_in_vain
+from trio_raft._sqlite.connections.pragmas import (
+    FOREIGN_KEYS_ADVICE,
+    advice_for,
+    foreign_keys_advice,
+    is_in_vain,
+    is_on,
+)
 from trio_raft._sqlite.connections.refused_sql import (
     NO_TEMPORARY_TABLES_YET,
     WRITES,
@@ -37,6 +43,7 @@ from trio_raft._sqlite.connections.refused_sql import (
 from trio_raft._sqlite.connections.savepoints import Savepoints
 from trio_raft._sqlite.connections.schema import HIGHEST_ROWID, Schema, schema_rows
 from trio_raft._sqlite.connections.steps import CALL_STEPS, RANDOM_BYTES_PER_STEP
+from trio_raft._sqlite.connections.transactions import NestedTransaction, Transaction
 
 T = TypeVar("T")
 
@@ -91,6 +98,12 @@ class WriteConnection(Connection):
         self._report_write: Callable[[int], object] | None = None
         self._reported_total = 0
         self.savepoints = Savepoints()
+        self.nested: NestedTransaction | None = None
+        """Of the last method, if it may commit and roll back."""
+        self.outside_methods: Callable[[], Transaction | None] = lambda: None
+        """Only a unit test has a transaction there."""
+        self.schema_changes = 0
+        """Counts the statements that may have made one."""
         self.sql = ""
         """The statement that has begun last."""
         self.mistake: tuple[sqlite3.Error, str] | None = None
@@ -122,6 +135,15 @@ class WriteConnection(Connection):
         self._writes.total = 0
         self.mistake = None
         self.savepoints.stack.clear()
+        self.nested = None
+
+    def allow_transactions(self, method: str) -> None:
+        """The running method is the command with this name, or ``expire``."""
+        if self.format >= FOURTH_FORMAT:
+            self.nested = NestedTransaction(self, method)
+
+    def _transaction(self) -> Transaction | None:
+        return self.nested if self.is_in_method else self.outside_methods()
 
     def bound_method(self) -> None:
         """The running method has the budget, or the program's progress handler."""
@@ -135,9 +157,19 @@ class WriteConnection(Connection):
     def note_executed(self, sql: str, parameters: Any, *, has_rows: bool) -> None:
         self._writes.add_statement(sql, parameters, has_rows=has_rows)
         if self.statement in self.savepoints.statements and not has_rows:  # With rows, it was only explained.
-            self.savepoints.note_executed(self.statement)
+            self._follow(*self.savepoints.statements[self.statement])
 
-    def _note_savepoint(self, operation: str, name: str) -> None:
+    def _follow(self, operation: str, savepoint: str | None) -> None:
+        if savepoint is not None:
+            self.savepoints.note(operation, savepoint)
+            if operation == "ROLLBACK":
+                self.note_rolled_back()
+        elif operation == "ROLLBACK":
+            self._require_transaction().rollback()
+        else:
+            self._require_transaction().commit()
+
+    def _note_savepoint(self, operation: str, name: str | None) -> None:
         self.savepoints.note_prepared(self.statement, operation, name)
         if len(self.savepoints.statements) > MOST_STATEMENTS:
             self._is_schema_stale = True  # So the next statement forgets them all.
@@ -207,7 +239,8 @@ class WriteConnection(Connection):
         self.needs_reload = True
 
     def note_rolled_back(self) -> None:
-        if self.needs_reload or self._schema.has_virtual_tables:
+        """A virtual table may keep in memory what a write has told it."""
+        if self.needs_reload or (self._schema.has_virtual_tables and self.total_changes):
             self.note_schema_changed()
 
     def reload(self) -> None:
@@ -334,6 +367,7 @@ class WriteConnection(Connection):
         if action == sqlite3.SQLITE_ANALYZE:
             self._has_new_statistics = True
         if _changes_schema(action, first):
+            self.schema_changes += 1
             self.note_schema_changed()
         elif _is_watched_write(action, first):
             self._tables_by_statement.setdefault(self.statement, set()).add(first)
@@ -342,21 +376,23 @@ class WriteConnection(Connection):
         elif action == sqlite3.SQLITE_PRAGMA and first == "defer_foreign_keys":
             self.defers_all_keys = True
         elif action == sqlite3.SQLITE_PRAGMA and first == "foreign_keys" and second:
-            return self._set_foreign_keys(second in ("on", "yes", "true", "1"))
+            return self._set_foreign_keys(second)
         if action == sqlite3.SQLITE_INSERT and first == "sqlite_temp_master" and self.is_migrating:
             return "" if self.format >= THIRD_FORMAT else NO_TEMPORARY_TABLES_YET
-        return refusal_in_command(action, first, second, has_second_format=self.has_second_format)
+        return refusal_in_command(action, first, second, self.format)
 
     def _judge_in_probe(self, action: int, first: str, second: str) -> str:
         if action in WRITES and first in self._schema.rtree_parts:  # An R-tree prepares its writes at its first use.
             return ""
         return refusal_in_probe(action, first, second)
 
-    def _set_foreign_keys(self, are_wanted: bool) -> str:
+    def _set_foreign_keys(self, argument: str) -> str:
         """In a transaction, SQLite itself ignores this pragma."""
         if self.is_migrating:
-            self.has_foreign_keys = are_wanted
-        return "" if are_wanted == self.has_foreign_keys else FOREIGN_KEYS_ADVICE
+            self.has_foreign_keys = is_on(argument)
+        if is_on(argument) == self.has_foreign_keys:
+            return ""
+        return foreign_keys_advice(argument, self.format)
 
     # ------------------------------------------------------------------------------------ functions
 
@@ -409,8 +445,6 @@ class WriteConnection(Connection):
 def _changes_schema(action: int, first: str) -> bool:
     if first == "sqlite_master":  # The first use of a virtual table looks like an update of it.
         return action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_DELETE)
-    if action == sqlite3.SQLITE_SAVEPOINT:
-        return first == "rollback"
     return action in (sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_ANALYZE)
 
 

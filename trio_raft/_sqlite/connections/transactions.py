@@ -1,0 +1,89 @@
+"""This module gives a meaning to a method's ``commit`` and ``rollback``, although its command stays one transaction.
+
+The model is Python's ``autocommit=False``, in which a transaction is always open.  ``begin`` counts as ``commit``.
+
+    in                                          the connection has
+    a command or ``expire``, from format 4 on   a ``NestedTransaction``
+    a query                                     a ``Transaction`` that does nothing
+    a unit test's own code                      ``Autocommit``
+    anything else                               none, and refuses these calls
+
+House rule: a method that makes no such call pays for no second savepoint.
+"""
+
+import sqlite3
+from typing import TYPE_CHECKING
+
+from trio_raft._sqlite.connections.scripts import quoted
+
+if TYPE_CHECKING:
+    from trio_raft._sqlite.connections.write_connection import WriteConnection
+
+_SAVEPOINT = "_trio_raft_nested"
+
+
+class Transaction:
+    """Is what ``commit`` and ``rollback`` act on.  That of a query has nothing to keep or to undo."""
+
+    def commit(self) -> None:
+        """Raises sqlite3.Error."""
+
+    def rollback(self) -> None:
+        """Raises sqlite3.Error."""
+
+
+class Autocommit(Transaction):
+    """Serves the statements with which a unit test prepares its rows."""
+
+    def rollback(self) -> None:
+        raise sqlite3.NotSupportedError("outside a command, each statement commits at once. Roll back in a command")
+
+
+class NestedTransaction(Transaction):
+    """Ends the transactions of one method.  The first uses the writer's savepoint, and each later one has its own."""
+
+    def __init__(self, db: "WriteConnection", method: str) -> None:
+        self._db = db
+        self.method = method
+        self.has_committed_writes = False
+        self.has_undone_label = False
+        """The writer stores it inside its savepoint, and must then do so again."""
+        self._is_first = True
+        self._changes_before = (0, db.schema_changes)
+
+    def commit(self) -> None:
+        has_written = self._changes() != self._changes_before
+        self.begin()
+        self.has_committed_writes |= has_written
+
+    def rollback(self) -> None:
+        db = self._db
+        if self._is_first:
+            self.has_undone_label = True
+            db.run("rollback to _trio_raft")
+            db.savepoints.note_all_undone()
+        else:
+            db.run(f"rollback to {_SAVEPOINT}")
+            db.savepoints.note("ROLLBACK", _SAVEPOINT)
+        db.note_rolled_back()
+        self._changes_before = self._changes()
+        try:
+            self.begin()  # Or each rollback would also restore the pages of all earlier ones.
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:  # A ``returning`` has rows left, so the old one serves.
+                raise
+
+    def begin(self) -> None:
+        """Begin the next transaction.  As in SQLite, the method's own savepoints end with the last one."""
+        db = self._db
+        stack = db.savepoints.stack
+        while stack:
+            db.run(f"release {quoted(stack[-1].name)}")
+            stack.pop()
+        db.run(f"savepoint {_SAVEPOINT}")
+        db.savepoints.note("BEGIN", _SAVEPOINT)
+        self._is_first = False
+        self._changes_before = self._changes()
+
+    def _changes(self) -> tuple[int, int]:
+        return self._db.total_changes, self._db.schema_changes
