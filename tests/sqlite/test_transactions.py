@@ -5,6 +5,7 @@ import sqlite3
 import sys
 from contextlib import closing, suppress
 from functools import partial
+from unittest import mock
 
 import pytest
 import trio
@@ -316,6 +317,48 @@ def test_expire_is_a_transaction_in_a_unit_test(caplog):
         holds.expire(5)
     assert holds.rows("select * from holds, ended") == [(-1, 1)]
     assert "Holds.expire has failed after a commit" in caplog.text
+
+
+class PlainHolds(Holds):
+    def expire(self, time):
+        self.db.execute("delete from holds where until <= ?", [time])
+
+
+def test_expire_leaves_a_unit_test_its_cursors_its_factory_and_its_savepoint():
+    holds = PlainHolds(":memory:")
+    holds.db.executescript("insert into holds values (1), (2), (3); insert into ended values (1), (2)")
+    holds.db.row_factory = sqlite3.Row
+    for row in holds.db.execute("select until from ended"):
+        holds.expire(row["until"])
+    holds.db.execute("savepoint test")
+    holds.expire(3)
+    holds.db.execute("rollback to test")
+    assert [row["until"] for row in holds.db.execute("select until from holds")] == [3]
+
+
+def test_expire_opens_no_file_if_a_unit_test_has_replaced_the_connection(path):
+    with mock.patch.object(PlainHolds, "db") as db:
+        PlainHolds(path).expire(1)
+        PlainHolds.__new__(PlainHolds).expire(1)
+    assert db.execute.call_count == 2
+    assert not path.exists()
+
+
+async def test_the_operator_may_roll_back_to_a_savepoint(one_node, path):
+    async with one_node(Logins(path)) as node:
+        script = "insert into t values (1); savepoint a; insert into t values (2); rollback to a"
+        await operator_sql(node, "write", *script.split(";"))
+        assert await node.query(Sql.rows("select n from t")) == [(1,)]
+
+
+def test_deferring_all_keys_outlasts_a_commit_and_ends_with_the_command():
+    keys = "create table p (id primary key); create table c (p references p); pragma foreign_keys = on"
+    machine = with_migrations(keys)(":memory:")
+    with pytest.raises(sqlite3.NotSupportedError, match=r"ends by itself\. Turning it off would skip that check"):
+        machine.run("pragma foreign_keys = off")
+    machine.script("pragma defer_foreign_keys = on; commit; insert into c values (1); insert into p values (1)")
+    with pytest.raises(sqlite3.IntegrityError):
+        machine.script("insert into c values (2); insert into p values (2)")
 
 
 @pytest.mark.slow

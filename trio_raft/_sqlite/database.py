@@ -412,7 +412,7 @@ class Database:
         self.writer.label = self.writer.label.owned_by(own_tables.NO_NODE)
         self.writer.store(self.writer.committed)
         self.switch(Committed(entry.index, entry.term, None, entry.time, FIRST_VERSION + len(scripts)), None)
-        self.writer.commit()
+        self.writer.reload()  # Later, it would abort the test's cursors.
         self.writer.db.outside_methods = _transaction_in_unit_test
 
     def call_without_node(self, entry: Committed[Any], name: str, call: Callable[[], Any]) -> Any:
@@ -421,11 +421,16 @@ class Database:
             problem = f"{self._definition.path} belongs to a member, so a command would change this replica alone"
             raise RuntimeError(f"{problem}. Use node.propose")
         self._calls_without_node += 1  # They may all have one entry, but need other random numbers.
+        db = self.writer.db
+        is_hook = name == "expire"
         try:
-            with self.writer.method(entry, f"call {self._calls_without_node}"):
-                self.writer.db.allow_transactions(name)
-                if name != "expire":
-                    self.writer.db.bound_method()
+            with (
+                db.apart() if is_hook else nullcontext(),
+                self.writer.method(entry, f"call {self._calls_without_node}"),
+            ):
+                db.allow_transactions(name)
+                if not is_hook:
+                    db.bound_method()
                 return call()
         finally:
             self.writer.commit()

@@ -301,6 +301,13 @@ class ReplicatedSQLite(Replicated):
         database = self._raft_database
         return not self._raft_pin and not is_run_by_node(self) and (database is None or database.is_without_node)
 
+    def _raft_can_begin_transaction(self) -> bool:
+        """Only without a node.  A unit test may also have replaced ``db``, or have a savepoint open."""
+        if self._raft_path is None or not self._raft_is_without_node():
+            return False
+        db = self.db
+        return self._raft_database is not None and db is self._raft_database.writer.db and not db.in_transaction
+
     def _raft_checking(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
         """The method checks its result if no node has the instance."""
         if not self._raft_is_without_node():

@@ -76,7 +76,7 @@ def _like_command(expire: Callable[..., Any], base: type[Any]) -> Callable[..., 
     @wraps(expire)
     def call(self: Any, /, *arguments: Any, **named: Any) -> Any:
         bound: Callable[..., Any] = MethodType(expire, self)
-        if issubclass(type_of(self), base) and self._raft_is_without_node():  # A test may pass a stand-in.
+        if issubclass(type_of(self), base) and self._raft_can_begin_transaction():  # A test may pass a stand-in.
             bound = self._raft_as_transaction(bound)
         return bound(*arguments, **named)
 

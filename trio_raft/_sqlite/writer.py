@@ -338,7 +338,7 @@ class Writer:
                 add_columns(self.db)
             self._columns_format = self.db.format
         if self.db.needs_reload:
-            self._reload()
+            self.reload()
         self.begin()
         self._run("savepoint _trio_raft")
         self._store_entry(entry)
@@ -350,7 +350,7 @@ class Writer:
         else:
             self._run(STORE_INDEX, self._row_at(entry.index))
 
-    def _reload(self) -> None:
+    def reload(self) -> None:
         self.commit()
         with reporting_faults(self.db.path):
             self.db.reload()

@@ -208,7 +208,7 @@ class Connection(sqlite3.Connection):
             raise failure
 
     @contextmanager
-    def _apart(self) -> Iterator[None]:
+    def apart(self) -> Iterator[None]:
         """Keep the present cursors and factories, as those of a unit test, from a method that ends in the block."""
         cursors = self._cursors
         factories = self.row_factory, self.text_factory

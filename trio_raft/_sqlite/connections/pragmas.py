@@ -22,7 +22,8 @@ FOREIGN_KEYS_ADVICE = "all members must change pragma foreign_keys at one entry.
 
 _DEFER_KEYS = (
     "only a migration can turn foreign keys off. Use pragma defer_foreign_keys = on, which checks them at the end of "
-    "the write. Cascades still run, so a delete may also delete or change the rows that refer to it"
+    "the write, and then ends by itself. Turning it off would skip that check. Cascades still run, so a delete may "
+    "also delete or change the rows that refer to it"
 )
 
 _HARMFUL_IF_LASTING = {

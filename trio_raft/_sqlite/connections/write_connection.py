@@ -201,7 +201,7 @@ class WriteConnection(Connection):
         self._is_in_probe = True
         self._probe_time = time
         try:
-            with self._apart():
+            with self.apart():
                 try:
                     return call()
                 finally:

@@ -65,7 +65,9 @@ class Statements:
         usual = db.getlimit(sqlite3.SQLITE_LIMIT_LENGTH)
         sqlite3.Connection.setlimit(db, sqlite3.SQLITE_LIMIT_LENGTH, min(usual, LONGEST_VALUE))
         try:
-            for statement, _ in self._each(db):
+            for statement, verb in self._each():
+                if verb in _ENDS_TRANSACTION:  # A query would ignore it.
+                    raise sqlite3.NotSupportedError(db.no_transactions)
                 answer.add_result(db, statement)
         finally:
             sqlite3.Connection.setlimit(db, sqlite3.SQLITE_LIMIT_LENGTH, usual)
@@ -73,11 +75,12 @@ class Statements:
 
     def write(self, db: WriteConnection, index: int | None) -> str:
         """Inside a method.  ``index``: of its entry, if it has one."""
+        db.nested = None  # Unlike other commands, it may use only savepoints.
         answer = _Answer(MOST_WRITE_BYTES)
         virtual_tables = [each for each in schema_rows(db) if each.is_virtual]
         changed = 0
         with _with_budget(db.steps):
-            for statement, verb in self._each(db):
+            for statement, verb in self._each():
                 _require_no_shadow_table(statement, virtual_tables)
                 before = db.total_changes
                 answer.add_result(db, statement)
@@ -89,7 +92,7 @@ class Statements:
         others = None if virtual_tables else db.total_changes - changed
         return answer.finish(changed_rows=changed, other_changed_rows=others, index=index)
 
-    def _each(self, db: Connection) -> Iterator[tuple[str, str]]:
+    def _each(self) -> Iterator[tuple[str, str]]:
         """Each statement, with its first word in lower case."""
         for position, statement in enumerate(self._statements):
             self.running = position
@@ -97,8 +100,6 @@ class Statements:
             verb = word[1].lower() if word else ""
             if verb in _CHANGES_SCHEMA:
                 raise sqlite3.NotSupportedError(_NO_SCHEMA_CHANGES)
-            if verb in _ENDS_TRANSACTION:
-                raise sqlite3.NotSupportedError(db.no_transactions)
             yield statement, verb
         self.running = None
 
