@@ -21,6 +21,7 @@ and does not stop every server when the entry is applied.
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, Generic, TypeVar, cast
 
 import cattrs
@@ -31,6 +32,7 @@ from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._values import stepwise
 from trio_raft._values.classes import are_alike
 from trio_raft._values.hints import name_of
+from trio_raft._values.method_calls import are_method_calls
 from trio_raft._values.plain import OTHER_PROGRAM, UNLIMITED, Budget, OtherCode
 from trio_raft._values.records import OTHER_ATTRIBUTES, Misfit
 from trio_raft._values.results import why_unreadable
@@ -67,6 +69,7 @@ class CommandCodec(Generic[T]):
         is_lenient: bool = False,
         is_state: bool = False,
         in_steps: bool = False,
+        is_wide: bool = False,
         shapes_class: type[Shapes] = Shapes,
     ) -> None:
         """``is_lenient``: for results.  See ``Budget`` for their encoding, and ``_values/results.py`` for decoding.
@@ -74,8 +77,12 @@ class CommandCodec(Generic[T]):
         ``is_state``: for the state of a replicated class, which has its own decoder.
 
         ``in_steps``: let other threads run during the work on a large value (``_values/stepwise.py``).
+
+        ``is_wide``: see ``wide``.
         """
-        shapes = shapes_class(kind, exact=False, is_lenient=is_lenient, is_state=is_state)
+        shapes = shapes_class(kind, exact=False, is_lenient=is_lenient, is_state=is_state, is_wide=is_wide)
+        self.is_wide = is_wide
+        self._widens = are_method_calls(kind) and not is_wide
         self._is_lenient = is_lenient
         self._in_steps = in_steps
         self._shapes_class = shapes_class
@@ -111,9 +118,21 @@ class CommandCodec(Generic[T]):
         an unknown field or class, or without a field that has no default.
         """
 
+    @cached_property
+    def wide(self) -> "CommandCodec[T]":
+        """The codec for a method's values that this one refuses (``_values/wide.py``).  Calls use it by themselves."""
+        return CommandCodec(
+            self._kind,
+            is_lenient=self._is_lenient,
+            in_steps=self._in_steps,
+            is_wide=True,
+            shapes_class=self._shapes_class,
+        )
+
     def encode_within(self, value: T, budget: Budget | None = None) -> bytes:
         """``encode``, unless ``is_identity``.  Raises Exhausted as soon as the budget is used up."""
         budget = budget or Budget(UNLIMITED, UNLIMITED, self._is_lenient)
+        size = budget.size
         steps = budget.steps
         try:
             plain = self._encode(value, budget)
@@ -126,6 +145,8 @@ class CommandCodec(Generic[T]):
             is_large = self._in_steps and steps - budget.steps > stepwise.ITEMS_AT_ONCE
             data = stepwise.packed(plain) if is_large else pack(plain)
         except Misfit as misfit:
+            if self._widens:
+                return self.wide.encode_within(value, budget.reset(size=size, steps=steps))
             raise misfit.error(str(misfit)) from None
         except OverflowError:
             raise ValueError("expected integers from -2^63 to 2^64 - 1") from None
@@ -140,6 +161,8 @@ class CommandCodec(Generic[T]):
         with suppress(ValueError, RecursionError):
             if are_alike(value, self._decode(EXACT + data)):
                 return EXACT + data
+        if self._widens:
+            return self.wide.encode_within(value, budget.reset(size=size, steps=steps))
         raise TypeError(
             f"{budget.needs_constructor}, and the constructor does not make the same value again. Remove it, or send "
             f"its data in a field"
@@ -190,7 +213,7 @@ class CommandCodec(Generic[T]):
     def prepare_decoding(self) -> Structure:
         """Build the decoder of the exact form.  That takes milliseconds, so a node does it before it serves (K1)."""
         if self._structure_exact is None:
-            shapes = self._shapes_class(self._kind, exact=True, is_lenient=self._is_lenient)
+            shapes = self._shapes_class(self._kind, exact=True, is_lenient=self._is_lenient, is_wide=self.is_wide)
             self._structure_exact = shapes.root.structure
         return self._structure_exact
 
@@ -200,6 +223,7 @@ class CommandCodec(Generic[T]):
     def decode_entry(self, data: bytes, *, is_logged: bool = True) -> T:
         """``decode`` for a committed command, unless ``is_identity``."""
         structure = self._structure
+        whole = data
         if data[:4] in PREFIXES:
             structure, data = self._structure_exact or self.prepare_decoding(), data[4:]
             if is_logged:
@@ -211,6 +235,8 @@ class CommandCodec(Generic[T]):
                 _check_depth(plain)
             value: T = structure(plain, None)
         except Exception as error:
+            if self._widens:
+                return self.wide.decode(whole)
             if self._is_lenient:
                 raise ValueError(why_unreadable(error, name_of(self._kind))) from error
             for leaf in leaves(error):

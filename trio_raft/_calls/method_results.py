@@ -9,6 +9,7 @@ House rule: encoding never raises, because the command is applied already.  A da
 (``_sqlite/result_codec.py``).
 """
 
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, ClassVar, TypeVar, cast
@@ -57,12 +58,19 @@ class ResultCodec:
         """
         return self._encode(self._codec, result, longest)
 
+    def prepare_wide(self, result: object, longest: int = UNLIMITED) -> bytes | str | None:
+        """``prepare`` for a query, and for a command from the fourth format on (``_values/wide.py``)."""
+        data = self._encode(self._codec, result, longest, is_trial=True)
+        return self._encode(self._codec.wide, result, longest) if data.__class__ is str else data
+
     @staticmethod
-    def _encode(codec: CommandCodec[Any], result: object, longest: int = UNLIMITED) -> bytes | str:
+    def _encode(
+        codec: CommandCodec[Any], result: object, longest: int = UNLIMITED, *, is_trial: bool = False
+    ) -> bytes | str:
         try:
-            if codec.is_recursive:
+            if codec.is_recursive or (codec.is_wide and not codec.is_identity):
                 return _encode_graph(codec, result, longest)
-            return encode_result(codec, result, longest)
+            return encode_result(codec, result, longest, is_trial=is_trial)
         except AnswerTooLarge:
             raise
         except Exception as error:  # A result may have any code of the program in it.
@@ -72,16 +80,25 @@ class ResultCodec:
         """Raises TypeError."""
         if isinstance(data, str):
             raise TypeError(f"{self._subject} does not have the declared type: {data}")
+        data = data if data[:4] in PREFIXES else PLAIN + data
         try:
-            return self._codec.decode(data if data[:4] in PREFIXES else PLAIN + data)
+            return self._codec.decode(data)
+        except ValueError:
+            pass  # Not ``suppress``, because this runs for each call.
+        try:
+            return self._codec.wide.decode(data)
         except ValueError as error:
             raise TypeError(f"{self._subject} cannot be read here: {error}. {OTHER_VERSION}") from error
 
 
 def encode_result(codec: CommandCodec[Any], result: object, longest: int, *, is_trial: bool = False) -> bytes:
     """``codec.encode``.  Raises AnswerTooLarge."""
-    if longest == UNLIMITED or codec.is_identity:
+    if codec.is_identity:
         return codec.encode(result)
+    if longest == UNLIMITED:
+        budget = Budget(UNLIMITED, UNLIMITED, True)  # Keywords would slow down each call.
+        budget.is_trial = is_trial
+        return codec.encode_within(result, budget)
     data, _ = encode_limited(codec, result, longest, is_trial=is_trial)
     return data
 
@@ -116,8 +133,10 @@ def _parts(result: object, *, most_objects: int) -> int:
             seen.add(id(value))
             if is_record(kind):
                 values += [getattr(value, name, None) for name in field_names(kind)]
-            elif kind in (list, tuple, set, frozenset, dict):
-                values += value.values() if kind is dict else value
+            elif kind in (list, tuple, set, frozenset, deque):
+                values += value
+            elif kind in (dict, defaultdict, Counter, OrderedDict):
+                values += value.values()
     return len(values)
 
 

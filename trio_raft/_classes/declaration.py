@@ -5,9 +5,9 @@ This happens at the first use of the class, because an annotation may name a cla
 
 import types
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cached_property
-from typing import Any
+from typing import Any, Optional
 
 import attrs
 
@@ -110,7 +110,9 @@ class Declaration:
         defaults = {each.name: each.default for each in method.parameters if each.default is not each.empty}
         for name, hint in parameters.items():
             with _named(f"{method.title}, parameter {name}"):
-                codec = CommandCodec[Any](hint)
+                if name in defaults and defaults[name] is None:
+                    parameters[name] = _optional(hint)
+                codec = CommandCodec[Any](parameters[name], is_wide=True)
                 if name in defaults:
                     codec.encode(defaults[name])
         result = place.inside(method.result)
@@ -128,6 +130,15 @@ class Declaration:
         signatures = {name: each.signature for name, each in self.methods.items() if each.method.kind is kind}
         body = {"owner": self.name, "kind": kind, "signatures": types.MappingProxyType(signatures)}
         return type(self.name, (MethodCalls,), {**body, "shadowed": self._shadowed})
+
+
+def _optional(hint: Hint) -> Hint:
+    """For ``note: str = None``.  A type that takes None already stays as it is, and so does its announcement."""
+    codec = CommandCodec[Any](hint)
+    with suppress(TypeError, ValueError):
+        codec.encode(None)
+        return hint
+    return hint._replace(kind=Optional[hint.kind])  # noqa: UP045  # It may be in quotes.
 
 
 def _shadowed(method: Method, body: ClassBody) -> Shadowed:

@@ -56,5 +56,8 @@ class GroupedShapes(Shapes):
     def _method_calls(self, calls: type[MethodCalls]) -> Shape:
         for method, signature in calls.signatures.items():
             parts = {name: self._of(hint) for name, hint in signature.parameters.items()}
-            self.groups.append(Group(f"{method}()", parts, signature.defaults))
+            group = Group(f"{method}()", parts, signature.defaults)
+            for name in signature.defaults.keys() - group.packed_defaults().keys():  # Such as a tuple for ``Any``.
+                parts[name] = Shapes(signature.parameters[name], exact=True, is_wide=True).root
+            self.groups.append(group)
         return super()._method_calls(calls)

@@ -104,6 +104,7 @@ class LoggedCalls:
     def __init__(self, own: Vocabulary, earlier: bytes) -> None:
         self._own = own
         self._earlier = Vocabulary(unpacked(_outline_in(earlier).types)[0]) if earlier else own
+        self._earlier.is_wide = True  # An outline does not tell.
         self.have_stopped_earlier = False
         """Then that class has not written the log."""
 

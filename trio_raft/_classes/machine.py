@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 from trio_raft._calls.answer_limit import AnswerTooLarge, longest_answer
 from trio_raft._calls.method_results import ResultCodec
 from trio_raft._calls.published import MessageCodec
-from trio_raft._calls.versions import FIRST_FORMAT, LATEST_FORMAT
+from trio_raft._calls.versions import FIRST_FORMAT, FOURTH_FORMAT, LATEST_FORMAT
 from trio_raft._classes.class_body import ClassBody, later_method, read_class
 from trio_raft._classes.declaration import Declaration, TypedMethod
 from trio_raft._classes.failures import is_of_this_host, rejection_for
@@ -329,7 +329,10 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
 
     def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
         """``ResultCodec.prepare`` for a command.  What this raises counts as raised by the method."""
-        return typed.results.prepare(result)
+        # Without a format, a hand-written machine may wrap this instance, and no switch tells what its members know.
+        if self._raft_format is None or self._raft_format < FOURTH_FORMAT:
+            return typed.results.prepare(result)
+        return typed.results.prepare_wide(result)
 
 
 _set_entry = vars(Replicated)["_raft_entry"].__set__
@@ -340,7 +343,7 @@ def _answer(machine: Replicated, declaration: Declaration, typed: TypedMethod, q
     try:
         result = typed.method.run(machine, question)
         results = typed.results
-        data = None if result.__class__ in results.plain_results else results.prepare(result, longest_answer.get())
+        data = None if result.__class__ in results.plain_results else results.prepare_wide(result, longest_answer.get())
     except Exception as error:
         if isinstance(error, NotYet | AnswerTooLarge) or is_of_this_host(error, has_second_format=False):
             raise

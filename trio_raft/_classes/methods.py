@@ -69,8 +69,9 @@ class Method:
         """As errors show it: ``Stock.take``."""
         signature = signature_of(function)
         _check_signature(signature, self.title)
-        self.parameters = list(signature.parameters.values())[1:]
-        self.result = signature.return_annotation
+        _, *parameters = signature.parameters.values()
+        self.parameters = [each.replace(annotation=_or_any(each.annotation)) for each in parameters]
+        self.result = _or_any(signature.return_annotation)
         self.call_class = self._make_call_class(base or kind)
         self._by_place = [each.name for each in self.parameters if each.kind is not each.KEYWORD_ONLY]
         self._by_name = [each.name for each in self.parameters if each.kind is each.KEYWORD_ONLY]
@@ -179,8 +180,9 @@ def command(method: Callable[Concatenate[Any, P], ResultT], /) -> CommandMethod[
     If unrelated bases ``A`` and ``B`` both define ``add``, proposing ``B.add()`` to ``class C(A, B)`` raises TypeError,
     unless ``C`` overrides ``add``.  Open clients with ``C``, because a client of ``B`` cannot see the conflict.
 
-    Raises TypeError for an async or generator method, for ``*args`` and ``**kwargs``, and for a parameter or a result
-    without an annotation.
+    A missing annotation means ``Any``, and ``note: str = None`` means ``str | None``.
+
+    Raises TypeError for an async or generator method, and for ``*args`` and ``**kwargs``.
     """
     return CommandMethod(method, Command)
 
@@ -242,8 +244,7 @@ def _check_signature(signature: inspect.Signature, title: str) -> None:
             raise TypeError(f"{title} must name each parameter. In place of {each}, take a list or a dict")
     if not parameters or parameters[0].kind is parameters[0].KEYWORD_ONLY:
         raise TypeError(f"{title} lacks the parameter self")
-    for each in parameters[1:]:
-        if each.annotation is each.empty:
-            raise TypeError(f"{title}: the parameter {each.name} needs a type annotation, such as {each.name}: str")
-    if signature.return_annotation is signature.empty:
-        raise TypeError(f"{title} needs a type annotation for its result, such as -> None")
+
+
+def _or_any(annotation: object) -> Any:
+    return Any if annotation is inspect.Signature.empty else annotation

@@ -16,7 +16,7 @@ from functools import partial, wraps
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, cast
 
-from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._calls.versions import FIRST_VERSION, FOURTH_FORMAT
 from trio_raft._classes.declaration import TypedMethod
 from trio_raft._classes.machine import Replicated
 from trio_raft._classes.publishing import logged_in_check
@@ -293,8 +293,9 @@ class ReplicatedSQLite(Replicated):
 
     def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
         codec = cast("DatabaseResultCodec", typed.results)
-        if cast("Database", self._raft_database).writer.db.has_second_format:
-            return results.prepared(codec, result)
+        db = cast("Database", self._raft_database).writer.db
+        if db.has_second_format:
+            return results.prepared(codec, result, is_wide=db.format >= FOURTH_FORMAT)
         return codec.prepare_in_first_format(result)
 
     def _raft_is_without_node(self) -> bool:

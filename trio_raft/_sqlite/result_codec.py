@@ -33,13 +33,20 @@ class DatabaseResultCodec(ResultCodec):
         self.plain_results = self._primitives - {int, str}  # Some of these have no msgpack.
 
     def prepare(self, result: object, longest: int = UNLIMITED) -> bytes | str | None:
-        """For a query."""
+        """For a message."""
         try:
             return self.prepare_or_raise(result, longest)
         except TypeError as error:
             return str(error)
 
-    def prepare_or_raise(self, result: Any, longest: int = UNLIMITED) -> bytes | None:
+    def prepare_wide(self, result: object, longest: int = UNLIMITED) -> bytes | str | None:
+        """For a query."""
+        try:
+            return self.prepare_or_raise(result, longest, is_wide=True)
+        except TypeError as error:
+            return str(error)
+
+    def prepare_or_raise(self, result: Any, longest: int = UNLIMITED, *, is_wide: bool = False) -> bytes | None:
         """The encoded result; None if it needs no encoding.  Raises TypeError, with the same text on all members."""
         if result.__class__ in self._primitives:
             if result.__class__ is str:
@@ -51,6 +58,11 @@ class DatabaseResultCodec(ResultCodec):
             pass  # Not ``suppress``, because this runs for each command.
         try:
             return encode_result(self._codec, result, longest)
+        except (TypeError, ValueError) as error:
+            if not is_wide:
+                raise TypeError(str(error)) from None
+        try:
+            return encode_result(self._codec.wide, result, longest)
         except ValueError as error:
             raise TypeError(str(error)) from None
 

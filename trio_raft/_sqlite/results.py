@@ -32,10 +32,10 @@ class Running(NamedTuple):
 running = ContextVar("running", default=Running())  # noqa: B039  # It is immutable.
 
 
-def prepared(codec: DatabaseResultCodec, result: object) -> bytes | None:
+def prepared(codec: DatabaseResultCodec, result: object, *, is_wide: bool = True) -> bytes | None:
     """See ``DatabaseResultCodec.prepare_or_raise``."""
     try:
-        return codec.prepare_or_raise(result)
+        return codec.prepare_or_raise(result, is_wide=is_wide)
     except TypeError as error:
         raise with_log_text(TypeError(f"{_MISFIT}: {error}"), _MISFIT) from None
 

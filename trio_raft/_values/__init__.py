@@ -7,6 +7,7 @@
 * ``plain.py``: primitives, scalars and JSON, and the budget that bounds the work.
 * ``containers.py``, ``records.py``: collections and unions, and classes with fields.
 * ``method_calls.py``: calls of replicated methods.
+* ``wide.py``: what their ``Any`` and ``datetime`` take beyond JSON and aware times.
 * ``results.py``: reads a result whose type has changed.
 * ``state_leaves.py``: numbers and times in the state of a replicated class.
 * ``library.py``: value classes of the standard library and of pydantic.

@@ -108,6 +108,14 @@ class Budget:
         if self.size < 0 or self.steps < 0:
             raise Exhausted
 
+    def reset(self, *, size: int, steps: int) -> "Budget":
+        """For another attempt at the same value."""
+        self.size = size
+        self.steps = steps
+        self.needs_constructor = ""
+        self.patterns = frozenset()
+        return self
+
     def spend_on(self, items: Collection[Any], primitives: frozenset[type]) -> bool:
         """Pay for these items.  True if they need no further look, because all are of these types."""
         count = len(items)

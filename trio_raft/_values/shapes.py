@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Literal, get_args
 
 import attrs
 
-from trio_raft._values import classes, records, results
+from trio_raft._values import classes, records, results, wide
 from trio_raft._values.containers import (
     Alternative,
     mapping_shape,
@@ -46,10 +46,12 @@ class Shapes(Resolver):
     loose_keys: ClassVar[Any] = str | bytes | int
     """What ``Any`` stands for as the key of a dict."""
 
-    def __init__(self, kind: Any, *, exact: bool, is_lenient: bool = False, is_state: bool = False) -> None:
+    def __init__(
+        self, kind: Any, *, exact: bool, is_lenient: bool = False, is_state: bool = False, is_wide: bool = False
+    ) -> None:
         """``exact``: decode without constructors.  ``is_lenient``: decode results.  Neither matters for encoding.
 
-        ``is_state``: see ``state_leaves.py``.
+        ``is_state``: see ``state_leaves.py``.  ``is_wide``: see ``wide.py``.
         """
         super().__init__()
         self.is_recursive = False
@@ -58,6 +60,11 @@ class Shapes(Resolver):
         self._exact = exact
         self.takes_stand_ins = is_state
         self._primitives = PRIMITIVES | STATE_LEAVES if is_state else PRIMITIVES
+        self._is_wide = is_wide
+        self._anything = self._any()
+        if is_wide:
+            self._primitives = self._primitives | {datetime.datetime: wide.DATETIME}
+            self._anything = wide.WideAny(self._any(), self._sequence, self._mapping, is_result=is_lenient).shape
         self._is_lenient = is_lenient
         self._is_in_call = False
         self._made: list[tuple[tuple[Hint, bool, bool], list[Shape]]] = []
@@ -75,7 +82,7 @@ class Shapes(Resolver):
                 if not (self.takes_loose and all(each.origin in _JSON_CLASSES for each in hints)):
                     raise TypeError("Any stands for JSON values, and a union with it may have no other: name them all")
                 self.is_extended = self.is_loose = True
-            return self._any()
+            return self._anything
         members = [self._member(each) for each in hints if each.origin is not Literal]
         literals = [value for each in hints if each.origin is Literal for value in get_args(each.kind)]
         for kind in dict.fromkeys(map(classes.type_of, literals)):
@@ -146,10 +153,9 @@ class Shapes(Resolver):
             return self._sequence(kind, self._of(arguments[0]))
         if kind in (dict, Mapping) and len(arguments) == 2:
             keys = self._of(arguments[0])
-            if keys is self._any() and self.takes_loose:
-                self.is_extended = self.is_loose = True
-                keys = self._of(Hint(self.loose_keys))
-            elif not keys.is_key and not (self.takes_stand_ins and self.takes_loose):
+            if keys is self._anything and self.takes_loose:
+                return self._loose_mapping(self._of(arguments[1]))
+            if not keys.is_key and not (self.takes_stand_ins and self.takes_loose):
                 raise TypeError(
                     f"{name_of(hint.kind)}: keys must be str, bytes, int, enums of these (without use_enum_values), "
                     f"dates, Decimal or UUID"
@@ -159,6 +165,17 @@ class Shapes(Resolver):
         raise TypeError(
             f"{name_of(hint.kind)} cannot be encoded: use attrs classes, dataclasses, NamedTuple, TypedDict, pydantic "
             f"models, primitives, enums, dates and times, Decimal, UUID, or tuples, lists, sets and dicts of these"
+        )
+
+    def _loose_mapping(self, items: Shape) -> Shape:
+        """A dict whose keys are ``Any``."""
+        self.is_extended = self.is_loose = True
+        keys = self._of(Hint(self.loose_keys))
+        usual = self._mapping(keys, items)
+        if not self._is_wide:
+            return usual
+        return wide.with_any_keys(
+            usual, keys, keys=self._sequence(list, self._anything), values=self._sequence(list, items)
         )
 
     def _any(self) -> Shape:

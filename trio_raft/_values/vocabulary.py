@@ -10,6 +10,7 @@ It is a list of terms.  The first describes the command, and terms refer to each
     ["values", name, values]                  an enum or a Literal
     ["flags", name, bits]
     ["list", term]   ["tuple", terms]   ["dict", term of keys, term of items]
+    ["wide"]                                  calls may have the values of ``wide.py``; no term refers to it
     ["types", [[term, name]]]                 such as "datetime.date" or "set"; the last term, to which none refers
 
 A vocabulary with types is *exact*.  After release 0.8.0, a replicated class has one if its calls hold more than
@@ -27,7 +28,7 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Literal, get_args
 
-from trio_raft._values import classes
+from trio_raft._values import classes, wide
 from trio_raft._values.containers import is_untagged
 from trio_raft._values.defaults import varying_defaults
 from trio_raft._values.hints import Hint, Resolver
@@ -39,7 +40,9 @@ from trio_raft._values.records import MODEL_STATE, OTHER_ATTRIBUTES
 Term = list[Any]
 
 _ANY: Term = ["any"]
+_WIDE: Term = ["wide"]
 _JSON = "JSON"
+_WIDE_LEAVES = {_JSON: wide.WideAny().shape, "datetime.datetime": wide.DATETIME}
 _PRIMITIVE_NAMES = frozenset(kind.__name__ for kind in PRIMITIVES)
 
 _OTHER_KEYS: dict[str, Any] = {"record": [OTHER_ATTRIBUTES], "model": [MODEL_STATE]}
@@ -62,16 +65,22 @@ class Vocabulary:
         """By the positions of their terms.  Empty unless the vocabulary is exact."""
         self.leaves: dict[int, Shape] = {}
         """A type without declared parts has the same decoder on all members, so this member's own is asked."""
+        self.is_of_calls = False
+        self.is_wide = False
         with suppress(*_MALFORMED):
+            self.is_of_calls = terms[0][0] == "methods"
+            self.is_wide = _WIDE in terms
             self.types = dict(terms[-1][1]) if terms[-1][0] == "types" else {}
             self.leaves = {term: shape for term, name in self.types.items() if (shape := _leaf_shape(name))}
 
     @classmethod
-    def of(cls, kind: Any) -> "Vocabulary":
+    def of(cls, kind: Any, *, with_types: bool = True) -> "Vocabulary":
         """That of a type of commands."""
         describer = Describer(kind)
         terms = describer.terms
-        types = describer.types() if any(each[0] == "methods" for each in terms) else []
+        types = describer.types() if with_types and any(each[0] == "methods" for each in terms) else []
+        if are_method_calls(kind) and _ANY in terms:
+            terms = [*terms, _WIDE]
         return cls([*terms, ["types", types]] if types else terms)
 
     def lack(self, plain: Any) -> str:
@@ -114,11 +123,8 @@ class Reading:
         """``place``: the innermost field, as `` in Class.field``."""
         kind = classes.type_of(plain)
         match self._vocabulary.terms[term]:
-            case _ if term in self._vocabulary.leaves:
-                try:
-                    self._vocabulary.leaves[term].structure(plain, None)
-                except Exception:  # The decoders raise many kinds.
-                    raise Lack(f"has a value of another type{place}") from None
+            case ["any"]:
+                self._check_leaf(term, plain, place)
             case ["primitive", name] if kind.__name__ == name:
                 pass
             case ["union", members]:
@@ -140,6 +146,11 @@ class Reading:
             case ["tuple", items] if kind is list and len(plain) == len(items):
                 for item, each in zip(items, plain, strict=True):
                     self._check(item, each, place)
+            case ["dict", key, item] if wide.tag_of(plain):
+                if wide.tag_of(plain) != wide.PAIRS or not self._may_be_any(key):
+                    raise Lack(f"has a value of another type{place}")
+                self._require_wide(place)
+                self._check_all(item, plain[False][1], place)
             case ["dict", key, item] if kind is dict:
                 if self._vocabulary.types.get(key) != _JSON:  # For a key, Any also stands for bytes.
                     self._check_all(key, plain.keys(), place)
@@ -148,6 +159,25 @@ class Reading:
                 raise Lack(f"has a value of another type{place}")
             case _:
                 pass
+
+    def _check_leaf(self, term: int, plain: Any, place: str) -> None:
+        vocabulary = self._vocabulary
+        shape = vocabulary.leaves.get(term)
+        if vocabulary.is_of_calls and wide.is_wide(plain):
+            self._require_wide(place)
+            shape = _WIDE_LEAVES.get(vocabulary.types.get(term, ""), shape)
+        if shape is not None:
+            try:
+                shape.structure(plain, None)
+            except Exception:  # The decoders raise many kinds.
+                raise Lack(f"has a value of another type{place}") from None
+
+    def _require_wide(self, place: str) -> None:
+        if not self._vocabulary.is_wide:
+            raise Lack(f"has a value{place} that needs trio_raft 0.10")
+
+    def _may_be_any(self, term: int) -> bool:
+        return self._vocabulary.terms[term] == _ANY and self._vocabulary.types.get(term, _JSON) == _JSON
 
     def _check_union(self, members: dict[str, int], plain: Any, place: str) -> None:
         kind = classes.type_of(plain)

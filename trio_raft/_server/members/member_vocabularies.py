@@ -26,7 +26,7 @@ from trio_raft._server.members.member_facts import MemberFacts
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import COMMAND_ID_BYTES, EntryKind, sequence_of
 from trio_raft._types.messages import ServerId
-from trio_raft._values.vocabulary import Describer, Reading, Vocabulary
+from trio_raft._values.vocabulary import Reading, Vocabulary
 from trio_raft.abc import StateMachine
 
 MOST_BYTES, MOST_UNPACKED_BYTES = 16 << 10, 256 << 10
@@ -71,7 +71,7 @@ class MemberVocabularies(MemberFacts[bytes]):
         self.is_used, self._machine, self._own = True, machine, Vocabulary.of(kind)
         self.announcement = _announcement_of(self._own)
         if not self.announcement:
-            self._own = Vocabulary(Describer(kind).terms)  # It may fit without its types.
+            self._own = Vocabulary.of(kind, with_types=False)  # It may fit without its types.
             self.announcement = _announcement_of(self._own)
         if not self.announcement:
             logging.getLogger("trio_raft").warning(
@@ -114,9 +114,14 @@ class MemberVocabularies(MemberFacts[bytes]):
         return self._refusal([(_vocabulary_in(announcement), [member]), *own], data, kind)
 
     def checks_as_well(self, leader: ServerId) -> bool:
-        """Would it refuse all that ``refusal_for`` does?  Release 0.8.0 passes any value for a type like ``date``."""
+        """Would it refuse all that ``refusal_for`` does?  Release 0.8.0 passes any value for a type like ``date``.
+
+        Release 0.9.0 checks nothing until it has heard that a member differs, and would blame the upgraded ones too.
+        """
         theirs = _vocabulary_in(self.told.get(leader, b""))
-        return theirs is not None and (bool(theirs.types) or not self._own.types)
+        if theirs is None or (self._own.is_wide and not theirs.is_wide):
+            return False
+        return bool(theirs.types) or not self._own.types
 
     def _update(self, configuration: Configuration) -> None:
         if configuration is self._configuration:

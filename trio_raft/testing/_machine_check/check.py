@@ -5,7 +5,7 @@ applied in several ways, and all results and states must be equal:
 
 * with other clocks, other random numbers, and another order of the sets in its state;
 * after a snapshot and a restore before each command, also into a machine that was used before;
-* in other processes with other hash seeds (``other_processes``).
+* in other processes with other hash seeds, and a class also in another time zone (``other_processes``).
 
 In addition, each snapshot is read after further commands were applied, as a node's thread does; a new machine must
 start empty; and a result must not change after it was returned.  Commands and results must survive their encoding
@@ -17,6 +17,7 @@ House rule: a machine that is correct passes.  So every difference that can be h
 names the mistake that probably causes the difference.
 """
 
+import logging
 import math
 import sys
 import warnings
@@ -89,6 +90,10 @@ PROCESS = (
     "in place of the set; and hashlib in place of hash()."
 )
 CLOCK = "Probably the machine uses a clock. Use entry.time, which is the same on every server."
+ZONE = (
+    "Probably it calls timestamp() or astimezone() of a naive datetime, or fromtimestamp() without a zone. Name the "
+    "zone, as in replace(tzinfo=UTC), or give all members the same one."
+)
 SQLITE_CLOCK = "In SQLite, 'now' and current_timestamp read the clock, also in a trigger or as the default of a column."
 SQLITE_RANDOM = "In SQLite, random() and randomblob() differ in each run, too."
 RANDOM = "Probably the machine uses random numbers. Draw them before you propose, and put them into the command."
@@ -153,7 +158,7 @@ def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_t
 
     For a ``Replicated``, the first command that leaves a value that cannot be saved is reported, with the value's path.
     A value that a restore changes slightly, such as another library's time zone, is only logged.  So is a message or a
-    topic that no subscriber could get with the default limits.
+    topic that no subscriber could get with the default limits, and a command that depends on the host's time zone.
 
     A warning names the first result or rejection that would not reach a session or a client unchanged.  Another
     names a write that a database's ``switch_version`` repeats for several versions.  A class gets one for each method
@@ -256,10 +261,16 @@ def _compare_processes(checks: "list[_Check]") -> str:
     replicas = checks[0].replicas
     temporary = str(replicas.storage({}).path) if replicas.have_files else None
     logs = [check.replicas.timeline for check in checks]
+    job = Assignment(replicas.make_machine, logs, temporary, replicas.watchdog.seconds, checks[0].is_replicated)
     try:
-        with closing(repeat(Assignment(replicas.make_machine, logs, temporary, replicas.watchdog.seconds))) as reports:
+        with closing(repeat(job)) as reports:
             for check in checks:
                 check.compare_reports(reports)
+            with suppress(NotRepeatable):  # The hash seeds are checked.
+                for check in checks:
+                    if difference := check.difference_in_other_zone(reports):
+                        logging.getLogger("trio_raft").warning("%s", difference)
+                        break
     except NotRepeatable as problem:
         return f"check_machine did not check other hash seeds: {problem}"
     return ""
@@ -278,6 +289,9 @@ class _Check:
         """A warning about the first command that may lack a guard."""
         replica = replicas.new()
         first = replica.machine
+        self.is_replicated = isinstance(first, Replicated)
+        self._effects: list[int] = []
+        """Of each step in the first of the other processes."""
         self._messages = messages
         self._steps = replicas.timeline.steps
         self._outcomes = OutcomeCodec[Any](result_type(first))
@@ -568,6 +582,18 @@ class _Check:
                 difference = difference or self._compare_states(index, reports[0], other, names)
                 if difference:
                     raise self._fail(index, "two processes differ", difference, PROCESS)
+            self._effects.append(self._effect(reports[0]))
+
+    def difference_in_other_zone(self, of_process: Iterator[list[Report]]) -> str:
+        """The text of a warning, if any.  It is no mistake if all members have one zone.  Raises NotRepeatable."""
+        for index, (effect, [report]) in enumerate(zip(self._effects, of_process, strict=False), start=1):
+            if self._effect(report) != effect:
+                return str(self._fail(index, "it has another effect in another time zone", ZONE))
+        return ""
+
+    def _effect(self, report: Report) -> int:
+        """A hash, because the states after all steps may be large."""
+        return hash(repr((report.outcome, None if self.replicas.equality.by_method else report.state)))
 
     def _compare_states(self, index: int, one: Report, other: Report, names: tuple[str, str]) -> str:
         if one.state == other.state:

@@ -7,7 +7,8 @@ If this module is the program itself, it is run again, but ``__name__`` is not `
 ``multiprocessing``.  A class or a ``lambda`` in a function exists only while this function runs, so the function is
 called again, if it needs no arguments.  Each such run ends where it calls ``check_machine`` for this state machine.
 
-The other processes are compared with each other, and not with the first one, in which more may have happened.
+The other processes are compared with each other, and not with the first one, in which more may have happened.  One of
+them may then apply the commands again in another time zone, which is a setting of the whole process too.
 
 House rule: no process outlives the check.
 """
@@ -22,6 +23,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from types import ModuleType
 from typing import IO, Any
@@ -77,6 +79,7 @@ class Assignment:
     temporary: str | None
     """A directory for the files of the machines: a killed process cannot remove them."""
     command_timeout: float
+    tries_other_zone: bool
 
 
 @attrs.frozen
@@ -100,20 +103,25 @@ class Report:
 
 
 def repeat(job: Assignment) -> Generator[list[Report], None, None]:
-    """For each step of each timeline, the reports of all processes.  Raises NotRepeatable."""
+    """For each step of each timeline, the reports of all processes.  Raises NotRepeatable.
+
+    If it ``tries_other_zone``, all steps follow again, with the report of the first process in that zone.
+    """
     question = json.dumps(
         {
             **_locate(job.make_machine),
             "path": sys.path,
             "arguments": sys.argv,
             "command_timeout": job.command_timeout,
+            "seed_of_other_zone": HASH_SEEDS[0] if job.tries_other_zone else None,
             "timelines": [_as_json(timeline) for timeline in job.timelines],
         }
     ).encode()
     with contextlib.ExitStack() as stack:
         answers = [stack.enter_context(_process(seed, question, job.temporary)) for seed in HASH_SEEDS]
-        for _ in range(sum(len(timeline.steps) for timeline in job.timelines)):
-            yield [_read(answer) for answer in answers]
+        for readers in (answers, answers[:1]) if job.tries_other_zone else (answers,):
+            for _ in range(sum(len(timeline.steps) for timeline in job.timelines)):
+                yield [_read(answer) for answer in readers]
 
 
 def _as_json(timeline: Timeline) -> list[Any]:
@@ -225,18 +233,31 @@ def work(job: dict[str, Any], report_commands: ReportCommands) -> None:
         snapshot = base64.b64encode(report.snapshot).decode()
         print(json.dumps({**attrs.asdict(report), "snapshot": snapshot}), file=answers, flush=True)
 
+    def apply_all(make_machine: MakeMachine) -> None:
+        for timeline in job["timelines"]:
+            for report in report_commands(make_machine, _from_json(*timeline), watchdog):
+                write(report)
+
+    tries_other_zone = job["seed_of_other_zone"] == os.environ["PYTHONHASHSEED"]
     with contextlib.redirect_stdout(sys.stderr):
         try:
             make_machine = _import(job["module"], job["file"], job["name"])
             with watchdog.running(lambda stuck: write(Report.of_stop(stuck))):
-                for timeline in job["timelines"]:
-                    for report in report_commands(make_machine, _from_json(*timeline), watchdog):
-                        write(report)
+                apply_all(make_machine)
+                if tries_other_zone:
+                    _enter_other_zone()
+                    apply_all(make_machine)
         except (Exception, Interrupted) as error:
             if watchdog.stuck is not None:
                 write(Report.of_stop(watchdog.stuck))
             else:
                 print(json.dumps({"problem": f"in another process, {error_text(error)}"}), file=answers, flush=True)
+
+
+def _enter_other_zone() -> None:
+    """It is at least eleven hours away, and no real zone has its minutes."""
+    os.environ["TZ"] = "EAST-13:37" if time.timezone >= 0 else "WEST+11:37"
+    time.tzset()
 
 
 def _import(module_name: str, file: str, name: str) -> Any:
