@@ -37,8 +37,6 @@ def define(body, base="trio_raft.Replicated"):
         ("@query / def buy(self) -> list[int]: yield 1", "Shop.buy must not be a generator"),
         ("@command / def buy(self, *items: str) -> None: ...", r"Shop.buy must name each parameter.*\*items"),
         ("@command / def buy(self, **items: str) -> None: ...", "Shop.buy must name each parameter"),
-        ("@command / def buy(self, item) -> None: ...", "Shop.buy: the parameter item needs a type annotation"),
-        ("@command / def buy(self, item: str): ...", "Shop.buy needs a type annotation for its result"),
         ("@command / def buy() -> None: ...", "Shop.buy lacks the parameter self"),
         ("@command / @staticmethod / def buy() -> None: ...", "Shop.buy: @command takes a plain method"),
         ("@query / @property / def buy(self) -> None: ...", "Shop.buy: @query takes a plain method"),
@@ -73,7 +71,7 @@ def test_an_override_needs_the_decorator():
     [
         ("@command / def buy(self, to: socket.socket) -> None: ...", "Shop.buy, parameter to: socket cannot be"),
         ("@command / def buy(self, to: 'Missing') -> None: ...", "Shop.buy, parameter to: cannot resolve 'Missing'"),
-        ("@command / def buy(self, to: str = None) -> None: ...", "Shop.buy, parameter to: expected str"),
+        ("@command / def buy(self, to: str = 3) -> None: ...", "Shop.buy, parameter to: expected str"),
         ("@query / def buy(self) -> socket.socket: ...", "the result of Shop.buy: socket cannot be encoded"),
         ("queue: collections.deque[int] = []", "Shop.queue: .*expected deque, got list"),
         ("cells: dict[tuple[int, int], str] = {1: 'a'}", "Shop.cells: .*expected tuple, got int"),

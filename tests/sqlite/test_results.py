@@ -95,11 +95,7 @@ MISFITS = [
     (dict[str, int], {1: 1}, "result.keys(): expected str, got int"),
     (set[int], {"a", b"b", 1.5, None}, "result{...}: expected int, got NoneType"),
     (dict, row("1 as a, 2 as a"), "result: expected dict, got a Row in which two columns have one name"),
-    (
-        Any,
-        [(datetime.date.min,)],
-        "result[0][0]: expected an SQL value, a row, or a list, tuple or dict of these, got date",
-    ),
+    (Any, [(datetime.date.min, {1})], "result[0][1]: a set needs a type annotation, such as set[str]. Or use sorted()"),
     (list[int], [0] * 20 + [2**64], f"result[20]: expected an integer from {-(2**63)} to {2**64 - 1}, got {2**64}"),
 ]
 

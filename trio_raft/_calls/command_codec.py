@@ -32,13 +32,13 @@ from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._values import stepwise
 from trio_raft._values.classes import are_alike
 from trio_raft._values.hints import name_of
-from trio_raft._values.method_calls import are_method_calls
 from trio_raft._values.plain import OTHER_PROGRAM, UNLIMITED, Budget, OtherCode
 from trio_raft._values.records import OTHER_ATTRIBUTES, Misfit
 from trio_raft._values.results import why_unreadable
 from trio_raft._values.shapes import Shapes
 from trio_raft._values.strict import Structure, require
 from trio_raft._values.unpacking import unpack_within
+from trio_raft._values.wide import Wide
 
 T = TypeVar("T")
 
@@ -69,7 +69,7 @@ class CommandCodec(Generic[T]):
         is_lenient: bool = False,
         is_state: bool = False,
         in_steps: bool = False,
-        is_wide: bool = False,
+        wide: Wide = Wide.NOWHERE,
         shapes_class: type[Shapes] = Shapes,
     ) -> None:
         """``is_lenient``: for results.  See ``Budget`` for their encoding, and ``_values/results.py`` for decoding.
@@ -77,12 +77,11 @@ class CommandCodec(Generic[T]):
         ``is_state``: for the state of a replicated class, which has its own decoder.
 
         ``in_steps``: let other threads run during the work on a large value (``_values/stepwise.py``).
-
-        ``is_wide``: see ``wide``.
         """
-        shapes = shapes_class(kind, exact=False, is_lenient=is_lenient, is_state=is_state, is_wide=is_wide)
-        self.is_wide = is_wide
-        self._widens = are_method_calls(kind) and not is_wide
+        shapes = shapes_class(kind, exact=False, is_lenient=is_lenient, is_state=is_state, wide=wide)
+        self._wide = wide
+        self.is_wide = wide is not Wide.NOWHERE
+        self._widens = shapes.has_calls and not self.is_wide
         self._is_lenient = is_lenient
         self._in_steps = in_steps
         self._shapes_class = shapes_class
@@ -125,7 +124,7 @@ class CommandCodec(Generic[T]):
             self._kind,
             is_lenient=self._is_lenient,
             in_steps=self._in_steps,
-            is_wide=True,
+            wide=Wide.IN_CALLS if self._widens else Wide.EVERYWHERE,
             shapes_class=self._shapes_class,
         )
 
@@ -213,7 +212,7 @@ class CommandCodec(Generic[T]):
     def prepare_decoding(self) -> Structure:
         """Build the decoder of the exact form.  That takes milliseconds, so a node does it before it serves (K1)."""
         if self._structure_exact is None:
-            shapes = self._shapes_class(self._kind, exact=True, is_lenient=self._is_lenient, is_wide=self.is_wide)
+            shapes = self._shapes_class(self._kind, exact=True, is_lenient=self._is_lenient, wide=self._wide)
             self._structure_exact = shapes.root.structure
         return self._structure_exact
 

@@ -22,6 +22,7 @@ from trio_raft._values.classes import type_of
 from trio_raft._values.hints import Hint
 from trio_raft._values.method_calls import Command, MethodCalls, Query, Shadowed, Signature
 from trio_raft._values.plain import PRIMITIVES
+from trio_raft._values.wide import Wide
 
 _INTEGERS = range(-(1 << 63), 1 << 64)
 """Those of msgpack."""
@@ -112,7 +113,7 @@ class Declaration:
             with _named(f"{method.title}, parameter {name}"):
                 if name in defaults and defaults[name] is None:
                     parameters[name] = _optional(hint)
-                codec = CommandCodec[Any](parameters[name], is_wide=True)
+                codec = CommandCodec[Any](parameters[name], wide=Wide.EVERYWHERE)
                 if name in defaults:
                     codec.encode(defaults[name])
         result = place.inside(method.result)

@@ -17,6 +17,7 @@ from trio_raft._values.method_calls import MethodCalls, packed_default
 from trio_raft._values.plain import Shape
 from trio_raft._values.shapes import Shapes
 from trio_raft._values.state_leaves import long_integer_in
+from trio_raft._values.wide import Wide
 
 
 @attrs.frozen
@@ -58,6 +59,6 @@ class GroupedShapes(Shapes):
             parts = {name: self._of(hint) for name, hint in signature.parameters.items()}
             group = Group(f"{method}()", parts, signature.defaults)
             for name in signature.defaults.keys() - group.packed_defaults().keys():  # Such as a tuple for ``Any``.
-                parts[name] = Shapes(signature.parameters[name], exact=True, is_wide=True).root
+                parts[name] = Shapes(signature.parameters[name], exact=True, wide=Wide.EVERYWHERE).root
             self.groups.append(group)
         return super()._method_calls(calls)

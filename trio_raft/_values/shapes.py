@@ -7,11 +7,12 @@ import datetime
 import enum
 import types
 from collections.abc import Mapping
+from functools import cached_property
 from typing import Any, ClassVar, Literal, get_args
 
 import attrs
 
-from trio_raft._values import classes, records, results, wide
+from trio_raft._values import classes, records, results
 from trio_raft._values.containers import (
     Alternative,
     mapping_shape,
@@ -35,6 +36,7 @@ from trio_raft._values.plain import (
 )
 from trio_raft._values.state_leaves import STATE_LEAVES
 from trio_raft._values.untyped import attribute_shape
+from trio_raft._values.wide import DATETIME, Wide, WideAny, with_any_keys
 
 _JSON_CLASSES = (Any, object, types.NoneType, str, int, float, bool, list, dict)
 """``Any`` includes these, so they add nothing to a union with it."""
@@ -47,24 +49,21 @@ class Shapes(Resolver):
     """What ``Any`` stands for as the key of a dict."""
 
     def __init__(
-        self, kind: Any, *, exact: bool, is_lenient: bool = False, is_state: bool = False, is_wide: bool = False
+        self, kind: Any, *, exact: bool, is_lenient: bool = False, is_state: bool = False, wide: Wide = Wide.NOWHERE
     ) -> None:
         """``exact``: decode without constructors.  ``is_lenient``: decode results.  Neither matters for encoding.
 
-        ``is_state``: see ``state_leaves.py``.  ``is_wide``: see ``wide.py``.
+        ``is_state``: see ``state_leaves.py``.
         """
         super().__init__()
         self.is_recursive = False
         self.has_classes = False
         self.has_flags = False
+        self.has_calls = False
         self._exact = exact
         self.takes_stand_ins = is_state
         self._primitives = PRIMITIVES | STATE_LEAVES if is_state else PRIMITIVES
-        self._is_wide = is_wide
-        self._anything = self._any()
-        if is_wide:
-            self._primitives = self._primitives | {datetime.datetime: wide.DATETIME}
-            self._anything = wide.WideAny(self._any(), self._sequence, self._mapping, is_result=is_lenient).shape
+        self._wide = wide
         self._is_lenient = is_lenient
         self._is_in_call = False
         self._made: list[tuple[tuple[Hint, bool, bool], list[Shape]]] = []
@@ -82,7 +81,7 @@ class Shapes(Resolver):
                 if not (self.takes_loose and all(each.origin in _JSON_CLASSES for each in hints)):
                     raise TypeError("Any stands for JSON values, and a union with it may have no other: name them all")
                 self.is_extended = self.is_loose = True
-            return self._anything
+            return self._wide_any if self._is_wide else self._any()
         members = [self._member(each) for each in hints if each.origin is not Literal]
         literals = [value for each in hints if each.origin is Literal for value in get_args(each.kind)]
         for kind in dict.fromkeys(map(classes.type_of, literals)):
@@ -132,6 +131,8 @@ class Shapes(Resolver):
     def _single(self, hint: Hint) -> Shape:
         kind, arguments = hint.origin, hint.arguments
         self.is_extended |= kind in (set, datetime.date, datetime.time, datetime.timedelta)
+        if kind is datetime.datetime and self._is_wide:
+            return DATETIME
         if shape := self._primitives.get(kind) or SCALARS.get(kind):
             return shape
         if shape := library_shape(kind):
@@ -153,7 +154,7 @@ class Shapes(Resolver):
             return self._sequence(kind, self._of(arguments[0]))
         if kind in (dict, Mapping) and len(arguments) == 2:
             keys = self._of(arguments[0])
-            if keys is self._anything and self.takes_loose:
+            if keys is self._of(Hint(Any)) and self.takes_loose:
                 return self._loose_mapping(self._of(arguments[1]))
             if not keys.is_key and not (self.takes_stand_ins and self.takes_loose):
                 raise TypeError(
@@ -174,9 +175,15 @@ class Shapes(Resolver):
         usual = self._mapping(keys, items)
         if not self._is_wide:
             return usual
-        return wide.with_any_keys(
-            usual, keys, keys=self._sequence(list, self._anything), values=self._sequence(list, items)
-        )
+        return with_any_keys(usual, keys, keys=self._sequence(list, self._wide_any), values=self._sequence(list, items))
+
+    @property
+    def _is_wide(self) -> bool:
+        return self._wide is Wide.EVERYWHERE or (self._wide is Wide.IN_CALLS and self._is_in_call)
+
+    @cached_property
+    def _wide_any(self) -> Shape:
+        return WideAny(self._any(), self._sequence, self._mapping, is_result=self._is_lenient).shape
 
     def _any(self) -> Shape:
         return JSON
@@ -239,6 +246,7 @@ class Shapes(Resolver):
         )
 
     def _method_calls(self, calls: type[MethodCalls]) -> Shape:
+        self.has_calls = True
         self._is_in_call = True
         parts = {
             method: {name: self._of(hint) for name, hint in signature.parameters.items()}

@@ -43,7 +43,7 @@ class SqlShapes(Shapes):
 
     loose_keys = str | bytes | int | float | None
 
-    def __init__(self, kind: Any, **options: bool) -> None:
+    def __init__(self, kind: Any, **options: Any) -> None:
         super().__init__(kind, **options)
         encode_root = self.root.encode
 

@@ -65,10 +65,10 @@ class Vocabulary:
         """By the positions of their terms.  Empty unless the vocabulary is exact."""
         self.leaves: dict[int, Shape] = {}
         """A type without declared parts has the same decoder on all members, so this member's own is asked."""
-        self.is_of_calls = False
+        self.has_calls = False
         self.is_wide = False
         with suppress(*_MALFORMED):
-            self.is_of_calls = terms[0][0] == "methods"
+            self.has_calls = _has_calls(terms)
             self.is_wide = _WIDE in terms
             self.types = dict(terms[-1][1]) if terms[-1][0] == "types" else {}
             self.leaves = {term: shape for term, name in self.types.items() if (shape := _leaf_shape(name))}
@@ -78,8 +78,8 @@ class Vocabulary:
         """That of a type of commands."""
         describer = Describer(kind)
         terms = describer.terms
-        types = describer.types() if with_types and any(each[0] == "methods" for each in terms) else []
-        if are_method_calls(kind) and _ANY in terms:
+        types = describer.types() if with_types and _has_calls(terms) else []
+        if _has_calls(terms) and _ANY in terms:
             terms = [*terms, _WIDE]
         return cls([*terms, ["types", types]] if types else terms)
 
@@ -163,7 +163,7 @@ class Reading:
     def _check_leaf(self, term: int, plain: Any, place: str) -> None:
         vocabulary = self._vocabulary
         shape = vocabulary.leaves.get(term)
-        if vocabulary.is_of_calls and wide.is_wide(plain):
+        if vocabulary.has_calls and wide.is_wide(plain):
             self._require_wide(place)
             shape = _WIDE_LEAVES.get(vocabulary.types.get(term, ""), shape)
         if shape is not None:
@@ -254,6 +254,10 @@ class _Parts(Reading):
         stays_plain = name == _JSON if name else sort[0] == "primitive" or sort == ["values", "value"]
         self.found[id(plain), place.rpartition(".")[2]] = plain.__class__.__name__ if stays_plain else name
         super()._check(term, plain, place)
+
+
+def _has_calls(terms: list[Term]) -> bool:
+    return any(each[0] == "methods" for each in terms)
 
 
 @lru_cache(256)

@@ -7,6 +7,7 @@ House rule: a codec tries these shapes only after the usual ones have failed.  S
 """
 
 import datetime
+import enum
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
@@ -31,6 +32,15 @@ _FOLD = b"\xc1fold"
 _AWARE = SCALARS[datetime.datetime]
 _TEXT = PRIMITIVES[str]
 _OBJECTS = untyped_shape(find_class, is_lenient=True)
+
+
+class Wide(enum.Enum):
+    """Which parts of a type take wide values."""
+
+    NOWHERE = enum.auto()
+    IN_CALLS = enum.auto()
+    """A command of the store or of a hand-written machine may hold a call.  Its other fields stay as they are."""
+    EVERYWHERE = enum.auto()
 
 
 def tag_of(plain: Any) -> Any:

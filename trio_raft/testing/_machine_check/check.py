@@ -289,7 +289,7 @@ class _Check:
         """A warning about the first command that may lack a guard."""
         replica = replicas.new()
         first = replica.machine
-        self.is_replicated = isinstance(first, Replicated)
+        self.is_replicated = any(isinstance(each, Replicated) for each in host_of(first).machines)
         self._effects: list[int] = []
         """Of each step in the first of the other processes."""
         self._messages = messages
@@ -582,7 +582,7 @@ class _Check:
                 difference = difference or self._compare_states(index, reports[0], other, names)
                 if difference:
                     raise self._fail(index, "two processes differ", difference, PROCESS)
-            self._effects.append(self._effect(reports[0]))
+            self._effects += map(self._effect, reports[:1])
 
     def difference_in_other_zone(self, of_process: Iterator[list[Report]]) -> str:
         """The text of a warning, if any.  It is no mistake if all members have one zone.  Raises NotRepeatable."""

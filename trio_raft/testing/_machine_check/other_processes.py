@@ -23,7 +23,7 @@ import json
 import os
 import subprocess
 import sys
-import time
+import time  # noqa: TID251  # Only for the time zone.
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from types import ModuleType
 from typing import IO, Any
@@ -113,7 +113,7 @@ def repeat(job: Assignment) -> Generator[list[Report], None, None]:
             "path": sys.path,
             "arguments": sys.argv,
             "command_timeout": job.command_timeout,
-            "seed_of_other_zone": HASH_SEEDS[0] if job.tries_other_zone else None,
+            "seeds_of_other_zone": HASH_SEEDS[:1] if job.tries_other_zone else [],
             "timelines": [_as_json(timeline) for timeline in job.timelines],
         }
     ).encode()
@@ -238,7 +238,7 @@ def work(job: dict[str, Any], report_commands: ReportCommands) -> None:
             for report in report_commands(make_machine, _from_json(*timeline), watchdog):
                 write(report)
 
-    tries_other_zone = job["seed_of_other_zone"] == os.environ["PYTHONHASHSEED"]
+    tries_other_zone = os.environ.get("PYTHONHASHSEED") in job["seeds_of_other_zone"]
     with contextlib.redirect_stdout(sys.stderr):
         try:
             make_machine = _import(job["module"], job["file"], job["name"])
