@@ -131,10 +131,8 @@ class Shapes(Resolver):
     def _single(self, hint: Hint) -> Shape:
         kind, arguments = hint.origin, hint.arguments
         self.is_extended |= kind in (set, datetime.date, datetime.time, datetime.timedelta)
-        if kind is datetime.datetime and self._is_wide:
-            return DATETIME
         if shape := self._primitives.get(kind) or SCALARS.get(kind):
-            return shape
+            return DATETIME if kind is datetime.datetime and self._is_wide else shape
         if shape := library_shape(kind):
             self.is_extended = True
             return shape
