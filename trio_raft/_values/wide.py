@@ -138,6 +138,7 @@ class WideAny:
         if kind is list:
             return self._list.encode(value, budget)
         if kind is dict:
+            budget.spend(0, 5)  # Unlike JSON, it is copied, and the usual shapes may have walked it already (K1).
             return self._dict.encode(value, budget)
         if kind is tuple:
             return _marked(_TUPLE, self._list.encode(list(value), budget), budget)
