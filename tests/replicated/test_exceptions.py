@@ -116,22 +116,25 @@ async def test_the_rule_begins_when_all_members_know_it(raft_cluster, monkeypatc
                 await (await cluster.wait_leader()).propose(Auction.fail("TimeoutError"))
 
 
-async def test_each_format_begins_when_all_members_know_it_and_outlasts_restarts(raft_cluster, monkeypatch):
+@pytest.mark.parametrize(("lacking", "earlier"), [(Feature.THIRD_FORMAT, 2), (Feature.FOURTH_FORMAT, 3)])
+async def test_each_format_begins_when_all_members_know_it_and_outlasts_restarts(
+    raft_cluster, monkeypatch, lacking, earlier
+):
     async def formats(cluster):
         await (await cluster.wait_leader()).propose(Positions.position())
         await trio.sleep(5)
         return [(await node.snapshot()).meta.machine_format for node in cluster.nodes.values()]
 
     with monkeypatch.context() as older:
-        older.setattr(handshake, "FEATURES", handshake.FEATURES & ~Feature.THIRD_FORMAT)
+        older.setattr(handshake, "FEATURES", handshake.FEATURES & ~lacking)
         async with raft_cluster(Positions) as cluster:
-            assert await formats(cluster) == [2, 2, 2]
+            assert await formats(cluster) == [earlier] * 3
             older.undo()
             for name in cluster.ids:
                 await cluster.restart(name)
-            assert await formats(cluster) == [3, 3, 3]
+            assert await formats(cluster) == [4, 4, 4]
             await cluster.deploy(Positions, orderly=True)
-            assert await formats(cluster) == [3, 3, 3]
+            assert await formats(cluster) == [4, 4, 4]
 
 
 async def test_an_entry_before_the_switch_still_stops_the_node(one_node, monkeypatch):

@@ -11,7 +11,7 @@ import pytest
 from tests.replicated.graphs import World, drawn_world, restored
 from tests.replicated.node_snapshots import node_snapshot
 from tests.support.extent import extent, seeds
-from trio_raft._state.graph import BLOCK, HEADER, KIND, MORE, ROOT, THIRD_HEADER, TYPES, Form
+from trio_raft._state.graph import BLOCK, FOURTH_HEADER, HEADER, KIND, MORE, ROOT, TYPES, Form
 from trio_raft._state.hash_costs import DEEPEST
 
 
@@ -22,7 +22,7 @@ def snapshot_of(frames):
 
 def frames_in(data):
     frames = msgpack.Unpacker()
-    frames.feed(data.removeprefix(THIRD_HEADER))
+    frames.feed(data.removeprefix(FOURTH_HEADER))
     return [msgpack.unpackb(each, unicode_errors="surrogatepass") for each in frames]
 
 

@@ -7,8 +7,8 @@ import pytest
 from tests.sqlite.machines import plain_rows
 from tests.sqlite.power_cuts import BATCHES, LONG, Orders, after_each_write, run_batch
 from tests.sqlite.test_exactly_once import kill
+from tests.support.formats import held_at
 from trio_raft import StorageFull
-from trio_raft._server.members.features import FORMAT_FEATURES
 from trio_raft._server.notes import Notes
 
 __all__ = ["kill"]
@@ -25,8 +25,9 @@ class Later(Orders):
 
 
 @pytest.mark.slow
-async def test_a_result_survives_a_kill_at_any_point_of_an_upgrade(one_node, path, kill, monkeypatch, tmp_path_factory):
-    """The second start brings the third format and a migration."""
+@pytest.mark.parametrize("earlier", [2, 3])
+async def test_a_result_survives_a_kill_at_any_point_of_an_upgrade(one_node, path, kill, tmp_path_factory, earlier):
+    """The second start brings the latest format and a migration."""
     images = []
 
     def copy():
@@ -34,12 +35,11 @@ async def test_a_result_survives_a_kill_at_any_point_of_an_upgrade(one_node, pat
         kill.take_now()
         images.append(kill.image)
 
-    with monkeypatch.context() as older:
-        older.delitem(FORMAT_FEATURES, 3)
+    with held_at(earlier):
         async with one_node(Orders(path)) as node, node.session() as session:
             key = await session.new_key()
             first = await session.propose(Orders.add(), key=key)
-    assert plain_rows(path, "select format from _trio_raft") == [(2,)]
+    assert plain_rows(path, "select format from _trio_raft") == [(earlier,)]
     with after_each_write(copy):
         async with one_node(Later(path)) as node:
             await node.barrier()
@@ -48,7 +48,7 @@ async def test_a_result_survives_a_kill_at_any_point_of_an_upgrade(one_node, pat
         kill.go_back()
         async with one_node(Later(path)) as node, node.session() as session:
             assert await session.propose(Orders.add(), key=key) == first
-        assert plain_rows(path, "select format, count(note is null) from _trio_raft, orders") == [(3, 1)]
+        assert plain_rows(path, "select format, count(note is null) from _trio_raft, orders") == [(4, 1)]
 
 
 async def propose_again_after_restart(one_node, machine, path, command):

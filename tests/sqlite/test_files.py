@@ -83,7 +83,7 @@ async def test_the_file_may_be_anywhere_and_is_private(one_node, tmp_path, name)
 
 
 async def test_a_file_of_a_later_format_is_refused(one_node, path, stored):
-    plain_rows(path, "update _trio_raft set format = 4")
+    plain_rows(path, "update _trio_raft set format = format + 1")
     with pytest.raises(trio_raft.IncompatibleVersion):
         async with one_node(Blobs(path)):
             pass

@@ -134,10 +134,10 @@ def _new_incarnation(config: Config, stores: Stores, environment: Environment) -
 def _check_restore(config: Config, machine: MachineInfo, snapshot: StoredSnapshot | None) -> None:
     """Raise ConfigurationError if there is a snapshot that the state machine cannot restore.
 
-    Raises IncompatibleVersion if the cluster had switched to a later version by then.  The log is not tidied yet.
+    Raises IncompatibleVersion if the cluster had switched to a later version or format.  The log is not tidied yet.
     """
     if snapshot is not None:
-        machine.code.require_version(snapshot.meta.version_in_force)
+        machine.code.require_switches(snapshot.meta)
     if snapshot is not None and not machine.restores:
         raise ConfigurationError(
             "data_directory",

@@ -319,7 +319,7 @@ class Writer:
         self.db.format = label.format
         self.db.note_schema_changed()
         with reporting_faults(self.db.path):
-            self._columns_format = min(label.format, THIRD_FORMAT) if has_column(self.db, "outcomes") else 0
+            self._columns_format = label.format if has_column(self.db, "outcomes") else 0
             migrations.enforce_stored_setting(self.db)
 
     # ------------------------------------------------------------------------------------ one method
