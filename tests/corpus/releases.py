@@ -17,7 +17,7 @@ from tests.corpus.comparisons import differences_between
 from tests.corpus.program import new_machine
 from tests.support.releases import ROOT, directory_of
 
-RELEASES = {"0.8.0": "9445ab2f", "0.7.0": "ef95b71f"}
+RELEASES = {"0.9.0": "cca961dd", "0.8.0": "9445ab2f"}
 """The last two.  Each name is that of a comparison."""
 
 MISSING_NAME = re.compile(r"(module 'trio_raft'|'(Committed|Node)' object) has no attribute '\w+'")

@@ -2,7 +2,8 @@
 
 A running program cannot move to another process.  So both versions make the same run, which stops its node a few
 times.  At each stop a run saves the node's files, and takes those of the run before it in their place.  This checkout
-runs first, then the release, and then this checkout again.
+runs first, then the release, and then this checkout again.  All runs keep the release's format, as a cluster does
+until its last member is upgraded.
 """
 
 import itertools
@@ -22,8 +23,9 @@ from tests.corpus import on_nodes
 from tests.corpus.comparisons import differences_between
 from tests.corpus.members import IN_MEMORY, open_members
 from tests.corpus.releases import options_for
+from tests.support.formats import held_at
 
-RELEASE = "0.8.0"
+RELEASE = "0.9.0"
 COMPARISON = f"back to {RELEASE}"
 UPGRADE = f"from {RELEASE}"
 
@@ -43,7 +45,7 @@ def open_comparison():
 def compare(release, module, *, upgrades=True):
     """By comparison, how the runs on the other version's files differ from the first run."""
     program = pkgutil.resolve_name(module)
-    with tempfile.TemporaryDirectory(prefix="corpus-", dir=IN_MEMORY) as directory:
+    with held_at(), tempfile.TemporaryDirectory(prefix="corpus-", dir=IN_MEMORY) as directory:
         lines = with_stops(program, Path(directory), shutil.copytree)
         print(json.dumps([module, directory]), file=release.stdin, flush=True)
         runs = {COMPARISON: json.loads(release.stdout.readline())}

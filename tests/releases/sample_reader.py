@@ -8,7 +8,7 @@ from pathlib import Path
 import trio
 
 import trio_raft
-from tests.golden import doubting_programs, program_checks, store_checks
+from tests.golden import doubting_programs, habit_programs, program_checks, store_checks
 from tests.support.samples import unpack
 from trio_raft import testing
 
@@ -17,6 +17,7 @@ CHECKS = {
     "stores": (partial(trio.run, store_checks.check_store), store_checks.SOURCES),
     "classes": (partial(trio.run, program_checks.check_class), program_checks.CLASS_SOURCES),
     "databases": (partial(trio.run, program_checks.check_database), program_checks.DATABASE_SOURCES),
+    "refusals": (partial(trio.run, habit_programs.check_outcomes), habit_programs.SOURCES),
     "doubts": (partial(testing.run, doubting_programs.check_scene, seed=0), doubting_programs.SCENES),
 }
 

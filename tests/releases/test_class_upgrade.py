@@ -1,8 +1,11 @@
 """Real processes with a database or a replicated class are upgraded, while each of them writes."""
 
+import re
+
 import pytest
 import trio
 
+from tests.golden.habits import EVERYDAY_VALUES, Daybook, Notebook, lifted_in
 from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, cluster, ports
 from trio_raft._calls.versions import LATEST_FORMAT
 
@@ -34,8 +37,8 @@ async def return_by_snapshot(cluster, name, release, *, leader):
     assert await cluster.call(name, "restores") == 1
 
 
-async def start_founders(cluster, machine, release):
-    cluster.program = "tests.releases.class_member"
+async def start_founders(cluster, machine, release, module="class_member"):
+    cluster.program = f"tests.releases.{module}"
     cluster.machine = machine
     cluster.has_outages = True
     async with trio.open_nursery() as nursery:
@@ -72,7 +75,7 @@ async def upgrade_n3(cluster):
 
 
 def is_refusal(output):
-    return "IncompatibleVersion" in output or "needs trio_raft 0.8" in output
+    return "IncompatibleVersion" in output or "needs trio_raft 0.10" in output
 
 
 @pytest.mark.parametrize(
@@ -119,21 +122,57 @@ async def test_class_is_upgraded(cluster, old):
     await cluster.check_nothing_is_lost()
 
 
-@pytest.mark.parametrize("machine", ["Class", "LaterDatabase"])
-@pytest.mark.parametrize("old", ["9445ab2f"])
-async def test_whole_cluster_rolls_forward_and_back(cluster, old, machine):
-    """In each direction, one member is closed, one is killed, and one installs a snapshot of the other version."""
-    await start_founders(cluster, machine, old)
-    for release in NEW, old:
-        await return_by_snapshot(cluster, "n1", release, leader="n3")
+@pytest.mark.parametrize(
+    ("old", "program"),
+    [
+        ("cca961dd", Daybook),
+        ("cca961dd", Notebook),
+        ("9445ab2f", Daybook),
+        pytest.param("9445ab2f", Notebook, marks=pytest.mark.soak),
+    ],
+)
+async def test_refusals_last_until_the_switch_and_so_does_the_way_back(cluster, old, program):
+    """In each direction, one member is closed, and one is killed and installs a snapshot of the other version."""
+    await start_founders(cluster, program.__name__, old, "habit_member")
+    outcomes = await cluster.call("n1", "outcomes")
+    taken = await cluster.call("n1", "taken_values")
+
+    async def check_old_rules():
+        assert await cluster.call("n1", "outcomes") == outcomes
+        assert await cluster.call("n1", "taken_values") == taken
         await check_equal(cluster, compares_all=True)
 
-        await cluster.call("n1", "lead")
-        await cluster.close("n2")
-        await cluster.start("n2", release)
+    async def reopen(name, release):
+        await cluster.close(name)
+        await cluster.start(name, release)
         await cluster.wait_writes()
-        await check_equal(cluster, compares_all=True)
 
-        await cluster.restart("n3", release)
-        await check_equal(cluster, compares_all=True)
+    await return_by_snapshot(cluster, "n1", NEW, leader="n3")
+    await check_old_rules()
+    await cluster.call("n1", "lead")
+    await reopen("n2", NEW)
+    await check_old_rules()
+
+    await return_by_snapshot(cluster, "n1", old, leader="n2")
+    await check_old_rules()
+    await reopen("n2", old)
+    await check_equal(cluster, compares_all=True)
+
+    await cluster.restart("n1", NEW)
+    await cluster.restart("n2", NEW)
+    await upgrade_n3(cluster)
+    assert lifted_in(program).items() <= (await cluster.call("n1", "outcomes")).items()
+    assert await cluster.call("n1", "taken_values") == list(EVERYDAY_VALUES)
+    await check_equal(cluster, compares_all=True)
+
+    # The release does not start from a snapshot behind the switch, and is not admitted.
+    await cluster.call("n3", "snapshot")
+    await cluster.close("n3")
+    assert re.search("IncompatibleVersion|snapshot was not written by", await cluster.failure_of("n3", old))
+    await cluster.start("n3", NEW)
+    await cluster.start("n4", old)
+    assert "too old" in await cluster.call("n1", "refusal_of", "n4", cluster.addresses["n4"])
+    await cluster.kill("n4")
+    await cluster.wait_writes()
+    await check_equal(cluster, compares_all=True)
     await cluster.check_nothing_is_lost()

@@ -6,20 +6,30 @@ import pytest
 
 from tests.deploys import trial
 from tests.deploys.drawing import draw
-from tests.deploys.release import open_release
+from tests.deploys.release import RELEASE, open_release
 from tests.deploys.shrinking import shrink
 from tests.deploys.trial import Fault
 from tests.deploys.verdicts import Judge
 from tests.support.releases import NoHistory
 
 
-@pytest.fixture(scope="module")
-def on_release():
+def running(release):
     try:
-        with open_release("0.8.0") as run:
+        with open_release(release) as run:
             yield run
     except NoHistory as error:
         (pytest.fail if os.environ.get("CI") else pytest.skip)(str(error))
+
+
+@pytest.fixture(scope="module")
+def on_last_release():
+    yield from running(RELEASE)
+
+
+@pytest.fixture(scope="module")
+def on_release():
+    """The one that has these faults."""
+    yield from running("0.8.0")
 
 
 FAULTS_OF_RELEASE = {3518: Fault.STOPPED, 3963: Fault.PAST_CHANGED, 441: Fault.FENCED}
@@ -27,8 +37,8 @@ FAULTS_OF_RELEASE = {3518: Fault.STOPPED, 3963: Fault.PAST_CHANGED, 441: Fault.F
 
 
 @pytest.mark.parametrize("seed", [*range(6), *FAULTS_OF_RELEASE])
-def test_a_drawn_deploy_keeps_the_rules(on_release, seed):
-    failures = Judge(trial.run, on_release).failures(draw(seed))
+def test_a_drawn_deploy_keeps_the_rules(on_last_release, seed):
+    failures = Judge(trial.run, on_last_release).failures(draw(seed))
     assert not failures, f"To shrink it: python -m tests.deploys --seeds {seed}:{seed + 1}\n{failures[0]}"
 
 

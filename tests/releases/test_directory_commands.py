@@ -10,7 +10,7 @@ from tests.support.ports import held_ports
 
 pytestmark = pytest.mark.processes
 
-OLD, LAST, NEW = "ef95b71f", "9445ab2f", None
+OLD, LAST, NEW = "ef95b71f", "cca961dd", None
 PROGRAM = [sys.executable, "-m", "trio_raft"]
 
 

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, cluster, ports
+from tests.support.extent import extent
 
 __all__ = ["cluster", "ports"]
 
@@ -32,7 +33,7 @@ async def income_after_start(cluster, name, release):
     return await cluster.call(name, "income")
 
 
-@pytest.mark.parametrize("old", [pytest.param("ef95b71f", marks=pytest.mark.soak), "9445ab2f"])
+@pytest.mark.parametrize("old", extent(["cca961dd"], ["ef95b71f", "9445ab2f", "cca961dd"]))
 async def test_a_fence_outlasts_the_upgrade_and_the_way_back(cluster, old):
     await start(cluster, old, old, old)
     assert await cluster.call("n1", "differ", {"n1": 10, "n2": 10, "n3": 11}) == ["n3"]

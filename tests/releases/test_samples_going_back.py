@@ -1,4 +1,4 @@
-"""This checkout writes the samples of ``tests/golden/`` anew, and the last release opens them whole."""
+"""This checkout writes the samples of ``tests/golden/`` anew in the last release's format, and that opens them."""
 
 import subprocess
 import sys
@@ -8,7 +8,7 @@ import pytest
 
 pytestmark = pytest.mark.processes
 
-OLD, NEW = "9445ab2f", None
+OLD, NEW = "cca961dd", None
 
 
 @pytest.mark.parametrize(
@@ -18,6 +18,8 @@ OLD, NEW = "9445ab2f", None
         ("busy_programs", "classes/new_killed"),
         ("busy_programs", "databases/new"),
         ("doubting_programs", "doubts/new_database_killed"),
+        pytest.param("habit_programs", "refusals/new_class", marks=pytest.mark.soak),
+        pytest.param("habit_programs", "refusals/new_database", marks=pytest.mark.soak),
         pytest.param("busy_store", "stores/new", marks=pytest.mark.soak),
         pytest.param("busy_programs", "classes/new", marks=pytest.mark.soak),
         pytest.param("busy_programs", "databases/new_killed", marks=pytest.mark.soak),
@@ -30,10 +32,10 @@ def test_release_opens_what_this_checkout_has_stored(writer, sample, python_of, 
     archive = tmp_path / f"{sample}.tar.xz"
     archive.parent.mkdir()
 
-    def run(module, release):
-        command = [sys.executable, "-m", module, archive]
+    def run(release, *words):
+        command = [sys.executable, "-m", *words, archive]
         return subprocess.check_output(command, text=True, timeout=120, **python_of(release))
 
-    run(f"tests.golden.{writer}", NEW)
-    package = run("tests.releases.sample_reader", OLD)
+    run(NEW, "tests.releases.sample_writer", writer)
+    package = run(OLD, "tests.releases.sample_reader")
     assert Path(package).is_relative_to(python_of(OLD)["cwd"])

@@ -3,7 +3,9 @@
 import pytest
 import trio
 
+from tests.golden import habit_programs
 from tests.golden.doubting_programs import SCENES, check_scene
+from tests.golden.habits import lifted_in
 from tests.golden.program_checks import (
     CLASS_SOURCES,
     DATABASE_SOURCES,
@@ -32,6 +34,7 @@ __all__ = ["without_syncs"]
 CLASSES = ARCHIVES.with_name("classes")
 DATABASES = ARCHIVES.with_name("databases")
 FENCED = ARCHIVES.with_name("fenced")
+REFUSALS = ARCHIVES.with_name("refusals")
 DOUBTS = ARCHIVES.with_name("doubts")
 
 
@@ -68,6 +71,25 @@ def test_database_of_0_6_0_shows_the_rules_of_its_entries(tmp_path):
         "(3, 5, 'items owners prices switches tags')",
     ]
     assert sum("'misfit'" in row for row in contents["items"]) == 2
+
+
+@pytest.mark.parametrize("source", habit_programs.SOURCES)
+@pytest.mark.parametrize("name", names_in(REFUSALS))
+async def test_refused_commands_keep_their_outcomes(name, source, tmp_path):
+    """So do those that have swallowed a refusal, and stored its text."""
+    await habit_programs.check_outcomes(name, source, tmp_path, unpack(name, tmp_path, REFUSALS))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", names_in(REFUSALS))
+async def test_one_replay_has_the_old_rules_before_the_switch_and_the_new_ones_after_it(name, tmp_path):
+    before = unpack(name, tmp_path, REFUSALS)
+    async with opened(tmp_path, habit_programs.new_machine(name, tmp_path)) as node:
+        after = await habit_programs.call_all(node)
+    assert lifted_in(type(node.machine)).items() <= after["outcomes"].items()
+    assert after["outcomes"] != before["outcomes"]
+    for facts in before, after:
+        await habit_programs.check_outcomes(name, "log", tmp_path, facts | {"contents": after["contents"]})
 
 
 class LenientHamper(Hamper):
