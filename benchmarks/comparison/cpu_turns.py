@@ -1,7 +1,7 @@
-"""Compares the CPU time of two checkouts. Each has a node in its own process, and they take short turns.
+"""Compares the speed of two checkouts. Each has a node in its own process, and they take short turns.
 
 A node's first argument is its directory. Each line of its input names a load, and ends with a number of repetitions.
-It answers with the CPU seconds of one.
+It answers with the seconds of one, which for ``measure`` are CPU time.
 """
 
 import os
@@ -19,15 +19,8 @@ BENCHMARKS = Path(__file__).resolve().parents[1]
 TURN_SECONDS = 0.02
 """Of CPU time. Short turns meet the same speed of the machine."""
 ANSWER_SECONDS = 60
-COLUMNS = {
-    "ms": "{:.2f}",
-    "baseline_ms": "{:.2f}",
-    "figure": "{:.2f}",
-    "lowest": "{:.2f}",
-    "highest": "{:.2f}",
-    "goal": "{}",
-    "met": "{}",
-}
+RATIO_COLUMNS = {"figure": "{:.2f}", "lowest": "{:.2f}", "highest": "{:.2f}", "goal": "{}", "met": "{}"}
+COLUMNS = {"ms": "{:.2f}", "baseline_ms": "{:.2f}", **RATIO_COLUMNS}
 
 Node = subprocess.Popen[str]
 
@@ -52,17 +45,22 @@ def _running(program: list[str], checkout: Path, inside: Path | None) -> Iterato
 
 
 def measure(nodes: list[Node], load: str, rounds: int) -> Row:
-    """Compare the first node with the second. Their order alternates."""
+    """Compare the first node with the second."""
     slowest = max(_take_turn(node, load, 1) for node in nodes)
     repetitions = max(1, round(TURN_SECONDS / slowest))
+    row = side_by_side(*take_turns(nodes, load, repetitions=repetitions, rounds=rounds))
+    row["ms"] = row.pop("ours")
+    row["baseline_ms"] = row.pop("its")
+    return row
+
+
+def take_turns(nodes: list[Node], load: str, *, repetitions: int, rounds: int) -> list[dict[object, float]]:
+    """Return each node's milliseconds by round. Their order alternates."""
     times: list[dict[object, float]] = [{}, {}]
     for number in range(rounds):
         for side in (1, 0) if number % 2 else (0, 1):
             times[side][number] = 1000 * _take_turn(nodes[side], load, repetitions)
-    row = side_by_side(*times)
-    row["ms"] = row.pop("ours")
-    row["baseline_ms"] = row.pop("its")
-    return row
+    return times
 
 
 def _take_turn(node: Node, load: str, repetitions: int) -> float:

@@ -418,6 +418,16 @@ async def test_sqlite_cpu():
 
 
 @pytest.mark.usefixtures("warm_starts")
+async def test_sqlite_readers():
+    """Each load has its row, with the rates of both checkouts."""
+    options = [f"--baseline={BENCHMARKS.parent}", "--readers=2", "--rounds=1", "--json"]
+    ended = await run_program(BENCHMARKS / "sqlite_readers.py", *options)
+    assert ended.status == 0, ended
+    assert [row["load"] for row in ended.last_json] == ["page", "scan", "wait"]
+    assert all(row["ours"] > 0 and row["its"] > 0 for row in ended.last_json)
+
+
+@pytest.mark.usefixtures("warm_starts")
 async def test_snapshots(measure):
     rate, _heartbeat, _task, latency = await measure(snapshots, "install", "--scale=0.001", f"--repeat={extent(1, 2)}")
     assert (rate["unit"], latency["unit"]) == ("MB/s", "ms")
