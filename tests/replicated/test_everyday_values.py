@@ -4,7 +4,7 @@ import random
 import sqlite3
 import warnings
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime, time, timedelta, timezone
 from decimal import Decimal
 from functools import reduce
@@ -16,6 +16,7 @@ import pytest
 from tests.support.extent import seeds
 from trio_raft import ConfigurationError, MethodFailed, Replicated, ReplicatedSQLite, command, query
 from trio_raft._calls.command_codec import CommandCodec, plain_of
+from trio_raft._calls.method_results import ResultCodec
 from trio_raft._values.plain import UNLIMITED, Budget, Exhausted
 from trio_raft._values.vocabulary import Vocabulary
 from trio_raft.store import StoreMachine, use_store
@@ -224,6 +225,33 @@ async def test_beside_the_store(one_node):
 def test_rows_need_no_annotation(beside):
     [row], same = InDatabase(":memory:").rows(beside)
     assert (dict(row), same) == ({"one": 1, "blob": b"\xff"}, beside)
+
+
+def from_other_process(name, result):
+    """Decode a result whose writer gave ``Note`` this name of four letters.  No encoder here has noted that class."""
+    codec = ResultCodec(Any, "the result")
+    return codec.decode(codec.prepare_wide(result).replace(b":Note", b":" + name))
+
+
+def test_an_undeclared_record_of_older_code_gets_defaults_or_raises():
+    optional = make_dataclass("Opt2", ["body", ("made", Any, NAIVE), ("tags", list, field(default_factory=list))])
+    assert from_other_process(b"Opt2", Note(1)) == optional(1)
+    required = make_dataclass("Req2", ["body", "tags"])
+    with pytest.raises(TypeError, match=f"lacks the field 'tags' of {required.__name__}"):
+        from_other_process(b"Req2", Note(1))
+
+
+def test_a_client_searches_the_class_of_many_records_once():
+    class Watched(type):
+        def __getattribute__(cls, name):
+            looks.append(name)
+            return super().__getattribute__(name)
+
+    looks = []
+    _bystander = Watched("Bystander", (), {})
+    kind = make_dataclass("Lot2", ["body"])
+    assert from_other_process(b"Lot2", [Note(1)] * 20) == [kind(1)] * 20
+    assert looks.count("__qualname__") == 1
 
 
 def tagger(default=None, kind=Any):

@@ -320,3 +320,11 @@ def find_class(module: str, name: str, base: type = object) -> Any:
     known = {kind.__module__: kind for kind in classes if kind.__qualname__ == name}
     # The program that runs as a script elsewhere may be a module here.
     return known.get(module) or (next(iter(known.values())) if len(known) == 1 else None)
+
+
+def find_class_once(module: str, name: str) -> Any:
+    """``find_class`` for the many records of a result.  Each search takes milliseconds, so its find is kept."""
+    found = find_class(module, name)
+    if found is not None:
+        _classes[module, name] = found
+    return found

@@ -197,7 +197,7 @@ def _exact_structure(kind: Any, fields: list[Field], parts: Parts, untyped: Shap
         if rebuilt:
             return rebuild(state, rebuilt)
         if derived:
-            _add_defaults(kind, derived, state)
+            add_defaults(kind, derived, state)
         return restore(state)
 
     return structure
@@ -336,13 +336,13 @@ def _reader(kind: type, fields: list[Field], parts: Parts) -> Callable[[Any], di
             _check_names(kind, value, hooks, required)
         state = {name: hooks[name](item, None) for name, item in value.items()}
         if len(state) < len(fields):
-            _add_defaults(kind, fields, state)
+            add_defaults(kind, fields, state)
         return state
 
     return read
 
 
-def _add_defaults(kind: type, fields: list[Field], state: dict[str, Any]) -> None:
+def add_defaults(kind: type, fields: list[Field], state: dict[str, Any]) -> None:
     for field in fields:
         if field.default and field.name not in state:
             if field.name in varying_defaults(kind):

@@ -11,16 +11,16 @@ A result changes no state, so its reader may be older than its writer.  Commands
 House rule: only what this version does not declare is left out.  A declared field is never guessed.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Any
 
 import attrs
 import cattrs
 
 from trio_raft._errors import leaves
-from trio_raft._values.classes import can_hold, field_names
+from trio_raft._values.classes import can_hold, declared_fields, field_names, restorer
 from trio_raft._values.plain import Shape, UnknownClass
-from trio_raft._values.records import MODEL_STATE, OTHER_ATTRIBUTES
+from trio_raft._values.records import MODEL_STATE, OTHER_ATTRIBUTES, add_defaults
 from trio_raft._values.untyped import ClassNotLoaded, attribute_shape
 
 
@@ -35,7 +35,7 @@ def without_new_fields(kind: type, shape: Shape, *, known: Collection[str], requ
             return shape.structure(value, None)
         for name in required:
             if name not in value:
-                raise ValueError(f"it lacks the field {name!r} of {kind.__name__}, which has no default")
+                raise _lack_of(kind, name)
         fields = {name: item for name, item in value.items() if name in kept}
         others = fields.pop(OTHER_ATTRIBUTES, {})
         others = {key: item for key, item in others.items() if not _is_new_attribute(kind, key, item, untyped)}
@@ -44,6 +44,25 @@ def without_new_fields(kind: type, shape: Shape, *, known: Collection[str], requ
         return shape.structure(fields, None)
 
     return attrs.evolve(shape, structure=structure)
+
+
+def restorer_with_defaults(kind: Any) -> Callable[[dict[str, Any]], Any]:
+    """For a record in an ``Any``, whose writer may lack a field."""
+
+    def restore(state: dict[str, Any]) -> Any:
+        if missing := field_names(kind) - state.keys():
+            fields = [field for field in declared_fields(kind) if field.name in missing]
+            for field in fields:
+                if field.parameter and not field.default:
+                    raise _lack_of(kind, field.name)
+            add_defaults(kind, fields, state)
+        return restorer(kind)(state)
+
+    return restore
+
+
+def _lack_of(kind: type, name: str) -> ValueError:
+    return ValueError(f"it lacks the field {name!r} of {kind.__name__}, which has no default")
 
 
 def _is_new_attribute(kind: type, key: object, item: object, untyped: Shape) -> bool:

@@ -56,18 +56,19 @@ _COMPOSERS = {kind.__name__: compose for kind, (_, compose) in _COMPOSED.items()
 
 
 Find = Callable[[str, str], Any]
+Restorer = Callable[[Any], Callable[[dict[str, Any]], Any]]
 
 
 class ClassNotLoaded(ValueError):
     """A value names a class that this program does not have."""
 
 
-def untyped_shape(find: Find, *, is_lenient: bool = False) -> Shape:
+def untyped_shape(find: Find, *, is_lenient: bool = False, restorer: Restorer = restorer) -> Shape:
     """``find`` returns the class for a module and a name; None if that is not permitted.
 
     ``is_lenient``: for results.  A record ignores what a newer version has added to its class.
     """
-    return Shape(_encoder(find), _decoder(find, is_lenient=is_lenient), weigh=weigh_untyped)
+    return Shape(_encoder(find), _decoder(find, restorer, is_lenient=is_lenient), weigh=weigh_untyped)
 
 
 def _encoder(find: Find) -> Encode:
@@ -125,7 +126,7 @@ def _is_named(kind: Any) -> bool:
     return is_whole_record or issubclass(kind, enum.Enum) or _is_error(kind) or library_shape(kind) is not None
 
 
-def _decoder(find: Find, *, is_lenient: bool) -> Structure:
+def _decoder(find: Find, restorer: Restorer, *, is_lenient: bool) -> Structure:
     def structure(value: Any, _: Any, depth: int = 0) -> Any:
         _check_depth(depth)
         if type(value) in PRIMITIVES:

@@ -15,9 +15,10 @@ from typing import Any
 
 import attrs
 
-from trio_raft._values.classes import find_class
+from trio_raft._values.classes import find_class_once
 from trio_raft._values.containers import mapping_shape, sequence_shape
 from trio_raft._values.plain import JSON, JSON_DEPTH, PRIMITIVES, SCALARS, Budget, Shape
+from trio_raft._values.results import restorer_with_defaults
 from trio_raft._values.sql_rows import is_row_class
 from trio_raft._values.untyped import untyped_shape
 
@@ -31,7 +32,7 @@ _FOLD = b"\xc1fold"
 
 _AWARE = SCALARS[datetime.datetime]
 _TEXT = PRIMITIVES[str]
-_OBJECTS = untyped_shape(find_class, is_lenient=True)
+_OBJECTS = untyped_shape(find_class_once, is_lenient=True, restorer=restorer_with_defaults)
 
 
 class Wide(enum.Enum):
