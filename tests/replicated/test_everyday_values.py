@@ -288,3 +288,22 @@ def test_check_machine_only_logs_a_command_that_depends_on_the_time_zone(hash_se
     [text] = caplog.messages
     assert "another time zone" in text
     assert "command 4" in text
+
+
+class Lock(Replicated):
+    owner: str = None
+
+    @command
+    def give(self, owner: str = None):  # noqa: RUF013
+        before = self.owner
+        self.owner = owner
+        return before
+
+
+def test_an_attribute_whose_default_is_none_is_optional():
+    lock = Lock()
+    for owner in ("ada", None):
+        lock.give(owner)
+        restored = Lock()
+        restored.restore(lock.snapshot())
+        assert restored.owner == owner

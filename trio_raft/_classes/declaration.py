@@ -4,7 +4,7 @@ This happens at the first use of the class, because an annotation may name a cla
 """
 
 import types
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Any, Optional
@@ -102,6 +102,8 @@ class Declaration:
         title = f"{self.name}.{name}"
         hint = self._bases[owner].inside(annotations_of(owner)[name])
         with _named(title):
+            if getattr(self._class, name) is None:
+                hint = _optional(hint, Attribute(title, hint).codec.encode)
             return Attribute(title, hint)
 
     def _method(self, definitions: list[tuple[type, Method]]) -> TypedMethod:
@@ -112,7 +114,7 @@ class Declaration:
         for name, hint in parameters.items():
             with _named(f"{method.title}, parameter {name}"):
                 if name in defaults and defaults[name] is None:
-                    parameters[name] = _optional(hint)
+                    parameters[name] = _optional(hint, CommandCodec[Any](hint).encode)
                 codec = CommandCodec[Any](parameters[name], wide=Wide.EVERYWHERE)
                 if name in defaults:
                     codec.encode(defaults[name])
@@ -133,11 +135,10 @@ class Declaration:
         return type(self.name, (MethodCalls,), {**body, "shadowed": self._shadowed})
 
 
-def _optional(hint: Hint) -> Hint:
+def _optional(hint: Hint, encode: Callable[[Any], object]) -> Hint:
     """For ``note: str = None``.  A type that takes None already stays as it is, and so does its announcement."""
-    codec = CommandCodec[Any](hint)
     with suppress(TypeError, ValueError):
-        codec.encode(None)
+        encode(None)
         return hint
     return hint._replace(kind=Optional[hint.kind])  # noqa: UP045  # It may be in quotes.
 
