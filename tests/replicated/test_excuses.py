@@ -186,6 +186,20 @@ def test_an_attribute_without_a_type_may_hold_what_another_has_converted(load):
     assert hashes_by_group(parts(old), parts(new, income=1)) == [2]
 
 
+@pytest.mark.parametrize("wrong", [(1, 2), (2, 3), (2,), (1, 2, 3, 4)])
+@pytest.mark.parametrize("nesting", NESTINGS)
+def test_a_lost_or_added_dict_among_mixed_ones_has_no_excuse(load, wrong, nesting):
+    app = load(program("dict", "(dict(a=n) if n == 1 else defaultdict(int, a=n - 2))", nesting))
+    assert hashes_by_group(parts(app, (1, 2, 3)), parts(app, wrong)) == [2]
+
+
+def test_a_blank_dict_that_a_query_has_added_ends_no_excuse(load):
+    value = "defaultdict(dict, a=defaultdict(int, x=1), b={})"
+    old = load(program("dict", value.format("dict(x=0, y=1)")))
+    new = load(program("dict", value.format("defaultdict(int, x=0, y=1), blank={}")))
+    assert hashes_by_group(parts(old), parts(new)) == [1]
+
+
 def test_a_hidden_entry_deep_in_a_tree_is_an_excuse(load):
     tree = "@dataclass\nclass Tree:\n    counts: {}[str, int] | None\n    below: list['Tree']"
     value = "Tree(None, [" * 20 + "Tree({}, [])" + "])" * 20

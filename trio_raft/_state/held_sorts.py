@@ -2,7 +2,7 @@
 
 Annotations cannot tell that: ``Any`` may hold anything, and a declared ``dict`` may be a ``defaultdict``.
 
-House rule: one more entry that is like the others changes no trait.  Otherwise a lost write would be excused.
+House rule: one more entry that is like the others changes no trait that is an excuse, or a lost write would have one.
 """
 
 import math
@@ -42,23 +42,32 @@ class HeldSorts:
         self._hiding = defaultdict[_Place, bytearray](bytearray)
         """For each dict, whether it would hide a blank entry."""
         self._traits: set[Trait] = set()
+        self._uneven = set[tuple[frozenset[str], _Way]]()
+        """Where objects are shared or hide entries, and below.  In equal data, a walk may meet fewer of their parts."""
+        self._uncounted = set[_Place]()
+        """The places of those parts."""
 
     def run(self, value: Column) -> Generator[None, None, set[Trait]]:
-        self._note(frozenset(), (), value)
+        self._note(frozenset(), (), value, is_counted=True)
         for _ in range(DEEPEST):
             level = self._pending.copy()
             self._pending.clear()
             for (above, way, block), rows in level.items():
                 owners = above | {block.kind.label} if block.kind.form is Form.RECORD else above
+                is_counted = (above, way) not in self._uneven
                 for further, values in self._parts(way, block, rows):
-                    self._note(owners, further[:LONGEST_WAY], values)
+                    self._note(owners, further[:LONGEST_WAY], values, is_counted=is_counted)
                     if self._view.pace.is_due(20 + len(values.values) // 10 + len(values.mask) // 2):
                         yield
         for place, counts in self._counts.items():
             for family in CONVERTIBLE:
                 if unit := math.gcd(*(counts[sort] for sort in family)):
                     self._traits.add(Trait(Topic.HELD, (place, family), tuple(counts[sort] // unit for sort in family)))
-        return self._traits | {Trait(Topic.HIDING, place, _period(each)) for place, each in self._hiding.items()}
+        for place, pattern in self._hiding.items():
+            self._traits.add(Trait(Topic.HIDING, place, _period(pattern)))
+            if any(pattern) and place not in self._uncounted:
+                self._traits.add(Trait(Topic.COUNT, place, len(pattern)))
+        return self._traits
 
     def _parts(self, way: _Way, block: Block, rows: list[int]) -> Iterator[tuple[_Way, Column]]:
         """Some at a time.  The names in a namespace may be data, so they share a place."""
@@ -67,8 +76,10 @@ class HeldSorts:
         for at, column in enumerate(block.content):
             yield from (((*way, at), some) for some in _items(block, rows, column))
 
-    def _note(self, above: frozenset[str], way: _Way, values: Column) -> None:
+    def _note(self, above: frozenset[str], way: _Way, values: Column, *, is_counted: bool) -> None:
         place = len(above), way
+        if not is_counted:
+            self._uncounted.add(place)
         classes = set(map(type, values.values))
         for cls in classes & {str, bytes}:
             count = len(values.values) if len(classes) == 1 else countOf(map(type, values.values), cls)
@@ -78,8 +89,12 @@ class HeldSorts:
             found[block].append(row)
         for block, rows in found.items():
             self._counts[place][exact_sort(self._view.sort_of(block).layout.cls, block.kind.form)] += len(rows)
-            if not block.kind.form.is_leaf and (unseen := list(self._unseen(block, rows))):
+            if block.kind.form.is_leaf:
+                continue
+            if unseen := list(self._unseen(block, rows)):
                 self._pending[above, way, block] += unseen
+            if len(unseen) < len(rows) or not is_counted:
+                self._uneven.add((above, way))
         if dicts := {block.numbers[row] for block in found if block.kind.form is Form.PAIRS for row in found[block]}:
             samples = list(map(self._samples.get, filter(dicts.__contains__, values.numbers())))
             self._hiding[place].extend(map(bool, samples))
@@ -87,6 +102,7 @@ class HeldSorts:
                 self._traits |= {Trait(Topic.SAMPLE, (place, fields), value) for fields, value in hashes}
             if not self._view.shown.keys().isdisjoint(dicts):
                 self._traits.add(Trait(Topic.HIDDEN, place))
+                self._uneven.add((above, way))
 
     def _unseen(self, block: Block, rows: list[int]) -> Iterator[int]:
         for row in rows:

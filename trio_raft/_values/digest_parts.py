@@ -78,6 +78,8 @@ class Topic(enum.IntEnum):
     """That one of them does hide an entry."""
     SCOPE = 5
     """Which values a part covers.  The place is the key of that part."""
+    COUNT = 6
+    """How many dicts there are, if some would hide an entry, and equal data must have as many."""
 
 
 class Trait(NamedTuple):

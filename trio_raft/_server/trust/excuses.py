@@ -6,7 +6,7 @@ Equal data may have different hashes.  The *traits* of the digests (``_values/di
     each class declares a sort of value that the other does not                 the attribute
     the values have other sorts, and the types differ by more than additions    the attribute
     the values have other sorts, and another attribute is converted             the attribute, between members
-    one side hides a blank entry, and their dicts hide by other rules           the attribute
+    one side hides a blank entry, and as many dicts hide by other rules         the attribute
     other dicts are ordered, or other texts and numbers are members of enums    only that order, or that enum's name
 
 A digest of release 0.8.0 has no traits.  Then any change in its parts about types is an excuse, as in that release.
@@ -100,7 +100,9 @@ def _excused(one: Parts, other: Parts, *, is_replay: bool) -> set[bytes]:
     if converted and not is_replay:  # An attribute of any type may hold the same objects.
         converted |= with_other_sorts
     hidden = {place for each in both(Topic.HIDDEN) for place in each}
-    hiding = _prefixes(_unlike(*both(Topic.HIDING)) & hidden)
+    # Among mixed dicts, a lost one changes the pattern too.
+    with_other_rules = _unlike(*both(Topic.HIDING)) - _unlike(*both(Topic.COUNT))
+    hiding = _prefixes(with_other_rules & hidden)
     if not is_replay:  # A factory that makes another value may change the past.
         hiding |= _prefixes(_unlike(*both(Topic.SAMPLE))) & _prefixes(hidden)
     return converted | hiding
