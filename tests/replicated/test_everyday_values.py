@@ -300,6 +300,21 @@ class Lock(Replicated):
         return before
 
 
+@pytest.mark.parametrize("value", [1j, range(3)])
+def test_an_attribute_of_a_type_that_commands_lack_may_be_optional_too(value):
+    class Holder(Replicated):
+        held: type(value) = None
+
+        @command
+        def fill(self) -> None:
+            self.held = value
+
+    holder, restored = Holder(), Holder()
+    holder.fill()
+    restored.restore(holder.snapshot())
+    assert restored.held == value
+
+
 def test_an_attribute_whose_default_is_none_is_optional():
     lock = Lock()
     for owner in ("ada", None):

@@ -190,6 +190,47 @@ def test_an_unsaved_attribute_still_refers_to_the_cached_lock_of_a_part(decorate
         assert transfer.is_busy()
 
 
+@pytest.mark.parametrize("free", [0, None, Decimal(0)])
+def test_a_cached_property_keeps_what_the_constructor_assigns_unless_a_command_has_reset_it(free):
+    @dataclasses.dataclass
+    class Order:
+        weight: int
+
+        def __post_init__(self):
+            self.lock = threading.Lock()
+            self.fee = free
+
+        @functools.cached_property
+        def fee(self):
+            return self.weight
+
+    orders = [Order(1), Order(2), Order(3)]
+    del orders[1].fee, orders[2].fee
+    assert orders[2].fee == 3
+    assert [each.fee for each in after_restore(orders, Order)] == [free, 2, 3]
+
+
+@pytest.mark.parametrize("order", [(0, 1, 2, 3), (3, 2, 1, 0), (2, 0, 3, 1)])
+def test_a_factory_may_read_the_new_field_of_a_shared_record(order):
+    def version(factory):
+        @attrs.define
+        class Link:
+            before: Any
+            if factory:
+                depth: int = attrs.Factory(factory, takes_self=True)
+
+        return Link
+
+    old = version(None)
+    links = [old(None)]
+    links.extend(old(links[-1]) for _ in range(3))
+    stored = [links[each] for each in order]
+    new = version(lambda self: self.before.depth + 1 if self.before else 0)
+    assert tuple(each.depth for each in after_restore(stored, new)) == order
+    with pytest.raises(ValueError, match="Link cannot be made: AttributeError"):
+        after_restore(stored, version(lambda self: self.before.depth))
+
+
 def test_an_unsaved_attribute_still_refers_to_a_stored_one_beside_a_new_field():
     def version(number):
         @dataclasses.dataclass

@@ -103,7 +103,7 @@ class Declaration:
         hint = self._bases[owner].inside(annotations_of(owner)[name])
         with _named(title):
             if getattr(self._class, name) is None:
-                hint = _optional(hint, Attribute(title, hint).codec.encode)
+                hint = _optional(hint, Attribute(title, hint).require_fit)
             return Attribute(title, hint)
 
     def _method(self, definitions: list[tuple[type, Method]]) -> TypedMethod:

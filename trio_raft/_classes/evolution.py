@@ -13,7 +13,7 @@ To an outline, types such as ``date`` and ``UUID`` are alike.  It must stay so: 
 
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import chain, islice
+from itertools import chain, islice, tee
 from typing import Any, NamedTuple, cast
 
 import msgpack
@@ -91,11 +91,14 @@ def code_of(declaration: Declaration) -> bytes:
 
 
 def read_if_retyped(declaration: Declaration, pieces: Iterable[bytes]) -> None:
-    """Read a snapshot, unless its header is followed by this class's own types.  Raises ValueError."""
+    """Read a snapshot, unless its header is followed by this class's own types and enums.  Raises ValueError."""
     rest = iter(pieces)
     start = b"".join(islice(rest, 2))
-    if msgpack.packb([TYPES, declaration.state.declared.terms]) not in start:
-        declaration.state.read(chain([start], rest))
+    state = declaration.state
+    ahead, rest = tee(rest)
+    if msgpack.packb([TYPES, state.declared.terms]) not in start or state.has_other_enums(start, ahead):
+        del ahead  # It would keep all pieces in memory.
+        state.read(chain([start], rest))
 
 
 class LoggedCalls:

@@ -8,7 +8,7 @@ hides some changes of type, so any other start checks what it will restore and r
 import math
 import zlib
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
@@ -29,6 +29,7 @@ from trio_raft._runtime.environment import RunBlocking, Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.copier import Steps
 from trio_raft._server.machine.host import MachineHost, host_of
+from trio_raft._state.enum_members import ShiftedEnum
 from trio_raft._state.hashing import parts_of
 from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
 from trio_raft._types.messages import Problem, ServerId
@@ -116,7 +117,9 @@ class ClassHost(MachineHost):
                 return
             calls = evolution.LoggedCalls(vocabulary, earlier)
             has_commands = await _decode_log(attrs.evolve(stored, decode=partial(_compare, stored, calls)))
-            await stored.read_snapshot(self.require_restorable)
+            closed_at = await self._restored_close(stored)
+            with suppress(ShiftedEnum) if closed_at else nullcontext():  # Only the restored members count.
+                await stored.read_snapshot(self.require_restorable)
             has_data = has_commands or stored.snapshot is not None
             if not (earlier and has_data and self._continues(earlier, calls)):
                 outline = evolution.outline_of(self._declaration, b"")
@@ -131,15 +134,31 @@ class ClassHost(MachineHost):
 
     async def _require_startable(self, stored: "StoredData", vocabulary: Vocabulary) -> None:
         """With the same outline, only what this start reads must fit.  Raises ValueError."""
-        from trio_raft._server.snapshots.closing import last_readable_close  # noqa: PLC0415  # Not in a client.
-
-        read = partial(evolution.read_if_retyped, self._declaration)
-        closed_at = await stored.run_blocking(Worker.SNAPSHOT, last_readable_close, stored, read)
-        if self._declaration.attributes and stored.snapshot is not None and closed_at < stored.snapshot.position.index:
-            await stored.read_snapshot(read)
+        closed_at = await self._restored_close(stored)
+        if self._declaration.attributes and not closed_at:
+            await stored.read_snapshot(partial(evolution.read_if_retyped, self._declaration))
         if vocabulary.leaves:
             after = max(closed_at, stored.recovered.last_index - CHECKED_ENTRIES)
             await _decode_log(stored, after=after, stored_through=stored.applied_index or 0)
+
+    async def _restored_close(self, stored: "StoredData") -> int:
+        """The index of the closing snapshot that this start will restore, or 0.  Raises ShiftedEnum."""
+        from trio_raft._server.snapshots.closing import last_readable_close  # noqa: PLC0415  # Not in a client.
+
+        shifts: list[ShiftedEnum] = []
+
+        def read(pieces: Iterable[bytes]) -> None:
+            try:
+                evolution.read_if_retyped(self._declaration, pieces)
+            except ShiftedEnum as error:  # A replay is no way around it: the state would get other values.
+                shifts.append(error)
+
+        closed_at = await stored.run_blocking(Worker.SNAPSHOT, last_readable_close, stored, read)
+        if stored.snapshot is not None and closed_at <= stored.snapshot.position.index:
+            return 0
+        if shifts:
+            raise shifts[0]
+        return closed_at
 
     def _continues(self, earlier: bytes, calls: evolution.LoggedCalls) -> bool:
         """Raises ValueError if it does not, unless the earlier class has stopped at the log, and so binds no other."""

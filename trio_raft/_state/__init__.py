@@ -29,9 +29,11 @@ Restoring it:
 * ``lazy.py``: loads the classes and constants that the program loads at their first use.
 * ``unfinished.py``: the imports under way, for which such a load would wait.
 * ``fitting.py``: converts a graph that was written with other types.
+* ``enum_members.py``: refuses stored members of enums whose values have shifted.
 * ``set_order.py``: sorts a set that becomes a sequence.
 * ``building.py``: from a graph to objects.
 * ``computing.py``: new fields that a constructor computes.
+* ``caches.py``: cached properties that a constructor assigns.
 * ``sealing.py``: builds tuples, frozen sets and keys that lie on cycles.
 * ``hash_costs.py``: refuses keys whose hashes would never end.
 

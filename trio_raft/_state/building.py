@@ -13,31 +13,31 @@ and the constructor of a record with a new field (``computing.py``) or an attrib
 House rule: an attribute or a field that the class lacks is passed over if it has its default.  Nothing else is.
 """
 
-import inspect
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cache
-from itertools import chain, islice, repeat
+from itertools import chain, islice, repeat, starmap
 from operator import is_
 from types import SimpleNamespace
 from typing import Any
 
 from trio_raft._log_text import foreign_log_text, with_log_text
-from trio_raft._state import computing
+from trio_raft._state import caches, computing
 from trio_raft._state.constants import stored_constants
 from trio_raft._state.declared import SENTINEL, Declared
 from trio_raft._state.graph import CHUNK, PLAIN, ROOT, Block, Column, Damaged, Graph, Kind
 from trio_raft._state.hash_costs import require_hashable_keys
-from trio_raft._state.layouts import RAW, Layout
-from trio_raft._state.leaves import LEAVES
+from trio_raft._state.layouts import CACHED, RAW, Layout
 from trio_raft._state.paths import parts_in
 from trio_raft._state.sealing import UNBUILT, Later, Needed, seal
 from trio_raft._values import classes
 from trio_raft._values.defaults import varying_defaults
 
 _MODEL_SLOTS = "__pydantic_"
-_IMMUTABLE = {*PLAIN, *LEAVES} - {bytearray}
+
+_NewField = tuple[Any, Layout, str, Callable[[Any, Any], object]]
+"""A record and its layout, and the name and the setter of a field that it lacks."""
 
 
 class Unreadable(ValueError):
@@ -238,9 +238,9 @@ class _Builder:
                 self._add_items(block, layout)
         # A default's factory may read the record's parts, and the constant defaults of other records.
         parts_first = reversed(blocks)
-        for block, layout in self._each(sorted(parts_first, key=lambda each: _computes_defaults(*each))):
-            if block.kind.label != ROOT and not layout.is_sealed:
-                self._set_defaults(block, layout)
+        ordered = sorted(parts_first, key=lambda each: _computes_defaults(*each))
+        records = [(block, layout) for block, layout in ordered if block.kind.label != ROOT and not layout.is_sealed]
+        self._set_defaults(chain.from_iterable(starmap(self._new_fields, records)))
 
     def _set_attributes(self, block: Block, layout: Layout) -> None:
         objects = self._objects_of(block)
@@ -252,7 +252,28 @@ class _Builder:
         if classes.is_model(layout.cls):
             _complete_models(objects, layout, block.kind.names)
 
-    def _set_defaults(self, block: Block, layout: Layout) -> None:
+    def _set_defaults(self, fields: Iterable[_NewField]) -> None:
+        """A factory that reads another new field too early is tried again, as long as any other succeeds."""
+        waiting = [each for each in fields if not self._try_default(*each)]
+        while waiting:
+            count = len(waiting)
+            # The direction alternates, because a chain of records may run either way.
+            waiting = [each for each in reversed(waiting) if not self._try_default(*each)]
+            if len(waiting) == count:
+                self._set_default(*waiting.pop())  # It raises the factory's error.
+
+    def _try_default(self, *field: Any) -> bool:
+        with suppress(AttributeError, KeyError):
+            self._set_default(*field)
+            return True
+        return False
+
+    def _set_default(self, record: Any, layout: Layout, name: str, put: Callable[[Any, Any], object]) -> None:
+        self.label = layout.cls.__name__
+        with suppress(Needed):
+            put(record, _default(layout, name, layout.attributes(record)))
+
+    def _new_fields(self, block: Block, layout: Layout) -> Iterator[_NewField]:
         kind = block.kind
         for name, field in layout.fields.items():
             is_new = name not in kind.fields and name not in kind.names and name not in kind.rebuilt
@@ -261,9 +282,7 @@ class _Builder:
             if is_new and is_set and (put_default := layout.setter(name)):
                 if name not in layout.defaults:
                     self._computed.add(f"{layout.cls.__name__}.{name}")
-                for record in self._objects_of(block):
-                    with suppress(Needed):
-                        put_default(record, _default(layout, name, layout.attributes(record)))
+                yield from ((record, layout, name, put_default) for record in self._objects_of(block))
 
     def _setters(self, block: Block, layout: Layout) -> list[tuple[int, Callable[[Any, Any], object]]]:
         """Each with the position of its column."""
@@ -341,9 +360,12 @@ class _Builder:
 
     def _forget_caches(self, block: Block, layout: Layout, has_unsaved_parts: Callable[[], bool]) -> None:
         """They may be stale.  But an unsaved part may refer to a cached object, as a condition does to its lock."""
+        stored = {name: column.values for name, column in zip(block.kind.names, block.fields, strict=True)}
         for name in layout.cached_properties:
-            for each in self._objects_of(block):
-                if type(_cached(each, name)) in _IMMUTABLE or not has_unsaved_parts():
+            for each, earlier in zip(self._objects_of(block), stored.get(name + CACHED, repeat(None)), strict=False):
+                value = caches.cached(each, name)
+                is_sound = value is ... or (earlier is not None and earlier == caches.hash_of(value))
+                if not is_sound and (type(value) in caches.IMMUTABLE or not has_unsaved_parts()):
                     _delete(each, [name])
 
     def _has_unsaved_parts(self) -> bool:
@@ -388,14 +410,6 @@ def _delete(owner: object, names: Iterable[str]) -> None:
     for name in names:
         with suppress(Exception):  # It has no value, and a descriptor may say so in any way.
             object.__delattr__(owner, name)
-
-
-def _cached(owner: object, name: str) -> object:
-    """None if it has not been computed.  ``getattr`` would compute it."""
-    found = inspect.getattr_static(owner, name, None)
-    with suppress(AttributeError, TypeError):  # A slot is empty, or it has no ``__dict__``.
-        return found.__get__(owner) if inspect.ismemberdescriptor(found) else vars(owner).get(name)
-    return None
 
 
 def _computes_defaults(block: Block, layout: Layout) -> bool:
@@ -487,6 +501,6 @@ def _reset(objects: list[Any], block: Block, layout: Layout) -> None:
 
 def _may_replace(made: Any, saved: Any) -> bool:
     """Equal numbers and times may still differ, as 0 and 0.00 do.  Nothing depends on their identity."""
-    if type(made) in _IMMUTABLE:
+    if type(made) in caches.IMMUTABLE:
         return False
     return classes.are_alike(made, saved) and (not issubclass(type(made), dict) or list(made) == list(saved))

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from trio_raft._state.building import Unreadable, is_passed_over, unknown_class
 from trio_raft._state.declared import ANY, FACTORY, WHOLE, Declared, Places, Term
 from trio_raft._state.graph import CHUNK, PLAIN, ROOT, Block, Column, Damaged, Form, Graph, Kind, Number
-from trio_raft._state.layouts import Layout
+from trio_raft._state.layouts import CACHED, Layout
 from trio_raft._state.set_order import in_order
 
 _PLAIN_LABELS = frozenset(each.__name__ for each in PLAIN)
@@ -310,7 +310,7 @@ class _Fitter:
         fields: dict[str, Any] = {}
         at_default: list[bool] = []
         for at, name in enumerate(block.kind.names):
-            if not is_passed_over(block, at, layout, self._declared):
+            if name.endswith(CACHED) or not is_passed_over(block, at, layout, self._declared):
                 step = f".{name}"
                 place = _Place(
                     old.get(step, ANY), new.get(step, ANY), owner + step, layout.defaults.get(name, _NOTHING)

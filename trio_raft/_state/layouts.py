@@ -26,6 +26,9 @@ _NO_STATE = ("__dict__", "__weakref__", "__suppress_context__")
 RAW, _ABSENT = " (raw)", " (absent)"
 """After the name of an indirect field: what ``__dict__`` has under that name, or that it has nothing there."""
 
+CACHED = " (cached)"
+"""After the name of a cached property: the hash of its value (``caches.py``)."""
+
 
 class Slot(NamedTuple):
     """Reads and sets an attribute outside ``__dict__``.  ``get`` raises AttributeError if it has no value."""
@@ -135,7 +138,7 @@ class Layout:
         """None if an instance has no room for this attribute."""
         if name in self.slots:
             return self.slots[name].put
-        if not self.has_dict:
+        if not self.has_dict or name.endswith(CACHED):
             return None
         if (key := name.removesuffix(RAW)) in self._behind_descriptors:
             return lambda owner, value: _dict_of(owner).__setitem__(key, value)

@@ -9,6 +9,7 @@ from itertools import islice
 from typing import Any
 
 from trio_raft._state.graph import Graph, Number, new_packer
+from trio_raft._state.layouts import CACHED
 
 MOST_PARTS = 100
 """Of one item, that decide its place."""
@@ -37,5 +38,5 @@ def _first_parts(item: Any, graph: Graph, is_set: Callable[[str], bool]) -> list
             for column in block.content:
                 pending += islice(column.part(block.places(row)), MOST_PARTS)
         columns = dict(zip(block.kind.names, block.fields, strict=True))
-        pending += [columns[name].at(row) for name in sorted(columns)]
+        pending += [columns[name].at(row) for name in sorted(columns) if not name.endswith(CACHED)]
     return found

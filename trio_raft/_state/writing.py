@@ -14,11 +14,12 @@ from operator import is_, length_hint
 from types import NoneType
 from typing import Any, NamedTuple
 
-from trio_raft._state import leaves, paths, zones
+from trio_raft._state import caches, leaves, paths, zones
 from trio_raft._state.approximations import FOREIGN_ZONE, GENERIC_MODEL, MUTABLE_GLOBAL, Approximations, Loss
 from trio_raft._state.columns import uniform_columns, without_dicts
 from trio_raft._state.declared import FACTORY, Declared, Root
-from trio_raft._state.graph import BLOCK, CHUNK, KIND, LONG_TEXT, MORE, PLAIN, TYPES, Form, Kind
+from trio_raft._state.enum_members import members_of
+from trio_raft._state.graph import BLOCK, CHUNK, ENUMS, KIND, LONG_TEXT, MORE, PLAIN, TYPES, Form, Kind
 from trio_raft._state.layouts import Content, Layout
 from trio_raft._state.numbering import Numbering
 from trio_raft._state.pieces import Frame, Pieces
@@ -78,20 +79,21 @@ def write(
     *,
     with_types: bool = True,
     is_third_format: bool = True,
+    is_fourth_format: bool = False,
     approximations: Approximations | None = None,
 ) -> Steps:
     """The pieces of a snapshot with these attributes.  Raises ValueError for a value that cannot be saved."""
     declared.constants.update()
     rebuilding = Rebuilding(declared, declared.third_label_of if is_third_format else declared.label_of)
     root = _root_with(state)
+    writer_of = partial(_Writer, declared, rebuilding, is_third_format=is_third_format)
 
     def write_copy(attributes: dict[str, Any]) -> Steps:
-        copier = _Writer(declared, rebuilding, _root_with(attributes), is_third_format=is_third_format)
-        return copier.run(with_types=False)
+        return writer_of(_root_with(attributes), is_fourth_format=is_fourth_format).run(with_types=False)
 
     def write_what_can_be() -> Generator[None, None, tuple[Pieces, _Writer]]:
         while True:
-            writer = _Writer(declared, rebuilding, root, is_third_format=is_third_format)
+            writer = writer_of(root, is_fourth_format=is_fourth_format)
             try:
                 return (yield from writer.run(with_types=with_types)), writer
             except _Unsaveable as found:
@@ -121,10 +123,13 @@ def _root_with(attributes: Mapping[str, object]) -> Root:
 class _Writer:
     """Makes one attempt to copy a state into frames, in steps that keep the event loop responsive."""
 
-    def __init__(self, declared: Declared, rebuilding: Rebuilding, root: Root, *, is_third_format: bool) -> None:
+    def __init__(
+        self, declared: Declared, rebuilding: Rebuilding, root: Root, *, is_third_format: bool, is_fourth_format: bool
+    ) -> None:
         self._declared = declared
         self._constants = declared.constants
         self._is_third_format = is_third_format
+        self._is_fourth_format = is_fourth_format
         self.approximate: dict[Loss, object] = {}
         """The first value of each kind that does not come back exactly."""
         self._rebuilding = rebuilding
@@ -153,9 +158,16 @@ class _Writer:
             self._puts_off = True
             yield
         self._end_step()
+        if with_types and self._is_fourth_format:
+            self._note_enums()
         self._puts_off = False
         yield from self._numbering.release()
         return Pieces(self._finished(), self.free(), is_large=len(self._steps) > 1)
+
+    def _note_enums(self) -> None:
+        """Right after the types, so that a start can compare them without reading the whole snapshot."""
+        if enums := {label: members for label, layout in self._classes.values() if (members := members_of(layout))}:
+            self._steps[0].frames.insert(1, [ENUMS, enums])
 
     def _finished(self) -> Iterator[list[Frame]]:
         """The frames of each piece.  The state may change meanwhile, so this meets only leaves that can wait."""
@@ -258,6 +270,8 @@ class _Writer:
             yield tuple(columns), (), range(len(objects)), list(columns.values())
             return
         states = list(map(layout.attributes, objects))
+        if is_doubtful and self._is_fourth_format:
+            states = [state | caches.hashes_of(each, layout) for each, state in zip(objects, states, strict=True)]
         keys = [self._names_in(layout, each, state) for each, state in zip(objects, states, strict=True)]
         for (names, rebuilt), rows in _grouped(keys).items():
             yield names, rebuilt, rows, [[states[row][name] for row in rows] for name in names]
@@ -279,7 +293,8 @@ class _Writer:
     ) -> Generator[None, None, None]:
         if kind not in self._kinds:
             self._kinds[kind] = len(self._kinds)
-            self._emit([KIND, *(kind if kind.constant else kind[:-1])])
+            frame = [KIND, kind.label, kind.form, kind.names, kind.fields, kind.rebuilt]
+            self._emit([*frame, kind.constant] if kind.constant else frame)
         defaults = layout.defaults
         at_default = [
             name in defaults and _are_all(column, defaults[name])
