@@ -267,3 +267,34 @@ async def test_join_has_other_names_for_the_members(open_site, monkeypatch):
         dialled.clear()
         await trio.sleep(2)
         assert not [each for each in dialled if ".example" in each]
+
+
+@pytest.mark.parametrize(("drill", "most_dials", "seconds"), [(True, 2, 61), (False, 121, 2)])
+async def test_former_address(open_site, monkeypatch, drill, most_dials, seconds):
+    """A grown cluster rarely dials another service, but still finds a rival that comes to its address."""
+    async with open_site() as site:
+        dial = site.network.dial
+        dialled = []
+
+        async def counted(source, address):
+            dialled.append((source, address))
+            return await dial(source, address)
+
+        monkeypatch.setattr(site.network, "dial", counted)
+        await site.make("init", "n1")
+        await site.make("init", "n3", cluster_id="drill")
+        if drill:
+            await site.start("n3", cluster_id="drill", join=["n3"])
+        await site.start("n1", "n2")
+        await site.nodes["n1"].add_member("n2", "n2:1")
+        await trio.sleep(3)
+        dialled.clear()
+        await trio.sleep(120)
+        assert 0 < dialled.count(("n1", "n3:1")) <= most_dials
+        if drill:
+            await site.stop("n3")
+        shutil.rmtree(site.directory / "n3")
+        await site.make("init", "n3")
+        await site.start("n3", join=["n3"])
+        await trio.sleep(seconds)
+        assert "n3:1" in (await site.problems("n1"))["refused"].text

@@ -26,12 +26,15 @@ import trio
 from trio_raft._errors import HandshakeRefused, ProtocolError, shown_id
 from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import same_address
-from trio_raft._transport.channel import Channel, ChannelBroken, dial
+from trio_raft._transport.channel import Channel, ChannelBroken, HandshakeBroken, dial
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.messages import CLIENT, Hello, Purpose, ServerId
 
 SECOND_CLUSTER = "it belongs to a second cluster"
 """How the stored reason for this kind of quarantine begins."""
+
+FOREIGN_LOOKS = 60
+"""A grown cluster dials another service only once in so many looks.  It may be a proxy whose rival is down."""
 
 
 def note_hello(server: Server, hello: Hello, accepted: bool) -> None:
@@ -90,7 +93,12 @@ async def look_for_rival(server: Server) -> None:
 
 async def _look_at(server: Server, address: str) -> None:
     standing = server.standing
-    code = await _refusal_at(server, address)
+    looks = standing.foreign_looks.pop(address, 0)
+    # The first such answer is checked at once, because a server that closes hangs up, too.
+    is_spared = looks > 1 and looks % FOREIGN_LOOKS != 0 and not standing.is_lone_founder
+    code = "foreign" if is_spared else await _refusal_at(server, address)
+    if code in ("foreign", "cluster"):
+        standing.foreign_looks[address] = looks + 1
     if code == "undecided" and standing.is_new_founder:
         code = await _wait_for_decision(server, address)
     if code == "itself" and not standing.is_lone_founder:
@@ -116,11 +124,16 @@ async def _wait_for_decision(server: Server, address: str) -> str:
 
 
 async def _refusal_at(server: Server, address: str) -> str:
-    """The code with which the server at this address refuses this one; empty if it accepts, or does not answer."""
+    """The code with which the server at this address refuses this one; empty if it accepts, or does not answer.
+
+    ``foreign`` if it hangs up, or speaks another protocol.
+    """
     try:
         channel = await dial_to_join(server, address)
-    except (ChannelBroken, ProtocolError) as error:
-        return error.code if isinstance(error, HandshakeRefused) else ""
+    except (HandshakeBroken, ProtocolError) as error:
+        return error.code if isinstance(error, HandshakeRefused) else "foreign"
+    except ChannelBroken:
+        return ""
     if server.state.configuration.names(channel.peer, channel.peer_incarnation):
         server.standing.aliases.add(address)
     await channel.drop()
