@@ -45,11 +45,14 @@ def call(
     timeout: float | None = None,
     patience: float = math.inf,
     may_write: bool = True,
+    until: Callable[[], bool] | None = None,
 ) -> T:
     """Await ``function(*arguments)`` on Trio, and block until it ends.  Ctrl-C cancels it.
 
     The function must keep its ``timeout`` itself.  This one only stands in while a node's event loop is held, and
     raises as ``within`` does.  So it does, too, once the loop has been held for ``patience`` seconds.
+
+    Once ``until()`` is true, this returns without a result, and the call goes on.
     """
     if trio.lowlevel.in_trio_run():
         raise RuntimeError("this call would block Trio's event loop. Use open_client or trio_raft.store instead")
@@ -60,7 +63,9 @@ def call(
     began = TrioClock.stopwatch()
     try:
         bridge.submit([made])
-        while not running.acquire(timeout=LOOK_SECONDS if pulse.has_limits else -1):
+        while not running.acquire(timeout=LOOK_SECONDS if pulse.has_limits or until else -1):
+            if until and until():
+                break
             if bridge.is_abandoned:
                 raise bridge.give_up(made)
             waited = TrioClock.stopwatch() - began
@@ -174,10 +179,11 @@ class Opened(Generic[ValueT]):
         self.bridge = bridge = bridge_for(open_one)
         self._block = Block(bridge, open_one, self.end)
         try:
-            self.value = call(bridge, self._block.enter)
+            call(bridge, self._block.enter, until=self._block.is_overdue)
         except BaseException:
             bridge.stop()
             raise
+        self.value = self._block.value
         # The thread ends with the program; but first, the context manager may end in order.
         atexit.register(self.close)
 

@@ -34,7 +34,7 @@ DECLINE_SECONDS = 0.25
 
 
 class _StillHeld(Exception):
-    """The end of a block has given up on a node that hangs."""
+    """The start or end of a block has stopped waiting for a node whose event loop is held."""
 
 
 class Portal:
@@ -63,12 +63,12 @@ class Portal:
         *arguments: *Ts,
         must_begin: bool = False,
         undo: Callable[[], Awaitable[object]] | None = None,
-        is_close: bool = False,
+        until: Callable[[], bool] | None = None,
     ) -> T:
         """Await ``function(*arguments)`` on Trio.
 
-        ``must_begin``: see ``BridgedCall``.  ``undo`` follows a lost result.  ``is_close``: if a node's loop is held
-        for ``close_timeout``, raise ``_StillHeld``.  The call stays queued.
+        ``must_begin``: see ``BridgedCall``.  ``undo`` follows a lost result.  Once ``until()`` is true, this raises
+        ``_StillHeld``, and the call goes on.
         """
         loop = self._loop
         if asyncio.get_running_loop() is not loop:
@@ -81,7 +81,7 @@ class Portal:
         self._outgoing.append(call)
         self._awaited.add(call)
         try:
-            await (self._wait_for_close(call) if is_close and self._bridge.pulse.has_limits else waiter)
+            await (waiter if until is None else self._wait_until(waiter, until))
         except asyncio.CancelledError as cancelled:
             cancels = [cancelled]
         else:
@@ -198,10 +198,11 @@ class Portal:
         """
         body = _Body()
         block = Block(self._bridge, open_one, lambda: self.on_loop(body.interrupt))
-        value = await self.call(block.enter, undo=block.withdraw)
+        with suppress(_StillHeld):
+            await self.call(block.enter, undo=block.withdraw, until=block.is_overdue if only_closes else None)
         body.begin()
         try:
-            yield value
+            yield block.value
         except BaseException as error:
             cancelled, is_cancel = body.end(error), isinstance(error, asyncio.CancelledError)
             if cancelled is error:
@@ -233,8 +234,10 @@ class Portal:
 
     async def _close_block(self, block: Block[Any], error: BaseException | None, *, hung: BaseException | None) -> None:
         """``Block.leave``.  If the node hangs, raises ``hung``."""
+        pulse = self._bridge.pulse
+        hangs = (lambda: pulse.is_held_for(pulse.patience.for_close)) if pulse.has_limits else None
         try:
-            await self.call(block.leave, error, must_begin=True, is_close=True)
+            await self.call(block.leave, error, must_begin=True, until=hangs)
             return
         except _StillHeld:
             pass
@@ -271,12 +274,10 @@ class Portal:
             except asyncio.CancelledError as another:
                 cancels.append(another)
 
-    async def _wait_for_close(self, call: BridgedCall) -> None:
-        pulse = self._bridge.pulse
-        waiter = call.waiter
+    async def _wait_until(self, waiter: "asyncio.Future[None]", gives_up: Callable[[], bool]) -> None:
         await self._wait_a_while(waiter)
         while not waiter.done():
-            if pulse.is_held_for(pulse.patience.for_close):
+            if gives_up():
                 waiter.cancel()
                 raise _StillHeld
             await self._wait_a_while(waiter)

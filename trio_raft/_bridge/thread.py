@@ -6,6 +6,7 @@ House rule: only this thread touches Trio's objects.  Every call that was submit
 a state machine holds the loop for ever.  So a thread that waits for a node also watches the ``pulse``.
 """
 
+import math
 import select
 import sys
 import threading
@@ -17,7 +18,9 @@ import attrs
 import trio
 
 from trio_raft._errors import OutcomeUnknown
-from trio_raft._runtime.pulse import Pulse, current_pulse
+from trio_raft._runtime.environment import TrioClock
+from trio_raft._runtime.opening import OPENING_SECONDS, deferred_waits
+from trio_raft._runtime.pulse import GRACE_SECONDS, Pulse, current_pulse
 from trio_raft._runtime.real_time import RealClock
 
 T = TypeVar("T")
@@ -266,7 +269,9 @@ class Block(Generic[T]):
         self._open = open_one
         self._interrupt = interrupt
         self._scope = trio.CancelScope()
-        self._values: list[T] = []
+        self.value = cast("T", None)
+        self._due_at = math.inf
+        self._is_open = False
         self._body_error: BaseException | None = None
         self._was_cancelled = True
         """False if the body has ended by itself.  A later cancel must not undo its work."""
@@ -282,9 +287,21 @@ class Block(Generic[T]):
         self._bridge.blocks.add(self)
         self._bridge.nursery.start_soon(self._hold)
         await self._wait_for(self._entered)
-        if self.error is not None or not self._values:
+        if self.error is not None:
+            raise self.error
+        return await self.wait_entered()
+
+    async def wait_entered(self) -> T:
+        """The outcome of an ``enter`` that was submitted.  No checkpoint if it is known.  Cancelled: no effect."""
+        if not self._entered.is_set():
+            await self._entered.wait()
+        if not self._is_open:
             raise self.error or trio.ClosedResourceError("the node or client is closed")
-        return self._values.pop()
+        return self.value
+
+    def is_overdue(self) -> bool:
+        """For the thread that waits for ``enter``, and asks again and again.  True if it must go on with ``value``."""
+        return TrioClock.stopwatch() >= self._due_at and self._bridge.pulse.is_held_for(GRACE_SECONDS)
 
     async def leave(self, body_error: BaseException | None = None) -> None:
         """The body has ended.  Raises what the context manager raises.  Cancelled: so is it, and it has ended."""
@@ -315,10 +332,12 @@ class Block(Generic[T]):
                 raise
 
     async def _hold(self) -> None:
+        task = trio.lowlevel.current_task()
+        deferred_waits[task] = []
         try:
             with self._scope:
-                async with self._open() as value:
-                    self._values.append(value)
+                async with self._open() as self.value:
+                    await self._finish_opening(deferred_waits[task])
                     self._entered.set()
                     await self._wait_for_body()
         except BaseException as error:
@@ -326,9 +345,21 @@ class Block(Generic[T]):
                 raise
             self.error = error
         finally:
+            del deferred_waits[task]
             self._bridge.blocks.discard(self)
             self._entered.set()
             self._ended.set()
+
+    async def _finish_opening(self, waits: Sequence[Callable[[], Awaitable[None]]]) -> None:
+        try:
+            for wait in waits:
+                self._due_at = TrioClock.stopwatch() + OPENING_SECONDS
+                await wait()
+        except trio.Cancelled:
+            self._due_at = math.inf
+            self._interrupt()  # The body runs already if this was overdue.
+            raise
+        self._is_open = True
 
     async def _wait_for_body(self) -> None:
         try:

@@ -7,5 +7,5 @@ the event loop), ``topics`` (how ``StateMachine.notify`` finds its node), ``puls
 the event loop is held), ``stack`` (calls at one depth on all members), ``switch_interval`` (short waits for the GIL),
 ``query_places`` (how many reads run at once), ``query_threads`` (the threads that they share), ``frames`` (reading the
 stacks of other threads), ``real_time`` (a clock that no test freezes), ``moments`` (the order of what threads do),
-``read_turns`` (how many reads run in one turn of the event loop).
+``read_turns`` (how many reads run in one turn of the event loop), ``opening`` (who waits for the replay).
 """

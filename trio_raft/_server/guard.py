@@ -8,13 +8,15 @@ at the close      it saves its trust, completes the record, and takes a snapshot
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 import attrs
+import trio
 
 from trio_raft._rules.trust import Condition
 from trio_raft._runtime.environment import Worker, no_work
+from trio_raft._runtime.opening import OPENING_SECONDS
 from trio_raft._server.applying import record
 from trio_raft._server.applying.history import MachineHistory
 from trio_raft._server.applying.machine_notes import MachineNotes
@@ -28,9 +30,6 @@ from trio_raft._server.snapshots.closing import ClosingSnapshots
 from trio_raft._server.trust.refusal import repair_refusals
 from trio_raft._server.trust.replay_record import ReplayRecord
 from trio_raft._types.entry import LogIndex
-
-OPENING_SECONDS = 5.0
-"""So long ``open_node`` waits for the check of a replay.  After that, the check goes on in the running node."""
 
 
 @attrs.define
@@ -46,6 +45,7 @@ class Guard:
     replay: ReplayCheck
     _begins_after: LogIndex
     _snapshot: ClosingSnapshot | None
+    _awaited: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def take_snapshot(self) -> ClosingSnapshot | None:
         """The snapshot of the last close, if the machine starts from it.  Only once, so that its memory is freed."""
@@ -64,8 +64,15 @@ class Guard:
         await self._recorder.begin_anew()
         self.replay.accept()
 
+    async def apply_once_awaited(self, apply: Callable[[], Awaitable[None]]) -> None:
+        """The replay begins with ``wait_until_checked``, which may be deferred (``_runtime/opening.py``)."""
+        if not self._awaited.is_set():
+            await self._awaited.wait()
+        await apply()
+
     async def wait_until_checked(self) -> None:
         """Returns early if the node fails.  No checkpoint if there is nothing to wait for."""
+        self._awaited.set()
         server = self._server
         with server.environment.clock.move_on_after(OPENING_SECONDS):
             while (self._is_replaying() or self._delays_switch()) and not server.closed and self._may_pass():

@@ -25,7 +25,9 @@ import trio_raft
 from trio_raft._bridge.blocking import Opened, call, call_now, nothing_came, wait_within, within
 from trio_raft._bridge.thread import refuse_green_threads
 from trio_raft._errors import TimedOutUnsent, error_text, note_in_doubt
+from trio_raft._runtime.pulse import GRACE_SECONDS
 from trio_raft._runtime.threads import is_worker_of
+from trio_raft._state.unfinished import being_imported
 from trio_raft.store._client.values import Duration
 from trio_raft.sync._timeouts import seconds_of
 
@@ -91,6 +93,11 @@ class Caller:
         """A call that needs the cluster, and writes nothing."""
         seconds = seconds_of(timeout)
         return self._call(partial(within, seconds, self._why_no_leader, function), seconds)
+
+    def begin(self, function: Callable[[], Awaitable[object]]) -> None:
+        """A quick call, which goes on by itself if the loop is held during an import: a replay may wait for that."""
+        pulse = self.bridge.pulse
+        self._call(function, None, until=lambda: pulse.is_held_for(GRACE_SECONDS) and bool(being_imported()))
 
     def read_here(self, function: Callable[[Any], T], consistency: str, timeout: Duration | None) -> tuple[T] | None:
         """Make a lease or stale read in this thread.  None if the node must make it, or refuse it."""
@@ -171,7 +178,14 @@ class Caller:
     def _is_reading(self) -> bool:
         return self._reads is not None and threading.get_ident() in self._reads.threads
 
-    def _call(self, function: Callable[[], Awaitable[T]], seconds: float | None, *, may_write: bool = False) -> T:
+    def _call(
+        self,
+        function: Callable[[], Awaitable[T]],
+        seconds: float | None,
+        *,
+        may_write: bool = False,
+        until: Callable[[], bool] | None = None,
+    ) -> T:
         self.refuse_fork()
         self.refuse_own_thread()
         refuse_trio()
@@ -179,8 +193,9 @@ class Caller:
         for run, thread in self._jobs.copy().items():
             if thread is threading.current_thread():
                 function = partial(run, function)
+                until = None  # The caller must learn if the job's end drops the call.
         with self._naming_failure():
-            return call(self.bridge, function, timeout=seconds, may_write=may_write)
+            return call(self.bridge, function, timeout=seconds, may_write=may_write, until=until)
 
     @contextmanager
     def _naming_failure(self) -> Iterator[None]:

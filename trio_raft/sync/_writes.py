@@ -77,7 +77,7 @@ class Session(Generic[CommandT, ResultT]):
         self._is_closed = False
         self._block = Block(caller.bridge, open_one, interrupt=bool)
         weakref.finalize(self, _end_forgotten, caller, self._block).atexit = False
-        self._inner = caller.ask(None, self._block.enter)
+        caller.begin(self._block.enter)
 
     def __enter__(self) -> Self:
         return self
@@ -104,15 +104,16 @@ class Session(Generic[CommandT, ResultT]):
         """See ``trio_raft.Session.propose``.  After a timeout that is no NoLeader, it may still be applied, once."""
         if misplaced:
             raise misplaced_error("propose", command)
-        return self._ask(timeout, partial(self._inner.propose, self._take(command), key=key))
+        taken = self._take(command)
+        return self._ask(timeout, lambda session: session.propose(taken, key=key))
 
     def new_key(self, *, lifetime: int = SESSION_LIFETIME, timeout: Duration | None = None) -> CommandKey:
         """See ``trio_raft.Session.new_key``."""
-        return self._ask(timeout, partial(self._inner.new_key, lifetime=lifetime))
+        return self._ask(timeout, lambda session: session.new_key(lifetime=lifetime))
 
     def release_key(self, key: CommandKey, *, timeout: Duration | None = None) -> None:
         """See ``trio_raft.Session.release_key``."""
-        self._ask(timeout, partial(self._inner.release_key, key))
+        self._ask(timeout, lambda session: session.release_key(key))
 
     def close(self) -> None:
         """Let the cluster forget the session.  Its keys stay valid.  Closing twice does no harm."""
@@ -125,10 +126,13 @@ class Session(Generic[CommandT, ResultT]):
             except (trio.ClosedResourceError, TimeoutError):
                 bridge.soon(self._block.cancel)
 
-    def _ask(self, timeout: Duration | None, function: Callable[[], Awaitable[T]]) -> T:
+    def _ask(self, timeout: Duration | None, function: Callable[[trio_raft.Session[Any, Any]], Awaitable[T]]) -> T:
+        async def ask() -> T:
+            return await function(await self._block.wait_entered())
+
         if self._is_closed:
             raise trio.ClosedResourceError("the session is closed")
-        return self._caller.write(timeout, function)
+        return self._caller.write(timeout, ask)
 
 
 def _end_forgotten(caller: Caller, block: Block[Any]) -> None:

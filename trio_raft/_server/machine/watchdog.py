@@ -42,6 +42,9 @@ from trio_raft.events import DiskStalled, MachineResumed, MachineStalled
 _IN_THREAD = frozenset({Tenancy.call.__code__, MachineThread.read_here.__code__})
 """Every call in a thread for which the node waits passes one of these."""
 
+_IMPORT_LOCK = "_ModuleLock.acquire"
+_WAITS_FOR_IMPORT = "which waits for a module that another thread is importing. Call the node only after that import"
+
 FROZEN_LOOKS = 4
 """So many in a row find the same time on a clock that is frozen, and not only coarse."""
 
@@ -185,6 +188,8 @@ class Watchdog:
             is_held_loop = is_held and thread == holder
             frames = stack if is_held_loop else list(dropwhile(lambda frame: frame.f_code not in _IN_THREAD, stack))
             if seen := call_in(frames, self._owners):
+                if frames[-1].f_code.co_qualname == _IMPORT_LOCK:  # The entry is sound, so nobody should reject it.
+                    return attrs.evolve(seen, is_command=False, place=f"{seen.place}, {_WAITS_FOR_IMPORT}")
                 return seen
         return None
 
