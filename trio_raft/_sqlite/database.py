@@ -19,7 +19,7 @@ from trio_raft._sqlite import results, snapshots
 from trio_raft._sqlite.connections import own_tables, temporary_directory
 from trio_raft._sqlite.connections.connection import Connection, host_error
 from trio_raft._sqlite.connections.descriptors import lacks_descriptors
-from trio_raft._sqlite.connections.transactions import Autocommit, Transaction
+from trio_raft._sqlite.connections.transactions import Autocommit, MethodTransaction
 from trio_raft._sqlite.connections.write_connection import WriteConnection
 from trio_raft._sqlite.digest import DatabaseDigest
 from trio_raft._sqlite.file import compaction
@@ -436,12 +436,12 @@ class Database:
             self.writer.commit()
 
 
-def _transaction_in_unit_test() -> Transaction | None:
+def _transaction_in_unit_test() -> MethodTransaction | None:
     """Outside a command.  As on a node, a query's ``commit`` does nothing, and a hook's is refused."""
     running = results.running.get()
     if running.machine is None:
         return Autocommit()
-    return None if running.is_hook else Transaction()
+    return None if running.is_hook else MethodTransaction()
 
 
 def contents_of(snapshot: Iterable[bytes], name: str, scripts: Sequence[str]) -> snapshots.Contents:

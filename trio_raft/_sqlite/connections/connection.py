@@ -36,7 +36,7 @@ from trio_raft._sqlite.connections.refused_sql import NO_SETTINGS, NO_TRANSACTIO
 from trio_raft._sqlite.connections.script_text import BYTE_ORDER_MARK
 from trio_raft._sqlite.connections.scripts import statements_in
 from trio_raft._sqlite.connections.steps import CALL_STEPS, DATE_STEPS, ROW_STEPS, STATEMENT_STEPS, Steps
-from trio_raft._sqlite.connections.transactions import Transaction
+from trio_raft._sqlite.connections.transactions import MethodTransaction
 from trio_raft._sqlite.connections.unwritable import unwritable_path
 
 BUSY_SECONDS = 5.0
@@ -512,15 +512,15 @@ class Connection(sqlite3.Connection):
             raise
         return False
 
-    def _require_transaction(self) -> Transaction:
+    def _require_transaction(self) -> MethodTransaction:
         transaction = self._transaction()
         if transaction is None:
             raise sqlite3.NotSupportedError(self.no_transactions)
         return transaction
 
-    def _transaction(self) -> Transaction | None:
+    def _transaction(self) -> MethodTransaction | None:
         """See ``transactions.py``."""
-        return Transaction() if self.is_in_method else None
+        return MethodTransaction() if self.is_in_method else None
 
 
 def _only_if_trusted(name: str) -> Callable[..., Any]:

@@ -4,7 +4,7 @@ The model is Python's ``autocommit=False``, in which a transaction is always ope
 
     in                                          the connection has
     a command or ``expire``, from format 4 on   a ``NestedTransaction``
-    a query                                     a ``Transaction`` that does nothing
+    a query                                     a ``MethodTransaction`` that does nothing
     a unit test's own code                      ``Autocommit``
     anything else                               none, and refuses these calls
 
@@ -12,17 +12,15 @@ House rule: a method that makes no such call pays for no second savepoint.
 """
 
 import sqlite3
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from trio_raft._sqlite.connections.savepoints import Savepoints
 from trio_raft._sqlite.connections.scripts import quoted
-
-if TYPE_CHECKING:
-    from trio_raft._sqlite.connections.write_connection import WriteConnection
 
 _SAVEPOINT = "_trio_raft_nested"
 
 
-class Transaction:
+class MethodTransaction:
     """Is what ``commit`` and ``rollback`` act on.  That of a query has nothing to keep or to undo."""
 
     def commit(self) -> None:
@@ -32,17 +30,29 @@ class Transaction:
         """Raises sqlite3.Error."""
 
 
-class Autocommit(Transaction):
+class Autocommit(MethodTransaction):
     """Serves the statements with which a unit test prepares its rows."""
 
     def rollback(self) -> None:
         raise sqlite3.NotSupportedError("outside a command, each statement commits at once. Roll back in a command")
 
 
-class NestedTransaction(Transaction):
+class _Writable(Protocol):
+    """Is the part of ``WriteConnection`` that a transaction uses."""
+
+    savepoints: Savepoints
+    schema_changes: int
+
+    @property
+    def total_changes(self) -> int: ...
+    def run(self, sql: str) -> object: ...
+    def note_rolled_back(self) -> None: ...
+
+
+class NestedTransaction(MethodTransaction):
     """Ends the transactions of one method.  The first uses the writer's savepoint, and each later one has its own."""
 
-    def __init__(self, db: "WriteConnection", method: str) -> None:
+    def __init__(self, db: _Writable, method: str) -> None:
         self._db = db
         self.method = method
         self.has_committed_writes = False

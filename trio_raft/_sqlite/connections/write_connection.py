@@ -43,7 +43,7 @@ from trio_raft._sqlite.connections.refused_sql import (
 from trio_raft._sqlite.connections.savepoints import Savepoints
 from trio_raft._sqlite.connections.schema import HIGHEST_ROWID, Schema, schema_rows
 from trio_raft._sqlite.connections.steps import CALL_STEPS, RANDOM_BYTES_PER_STEP
-from trio_raft._sqlite.connections.transactions import NestedTransaction, Transaction
+from trio_raft._sqlite.connections.transactions import MethodTransaction, NestedTransaction
 
 T = TypeVar("T")
 
@@ -100,7 +100,7 @@ class WriteConnection(Connection):
         self.savepoints = Savepoints()
         self.nested: NestedTransaction | None = None
         """Of the last method, if it may commit and roll back."""
-        self.outside_methods: Callable[[], Transaction | None] = lambda: None
+        self.outside_methods: Callable[[], MethodTransaction | None] = lambda: None
         """Only a unit test has a transaction there."""
         self.schema_changes = 0
         """Counts the statements that may have made one."""
@@ -142,7 +142,7 @@ class WriteConnection(Connection):
         if self.format >= FOURTH_FORMAT:
             self.nested = NestedTransaction(self, method)
 
-    def _transaction(self) -> Transaction | None:
+    def _transaction(self) -> MethodTransaction | None:
         return self.nested if self.is_in_method else self.outside_methods()
 
     def bound_method(self) -> None:
