@@ -137,7 +137,7 @@ class Site:
 
 
 @pytest.fixture
-def open_site(autojump_clock, tmp_path, monkeypatch):
+def open_site(tmp_path, monkeypatch):
     monkeypatch.setattr(lost_indexes, "PLACEHOLDERS", 100)
 
     @asynccontextmanager
@@ -152,7 +152,7 @@ def open_site(autojump_clock, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("how", extent(["recover", "import"], WAYS))
-async def test_one_after_the_other(open_site, how):
+async def test_one_after_the_other(open_site, autojump_clock, how):
     """The later nodes acknowledge nothing, whatever their ids (O3)."""
     async with open_site() as site:
         await site.make(how, *NAMES)
@@ -164,7 +164,7 @@ async def test_one_after_the_other(open_site, how):
 
 
 @pytest.mark.parametrize("how", extent(["restore"], WAYS))
-async def test_at_the_same_moment(open_site, how):
+async def test_at_the_same_moment(open_site, autojump_clock, how):
     """They do not all give way to each other (O3)."""
     async with open_site() as site:
         await site.make(how, *NAMES)
@@ -173,7 +173,7 @@ async def test_at_the_same_moment(open_site, how):
         await site.keep(kept)
 
 
-async def test_lower_id_comes_while_the_other_is_undecided(open_site):
+async def test_lower_id_comes_while_the_other_is_undecided(open_site, autojump_clock):
     """The other has looked already, and will serve (O3)."""
     async with open_site() as site:
         await site.make("init", "n1", "n2")
@@ -184,7 +184,7 @@ async def test_lower_id_comes_while_the_other_is_undecided(open_site):
 
 
 @pytest.mark.parametrize("how", extent(["import"], WAYS))
-async def test_meeting_later(open_site, how):
+async def test_meeting_later(open_site, autojump_clock, how):
     """All have served, so none is quarantined, and the status fails until one is left."""
     async with open_site() as site:
         await site.make(how, *NAMES)
@@ -202,7 +202,7 @@ async def test_meeting_later(open_site, how):
         await site.keep("n3")
 
 
-async def test_meeting_after_both_have_grown(open_site):
+async def test_meeting_after_both_have_grown(open_site, autojump_clock):
     async with open_site() as site:
         await site.make("restore", "n1", "n2")
         for founder, joiner in (("n1", "n3"), ("n2", "n4")):
@@ -219,7 +219,7 @@ async def test_meeting_after_both_have_grown(open_site):
         assert not await site.problems("n3")
 
 
-async def test_correct_restore_and_drill(open_site):
+async def test_correct_restore_and_drill(open_site, autojump_clock):
     """The old cluster, a node that waits to join, and a copy with another id are no rivals."""
     async with open_site() as site:
         everyone = (*NAMES, "old")
@@ -235,7 +235,7 @@ async def test_correct_restore_and_drill(open_site):
             assert not await site.problems(name)
 
 
-async def test_other_machines_are_silent(open_site):
+async def test_other_machines_are_silent(open_site, autojump_clock):
     """The first write outwaits the look for rivals."""
     async with open_site() as site:
         await site.make("import", "n1")
@@ -246,7 +246,7 @@ async def test_other_machines_are_silent(open_site):
         assert trio.current_time() - began == pytest.approx(5, abs=0.5)
 
 
-async def test_join_has_other_names_for_the_members(open_site, monkeypatch):
+async def test_join_has_other_names_for_the_members(open_site, autojump_clock, monkeypatch):
     """A founder that finds itself there warns of nothing, and stops asking once its cluster has grown."""
     async with open_site() as site:
         dial = site.network.dial
@@ -269,32 +269,40 @@ async def test_join_has_other_names_for_the_members(open_site, monkeypatch):
         assert not [each for each in dialled if ".example" in each]
 
 
-@pytest.mark.parametrize(("drill", "most_dials", "seconds"), [(True, 2, 61), (False, 121, 2)])
-async def test_former_address(open_site, monkeypatch, drill, most_dials, seconds):
-    """A grown cluster rarely dials another service, but still finds a rival that comes to its address."""
+@pytest.mark.parametrize(
+    ("there", "settling", "counting", "most_dials", "finding"),
+    [("drill", 3, 65, 2, 61), ("closed", 3, 30, 31, 2), ("closed", 62, 65, 2, 61), ("silent", 122, 65, 2, 62)],
+)
+async def test_former_address(open_site, autojump_clock, monkeypatch, there, settling, counting, most_dials, finding):
+    """A grown cluster rarely dials it, but still finds a rival that comes there: at once after a short absence."""
     async with open_site() as site:
         dial = site.network.dial
         dialled = []
 
         async def counted(source, address):
             dialled.append((source, address))
+            if there == "silent" and address == "n3:1" and "n3" not in site.nodes:
+                await trio.sleep_forever()
             return await dial(source, address)
 
         monkeypatch.setattr(site.network, "dial", counted)
         await site.make("init", "n1")
         await site.make("init", "n3", cluster_id="drill")
-        if drill:
+        if there == "drill":
             await site.start("n3", cluster_id="drill", join=["n3"])
         await site.start("n1", "n2")
         await site.nodes["n1"].add_member("n2", "n2:1")
-        await trio.sleep(3)
+        await trio.sleep(settling)
         dialled.clear()
-        await trio.sleep(120)
+        await trio.sleep(counting)
         assert 0 < dialled.count(("n1", "n3:1")) <= most_dials
-        if drill:
+        if there == "drill":
             await site.stop("n3")
         shutil.rmtree(site.directory / "n3")
         await site.make("init", "n3")
         await site.start("n3", join=["n3"])
-        await trio.sleep(seconds)
+        await trio.sleep(finding)
         assert "n3:1" in (await site.problems("n1"))["refused"].text
+        await site.stop("n3")
+        await trio.sleep(3)
+        assert not await site.problems("n1")

@@ -33,8 +33,8 @@ from trio_raft._types.messages import CLIENT, Hello, Purpose, ServerId
 SECOND_CLUSTER = "it belongs to a second cluster"
 """How the stored reason for this kind of quarantine begins."""
 
-FOREIGN_LOOKS = 60
-"""A grown cluster dials another service only once in so many looks.  It may be a proxy whose rival is down."""
+LOOKS_PER_DIAL = 60
+"""A grown cluster dials a former address only once in so many looks.  It never stops, since a rival may return."""
 
 
 def note_hello(server: Server, hello: Hello, accepted: bool) -> None:
@@ -93,12 +93,12 @@ async def look_for_rival(server: Server) -> None:
 
 async def _look_at(server: Server, address: str) -> None:
     standing = server.standing
-    looks = standing.foreign_looks.pop(address, 0)
-    # The first such answer is checked at once, because a server that closes hangs up, too.
-    is_spared = looks > 1 and looks % FOREIGN_LOOKS != 0 and not standing.is_lone_founder
-    code = "foreign" if is_spared else await _refusal_at(server, address)
-    if code in ("foreign", "cluster"):
-        standing.foreign_looks[address] = looks + 1
+    last, looks = standing.last_refusals.get(address, ("", 0))
+    # Another service must answer twice, because a server that closes hangs up, too.  Silence may be a restart.
+    patience = 2 if last in ("foreign", "cluster") else LOOKS_PER_DIAL
+    is_former = looks >= patience and address not in standing.rivals and not standing.is_lone_founder
+    code = last if is_former and looks % LOOKS_PER_DIAL else await _refusal_at(server, address)
+    standing.last_refusals[address] = (code, looks + 1 if code == last else 1)
     if code == "undecided" and standing.is_new_founder:
         code = await _wait_for_decision(server, address)
     if code == "itself" and not standing.is_lone_founder:

@@ -76,8 +76,8 @@ class Standing:
         """The addresses in ``join`` at which another cluster with this id answered the last look (``rivals.py``)."""
         self.aliases: set[str] = set()
         """Those at which a member answered that the configuration knows by another address.  They need no more look."""
-        self.foreign_looks: dict[str, int] = {}
-        """For those at which another service answers: how many looks ago it first did."""
+        self.last_refusals: dict[str, tuple[str, int]] = {}
+        """For each address in ``join``: the code of its last refusal, and for how many looks that has stood."""
         self.may_await_restore = True
         """False once the start has stopped waiting for the first ``restore`` (``Server.awaits_first_restore``)."""
         self.accepted_at = -math.inf
