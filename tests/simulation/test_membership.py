@@ -7,10 +7,11 @@ import pytest
 import trio
 
 from tests.simulation.simulated import Counter, simulated
+from tests.support.extent import extent
 from trio_raft import Removed
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Hello, Incarnation, Message, Purpose, ServerId
-from trio_raft.testing import InvariantViolation, running_cluster
+from trio_raft.testing import InvariantViolation, run, running_cluster
 from trio_raft.testing._checks.majorities import is_majority, majority_value
 from trio_raft.testing._checks.membership_checks import unsafe_step
 from trio_raft.testing._mutants import MUTANTS
@@ -201,6 +202,38 @@ def test_membership_mutant_is_caught(name: str) -> None:
     first = FIRST_SEED.get(name, 0)
     reports = (run_seed(seed, mutant=name, overrides=overrides) for seed in range(first, first + 20))
     assert any(MUTANTS[name].is_caught_by(report.check) for report in reports)
+
+
+async def wipe_after_an_absence(absence, seconds_back):
+    async with running_cluster(Counter) as cluster:
+        leader = await cluster.wait_leader()
+        await leader.propose(1)
+        member = next(each for each in cluster.ids if each != leader.node_id)
+        old = cluster.configuration
+        if absence == "killed":
+            await cluster.kill(member)
+        else:
+            cluster.partition([member], one_way=absence == "unheard")
+        await trio.sleep(3)
+        cluster.heal()
+        if absence == "killed":
+            await cluster.start(member)
+        await trio.sleep(seconds_back)
+        await cluster.restart(member, disk="wiped")
+        await cluster.until(lambda: cluster.configuration.index > old.index, "it is readmitted")
+
+
+@pytest.mark.parametrize("absence", ["killed", "cut off", "unheard"])
+@pytest.mark.parametrize("seconds_back", extent([0], [0, 0.001, 0.01, 0.1, 2]))
+def test_silence_counts_from_the_last_answer(absence, seconds_back):
+    """A process that the leader never heard does not delay a readmission (O1)."""
+    run(wipe_after_an_absence, absence, seconds_back, seed=0)
+
+
+def test_early_readmission_is_found_once_the_member_was_heard_again():
+    """An earlier absence excuses nothing (O1)."""
+    with MUTANTS["readmitted-at-once"].applied(), pytest.raises(InvariantViolation, match="timeout of silence"):
+        run(wipe_after_an_absence, "killed", 2, seed=0)
 
 
 @pytest.mark.soak

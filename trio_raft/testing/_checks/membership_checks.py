@@ -20,6 +20,9 @@ from trio_raft.testing._world.environment import SimulatedClock
 class MembershipChecks(LifeChecks):
     """A leader changes the configuration in steps that are safe."""
 
+    _rounds: "_WatchedRounds"
+    """Those of its latest leadership."""
+
     def around_append_configuration(
         self, original: Callable[[Leadership, Configuration], int]
     ) -> Callable[[Leadership, Configuration], int]:
@@ -75,12 +78,14 @@ class MembershipChecks(LifeChecks):
         life, observed = self._life, self._life.servers[member]
         clock, patience = life.server.environment.clock, life.server.config.timeouts.election_timeout
         ended = observed.ended_at.get(before.incarnations.get(member, Incarnation("")), -math.inf)
+        # The leader may not have heard its last process, which was cut off or lived only for a moment.
+        silent_since = min(ended, self._rounds.heard_at(member))
         was_disturbed = isinstance(clock, SimulatedClock) and clock.disturbed_at > clock.now() - patience
-        # The last contact may have been a little before the end.
-        if life.now() < ended + patience / 2 and not was_disturbed:
+        # The last contact may have been a little earlier: the leader dates it by its request.
+        if life.now() < silent_since + patience / 2 and not was_disturbed:
             life.fail(
                 "A returning member is readmitted after an election timeout of silence (O1)",
-                expected=f"not before {ended + patience:.3f} s: its old directory was in use until {ended:.3f} s",
+                expected=f"not before {silent_since + patience:.3f} s: the silence began at {silent_since:.3f} s",
                 seen=f"{member} is a learner now",
             )
 
@@ -108,7 +113,8 @@ class MembershipChecks(LifeChecks):
         """Watch the reads of a new leadership."""
         leadership = self._life.server.leadership
         if leadership is not None and not isinstance(leadership.reads, _WatchedRounds):
-            leadership.reads = _WatchedRounds(self._life, leadership.term, leadership.reads)
+            self._rounds = _WatchedRounds(self._life, leadership.term, leadership.reads)
+            leadership.reads = self._rounds
 
 
 class _WatchedRounds(ReadRounds):
@@ -120,6 +126,16 @@ class _WatchedRounds(ReadRounds):
             setattr(self, name, getattr(original, name))
         self._life = life
         self._term = term
+        self._began = life.now()
+        self._heard_at: dict[ServerId, float] = {}
+
+    def acknowledge(self, server: ServerId, round_number: int) -> None:
+        self._heard_at[server] = self._life.now()
+        super().acknowledge(server, round_number)
+
+    def heard_at(self, server: ServerId) -> float:
+        """When its last answer arrived, or else when the leadership began."""
+        return self._heard_at.get(server, self._began)
 
     def confirmed(self, configuration: Configuration, own: ServerId) -> int:
         number = super().confirmed(configuration, own)
