@@ -93,6 +93,7 @@ def steps_of(seed, *, short):
         "schedules": StoreSwarm(f"tests.store.schedules {swarm}"),
         "neighbours": StoreSwarm(f"tests.store.neighbours {swarm}"),
         "limited": StoreSwarm(f"tests.store.limited {swarm}"),
+        "full-logs": StoreSwarm(f"tests.simulation.full_logs {swarm}"),
         "deploys": StoreSwarm(f"tests.simulation.deploys {swarm}"),
         "wrong-deploys": StoreSwarm(f"tests.simulation.wrong_deploys {swarm}"),
         "right-deploys": StoreSwarm(f"tests.simulation.right_deploys {swarm}"),
