@@ -6,6 +6,7 @@ import types
 import pytest
 import trio
 
+import trio_raft
 from tests.replicated.graphs import restored
 from tests.replicated.node_snapshots import node_snapshot
 from trio_raft._calls.versions import THIRD_FORMAT
@@ -142,6 +143,21 @@ def skipped(one, other):
     forwards = skipped_attributes(unpacked(packed(one)), other, is_replay=True)
     assert forwards == skipped_attributes(unpacked(packed(other)), one, is_replay=True)
     return forwards
+
+
+def test_a_changed_type_excuses_no_other_attribute_in_a_replay():
+    def parts_with(kind, log):
+        class App(trio_raft.Replicated):
+            tags: kind[str] = kind()
+            log: list = []
+
+        machine = App()
+        machine.tags = kind("a")
+        machine.log = log
+        host_of(machine).set_format(THIRD_FORMAT)
+        return to_the_end(parts_of(host_of(machine).capture_for_digest()))[0]
+
+    assert skipped(parts_with(list, ["a", b"b"]), parts_with(set, ["a"])) == {"tags"}
 
 
 @pytest.fixture(params=["alone", "in a record", "in a TypedDict", pytest.param("in a tuple", marks=pytest.mark.soak)])

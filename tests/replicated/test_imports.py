@@ -244,6 +244,13 @@ def test_a_value_that_only_equals_an_imported_constant_stays_another_object(star
     assert second.make() is not second.value
 
 
+def test_a_constant_that_is_gone_becomes_neither_of_two_equal_ones(start):
+    snapshot = used_and_saved(start("OLD = 'a b'", "return OLD"))
+    second = restored(start("ONE = ' '.join('ab'); TWO = ' '.join('ab')", "return ONE, TWO"), snapshot)
+    assert second.make() == (second.value, second.value)
+    assert not any(each is second.value for each in second.make())
+
+
 def test_a_renamed_constant_is_found_although_an_imported_module_has_its_equal(start):
     snapshot = used_and_saved(start("from depot.helpers import get; OLD = '(cancelled)'", "return OLD"))
     second = restored(start("from depot.helpers import get; NEWER = '(cancelled)'", "return NEWER"), snapshot)

@@ -12,6 +12,7 @@ import trio_raft
 from tests.support.extent import extent
 from tests.support.scenario import Journal, limits_with, running_scenario
 from trio_raft._calls import tickets as tickets_module
+from trio_raft._server.raft.core import proposals
 from trio_raft._server.raft.core.backlog import Backlog
 from trio_raft._server.requests import leader_link, leader_service
 from trio_raft._transport import handshake
@@ -262,6 +263,18 @@ async def test_commands_wait_in_order_with_the_time_of_their_arrival_and_cancell
         await client.propose(work())
         assert [*leader.machine.times] == ["first", "", *arrivals]
         assert {name: leader.machine.times[name] for name in arrivals} == pytest.approx(arrivals, abs=0.051)
+
+
+async def test_a_new_command_stays_behind_held_ones_although_the_log_has_room(autojump_clock, monkeypatch):
+    """The window may grow by more than is admitted at once (X5)."""
+    monkeypatch.setattr(proposals, "ADMITTED_AT_ONCE", 2)
+    async with busy_cluster(1) as (_, leader, nursery):
+        leader.submit_nowait(work())
+        await burst(nursery, leader, 40, 1e-6)
+        await leader.wait_applied(leader.last_applied + 15)
+        assert backlog_of(leader) < leader._server.leadership.backlog.most_entries
+        assert leader._server.leadership.waiting.held
+        assert await leader.propose(work()) == 43
 
 
 async def test_submit_nowait_is_exempt_and_keeps_the_order_of_its_task(autojump_clock):
@@ -529,6 +542,19 @@ async def test_a_check_refuses_a_followers_held_command(autojump_clock):
         assert await follower.propose(work()) == 21
         with pytest.raises(trio_raft.Rejected):
             await ticket.wait()
+
+
+@pytest.mark.usefixtures("slow_checks")
+async def test_a_check_refuses_a_clients_held_command(autojump_clock):
+    async with running_scenario(1, machine=Checked, disk=Latency(0.02)) as cluster, cluster.open_client() as client:
+        leader = await cluster.elected()
+        await client.propose(work())
+        async with trio.open_nursery() as calls:
+            await burst(calls, leader, 10)
+            with pytest.raises(trio_raft.Rejected, match="bad"):
+                await client.propose(b"bad")
+        assert len(leader.machine.applied) == 11
+        assert Checked.checks == 12
 
 
 async def test_a_close_does_not_wait_for_a_held_command_behind_long_work(autojump_clock):

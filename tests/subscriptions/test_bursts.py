@@ -114,13 +114,14 @@ async def test_reads_without_a_round_take_turns(consistency):
             pass
 
 
+@pytest.mark.parametrize("reads_before", [64, 150], ids=["none in line yet", "some in line"])
 @simulated
-async def test_a_read_that_waited_for_its_turn_sees_no_half_restored_state():
+async def test_a_read_that_waited_for_its_turn_sees_no_half_restored_state(reads_before):
     restoring = []
 
     def begin_restore(_):
         restoring.append(snapshots.restore_due)
-        if len(restoring) == 64:
+        if len(restoring) == reads_before:
             patch.setattr(snapshots, "restore_index", node.last_applied + 1)
 
     async with running_cluster(Ledger, size=1) as cluster:
