@@ -12,7 +12,6 @@ from tests.deploys.changes import marks_of, type_in
 from tests.deploys.model import SEQUENCES, SETS, STATE, class_of
 from tests.deploys.source import case_of, versions_of
 from tests.deploys.trial import REPAIRED, Fault
-from tests.deploys.values import SHIFTED
 
 PRIMITIVES = ("int", "float", "str", "bytes")
 
@@ -76,12 +75,6 @@ def shifts_a_hidden_enum(deploy, _):
     hiding = [kind for kind in stored for is_new in (False, True) if type_in(kind, is_new=is_new).hides_parts]
     hidden = [part for kind in hiding for _, part in kind.walk()]
     return any(kind.mark and kind.mark.change == "shift an enum's values" for kind in hidden)
-
-
-def restores_other_members(deploy, detail):
-    """Of such an enum, while nothing else has changed."""
-    changes = re.findall(r"(\w+) was ([^;]*), and is ([^;]*)", detail.replace(SHIFTED, ""))
-    return shifts_a_hidden_enum(deploy, detail) and {before == after for _, before, after in changes} == {True}
 
 
 def hides_a_default(deploy, detail):
@@ -192,12 +185,6 @@ EXCEPTIONS = [
         has_run_with_another_default,
     ),
     Known("a set becomes a sequence", "Before you turn a set into a sequence", (Fault.ORDER_DIFFERS,), orders_a_set),
-    Known(
-        "the values of an undeclared enum shift",
-        "an enum that no annotation names",
-        (Fault.RESTORE_CHANGED, Fault.PAST_CHANGED),
-        restores_other_members,
-    ),
     Known(
         "only unused members of an undeclared enum shift",
         "even if only unused members have other values",

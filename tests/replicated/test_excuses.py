@@ -19,7 +19,7 @@ from trio_raft._values.digest_parts import packed, parts_of, totals, unpacked, w
 HEAD = """
 import enum, trio_raft
 from collections import Counter, OrderedDict, defaultdict, deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import date, datetime
 from decimal import Decimal
 from pathlib import Path
@@ -202,11 +202,20 @@ def test_an_attribute_without_a_type_may_hold_what_another_has_converted(load):
     assert hashes_by_group(parts(old), parts(new, income=1)) == [2]
 
 
-@pytest.mark.parametrize("wrong", [(1, 2), (2, 3), (2,), (1, 2, 3, 4)])
+@pytest.mark.parametrize("wrong", [(1, 2), (2, 3), (1,), (2,), (1, 2, 3, 4)])
 @pytest.mark.parametrize("nesting", NESTINGS)
 def test_a_lost_or_added_dict_among_mixed_ones_has_no_excuse(load, wrong, nesting):
     app = load(program("dict", "(dict(a=n) if n == 1 else defaultdict(int, a=n - 2))", nesting))
     assert hashes_by_group(parts(app, (1, 2, 3)), parts(app, wrong)) == [2]
+
+
+@pytest.mark.parametrize("before", ["dict(a=0)", "dict(a=0) if n == 1 else defaultdict(int, a=0)"])
+def test_the_dict_of_a_new_field_ends_no_excuse(load, before):
+    records = "@dataclass\nclass Team:\n    goals: dict\n@dataclass\nclass Coach:\n    age: int\n"
+    added = "    goals: dict = field(default_factory=dict)\n"
+    old = load(records + program("list", f"[Team({before}), Coach(n)]"))
+    new = load(records + added + program("list", "[Team(defaultdict(int, a=0)), Coach(n)]"))
+    assert hashes_by_group(parts(old), parts(new)) == [1]
 
 
 def test_a_blank_dict_that_a_query_has_added_ends_no_excuse(load):

@@ -210,6 +210,22 @@ def test_a_cached_property_keeps_what_the_constructor_assigns_unless_a_command_h
     assert [each.fee for each in after_restore(orders, Order)] == [free, 2, 3]
 
 
+def test_a_cached_value_without_a_hash_stops_no_snapshot():
+    @dataclasses.dataclass
+    class Keys:
+        bits: int
+
+        def __post_init__(self):
+            self.lock = threading.Lock()
+
+        @functools.cached_property
+        def space(self):
+            return range(1 << self.bits)
+
+    keys = Keys(16384)
+    assert keys.space == after_restore([keys], Keys)[0].space
+
+
 @pytest.mark.parametrize("order", [(0, 1, 2, 3), (3, 2, 1, 0), (2, 0, 3, 1)])
 def test_a_factory_may_read_the_new_field_of_a_shared_record(order):
     def version(factory):

@@ -67,6 +67,32 @@ def test_other_changes_are_accepted(shop, members):
     assert restored(shop(members)(), pieces).order.value == 2
 
 
+@pytest.mark.parametrize(
+    ("base", "before", "after"),
+    [
+        ("Enum", "NEW PAID", {"NEW": 1, "CANCELLED": 2, "SETTLED": 3, "PAID": 3}),
+        ("Flag", {"NEW": 3, "PAID": 12}, {"NEW": 3, "CANCELLED": 12, "PAID": 48}),
+    ],
+)
+def test_a_shifted_member_counts_although_iteration_omits_it(shop, base, before, after):
+    pieces = snapshot_of(shop(before, base)())
+    with pytest.raises(ValueError, match=PROBLEM):
+        restored(shop(after, base)(), pieces)
+
+
+@pytest.mark.parametrize(
+    ("base", "before", "after"),
+    [
+        ("Enum", {"PAID": 3, "CASH": 3, "CARD": 4}, {"CASH": 3, "CARD": 4, "PAID": 4}),
+        ("Enum", {"CASH": 3, "CARD": 4, "PAID": 3}, {"COINS": 3, "CARD": 4, "PAID": 4}),
+        ("Flag", {"CASH": 1, "CARD": 2, "PAID": 3}, {"CASH": 1, "CARD": 2, "BANK": 4, "PAID": 7}),
+    ],
+)
+def test_an_alias_or_a_combination_may_move(shop, base, before, after):
+    pieces = snapshot_of(shop(before, base)())
+    assert restored(shop(after, base)(), pieces).order.value == 3
+
+
 def test_each_flag_of_a_combination_counts(shop):
     pieces = snapshot_of(shop(FIRST, "Flag", "Status.NEW | Status.PAID")())
     assert restored(shop("NEW PAID LOST SENT", "Flag")(), pieces).order.value == 3

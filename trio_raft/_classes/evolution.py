@@ -90,13 +90,14 @@ def code_of(declaration: Declaration) -> bytes:
     return msgpack.packb(list(outline))
 
 
-def read_if_retyped(declaration: Declaration, pieces: Iterable[bytes]) -> None:
+def read_if_retyped(declaration: Declaration, pieces: Iterable[bytes], *, only_enums: bool = False) -> None:
     """Read a snapshot, unless its header is followed by this class's own types and enums.  Raises ValueError."""
     rest = iter(pieces)
     start = b"".join(islice(rest, 2))
     state = declaration.state
     ahead, rest = tee(rest)
-    if msgpack.packb([TYPES, state.declared.terms]) not in start or state.has_other_enums(start, ahead):
+    is_retyped = not only_enums and msgpack.packb([TYPES, state.declared.terms]) not in start
+    if is_retyped or state.has_other_enums(start, ahead):
         del ahead  # It would keep all pieces in memory.
         state.read(chain([start], rest))
 

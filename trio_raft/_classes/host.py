@@ -117,7 +117,7 @@ class ClassHost(MachineHost):
                 return
             calls = evolution.LoggedCalls(vocabulary, earlier)
             has_commands = await _decode_log(attrs.evolve(stored, decode=partial(_compare, stored, calls)))
-            closed_at = await self._restored_close(stored)
+            closed_at = await self._restored_close(stored, only_enums=True)
             with suppress(ShiftedEnum) if closed_at else nullcontext():  # Only the restored members count.
                 await stored.read_snapshot(self.require_restorable)
             has_data = has_commands or stored.snapshot is not None
@@ -141,7 +141,7 @@ class ClassHost(MachineHost):
             after = max(closed_at, stored.recovered.last_index - CHECKED_ENTRIES)
             await _decode_log(stored, after=after, stored_through=stored.applied_index or 0)
 
-    async def _restored_close(self, stored: "StoredData") -> int:
+    async def _restored_close(self, stored: "StoredData", *, only_enums: bool = False) -> int:
         """The index of the closing snapshot that this start will restore, or 0.  Raises ShiftedEnum."""
         from trio_raft._server.snapshots.closing import last_readable_close  # noqa: PLC0415  # Not in a client.
 
@@ -149,7 +149,7 @@ class ClassHost(MachineHost):
 
         def read(pieces: Iterable[bytes]) -> None:
             try:
-                evolution.read_if_retyped(self._declaration, pieces)
+                evolution.read_if_retyped(self._declaration, pieces, only_enums=only_enums)
             except ShiftedEnum as error:  # A replay is no way around it: the state would get other values.
                 shifts.append(error)
 

@@ -254,24 +254,25 @@ class _Builder:
 
     def _set_defaults(self, fields: Iterable[_NewField]) -> None:
         """A factory that reads another new field too early is tried again, as long as any other succeeds."""
-        waiting = [each for each in fields if not self._try_default(*each)]
-        while waiting:
-            count = len(waiting)
+        waiting = [each for each in fields if not self._try_default(each)]
+        while count := len(waiting):
             # The direction alternates, because a chain of records may run either way.
-            waiting = [each for each in reversed(waiting) if not self._try_default(*each)]
+            waiting = [each for each in reversed(waiting) if not self._try_default(each)]
             if len(waiting) == count:
-                self._set_default(*waiting.pop())  # It raises the factory's error.
+                self._try_default(waiting.pop(), may_wait=False)
 
-    def _try_default(self, *field: Any) -> bool:
-        with suppress(AttributeError, KeyError):
-            self._set_default(*field)
-            return True
-        return False
-
-    def _set_default(self, record: Any, layout: Layout, name: str, put: Callable[[Any, Any], object]) -> None:
+    def _try_default(self, field: _NewField, *, may_wait: bool = True) -> bool:
+        record, layout, name, put = field
         self.label = layout.cls.__name__
-        with suppress(Needed):
+        try:
             put(record, _default(layout, name, layout.attributes(record)))
+        except Needed:
+            pass
+        except (AttributeError, KeyError):
+            if may_wait:
+                return False
+            raise
+        return True
 
     def _new_fields(self, block: Block, layout: Layout) -> Iterator[_NewField]:
         kind = block.kind

@@ -23,9 +23,10 @@ def hashes_of(owner: object, layout: Layout) -> dict[str, bytes | None]:
 
 def hash_of(value: object) -> bytes | None:
     """None unless it is immutable."""
-    if type(value) not in IMMUTABLE:
-        return None
-    return short_hash(Hasher(omits_defaults=False).leaf(value) or ascii(value).encode())
+    with suppress(Exception):  # A cache must not stop a snapshot.
+        if type(value) in IMMUTABLE:
+            return short_hash(Hasher(omits_defaults=False).leaf(value) or ascii(value).encode())
+    return None
 
 
 def cached(owner: object, name: str) -> object:

@@ -20,10 +20,10 @@ class ShiftedEnum(ValueError):
 
 
 def members_of(layout: Layout | None) -> Members:
-    """Empty unless it is an enum that is stored by value.  Aliases and combinations of flags are left out."""
+    """Empty unless it is an enum that is stored by value.  An alias comes after its member."""
     if layout is None or layout.form is not Form.VALUE or not issubclass(layout.cls, enum.Enum):
         return ()
-    return tuple((member._name_, member._value_) for member in layout.cls)
+    return tuple((name, member._value_) for name, member in layout.cls.__members__.items())
 
 
 def require_same_values(graph: Graph, declared: Declared) -> None:
@@ -34,25 +34,25 @@ def require_same_values(graph: Graph, declared: Declared) -> None:
 
 
 def _require_no_shift(layout: Layout, before: dict[str, Any], stored: set[Any]) -> None:
-    cls = layout.cls
     now = dict(members_of(layout))
-    names = {value: name for name, value in now.items()}
-    for name, value in before.items():
-        # Its name may have gone to another value, or its value to another member.
-        moved = name if name in now else names.get(value, "")
-        if moved in before and before[moved] != now[moved] and _is_lost(cls, name, value, stored):
+    old_names, new_names = ({value: name for name, value in reversed(each.items())} for each in (before, now))
+    if issubclass(layout.cls, enum.Flag):
+        stored = _flags_in(stored, {*old_names})
+    for value, name in old_names.items():
+        # Its name may have gone to another value, or its value to another name.
+        known = [each for each in (name, new_names.get(value, "")) if each in before and each in now]
+        if value in stored and known and all(before[each] != now[each] for each in known):
+            moved = known[0]
             problem = (
-                f"{cls.__name__}.{moved} had the value {before[moved]!r:.200} and now has {now[moved]!r}, so stored "
-                f"values would change their meaning. Give each member its earlier value, as in {moved} = "
+                f"{layout.cls.__name__}.{moved} had the value {before[moved]!r:.200} and now has {now[moved]!r}, so "
+                f"stored values would change their meaning. Give each member its earlier value, as in {moved} = "
                 f"{before[moved]!r:.200}, and new members unused ones"
             )
             raise with_log_text(ShiftedEnum(problem))
 
 
-def _is_lost(cls: Any, name: str, value: Any, stored: set[Any]) -> bool:
-    """Is this earlier member stored, and does no alias keep its value?"""
-    if name in cls.__members__ and cls[name]._value_ == value:
-        return False
-    if issubclass(cls, enum.Flag) and isinstance(value, int):
-        return any(isinstance(each, int) and each & value for each in stored)
-    return value in stored
+def _flags_in(stored: set[Any], declared: set[Any]) -> set[int]:
+    """Without those that combine others."""
+    flags = {each for each in declared if type(each) is int and each}
+    used = {flag for flag in flags if any(type(each) is int and each & flag == flag for each in stored)}
+    return {flag for flag in used if not any(flag & other == other for other in used - {flag})}

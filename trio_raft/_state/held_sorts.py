@@ -44,16 +44,18 @@ class HeldSorts:
         self._traits: set[Trait] = set()
         self._uneven = set[tuple[frozenset[str], _Way]]()
         """Where objects are shared or hide entries, and below.  In equal data, a walk may meet fewer of their parts."""
-        self._uncounted = set[_Place]()
-        """The places of those parts."""
+        self._uncounted: set[_Place] = {(0, ())}
+        """The places of those parts, and that of the attribute's one value."""
 
     def run(self, value: Column) -> Generator[None, None, set[Trait]]:
         self._note(frozenset(), (), value, is_counted=True)
+        classes = set[tuple[str, ...]]()  # By their fields.  A new field may add dicts to equal data.
         for _ in range(DEEPEST):
             level = self._pending.copy()
             self._pending.clear()
             for (above, way, block), rows in level.items():
                 owners = above | {block.kind.label} if block.kind.form is Form.RECORD else above
+                classes.add(block.kind.fields)
                 is_counted = (above, way) not in self._uneven
                 for further, values in self._parts(way, block, rows):
                     self._note(owners, further[:LONGEST_WAY], values, is_counted=is_counted)
@@ -65,8 +67,8 @@ class HeldSorts:
                     self._traits.add(Trait(Topic.HELD, (place, family), tuple(counts[sort] // unit for sort in family)))
         for place, pattern in self._hiding.items():
             self._traits.add(Trait(Topic.HIDING, place, _period(pattern)))
-            if any(pattern) and place not in self._uncounted:
-                self._traits.add(Trait(Topic.COUNT, place, len(pattern)))
+            if place not in self._uncounted:
+                self._traits.add(Trait(Topic.COUNT, (place, *sorted(classes)), len(pattern)))
         return self._traits
 
     def _parts(self, way: _Way, block: Block, rows: list[int]) -> Iterator[tuple[_Way, Column]]:

@@ -79,7 +79,7 @@ class Topic(enum.IntEnum):
     SCOPE = 5
     """Which values a part covers.  The place is the key of that part."""
     COUNT = 6
-    """How many dicts there are, if some would hide an entry, and equal data must have as many."""
+    """How many dicts there are, if equal data in the same classes must have as many."""
 
 
 class Trait(NamedTuple):

@@ -101,8 +101,7 @@ def _excused(one: Parts, other: Parts, *, is_replay: bool) -> set[bytes]:
         converted |= with_other_sorts
     hidden = {place for each in both(Topic.HIDDEN) for place in each}
     # Among mixed dicts, a lost one changes the pattern too.
-    with_other_rules = _unlike(*both(Topic.HIDING)) - _unlike(*both(Topic.COUNT))
-    hiding = _prefixes(with_other_rules & hidden)
+    hiding = _prefixes(_unlike(*both(Topic.HIDING)) & hidden) - _prefixes(_unlike(*both(Topic.COUNT)))
     if not is_replay:  # A factory that makes another value may change the past.
         hiding |= _prefixes(_unlike(*both(Topic.SAMPLE))) & _prefixes(hidden)
     return converted | hiding
