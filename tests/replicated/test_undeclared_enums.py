@@ -9,6 +9,7 @@ import trio_raft
 from tests.replicated.graphs import restored
 from tests.replicated.node_snapshots import node_snapshot
 from tests.replicated.test_evolution import files_in
+from tests.support.formats import held_at
 from trio_raft._server.machine.host import host_of
 
 PROGRAM = """
@@ -134,3 +135,18 @@ async def test_a_node_starts_although_unused_members_have_shifted(shop, one_node
         async with one_node(code()) as node:
             await node.propose(code.put())
             await node.verify()
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_the_third_format_is_checked_as_the_annotation_goes(shop, one_node, has_snapshot):
+    first = shop(FIRST, more="order: Status | None = None")
+    with held_at(3):
+        async with one_node(first()) as node:
+            await node.propose(first.put())
+            if has_snapshot:
+                await node.snapshot()
+    with pytest.raises(trio_raft.ConfigurationError, match=PROBLEM):
+        async with one_node(shop(SHIFTED)()):
+            pytest.fail("the block has begun")
+    async with one_node(shop("NEW PAID SENT LOST")()) as node:
+        assert await node.read(lambda state: state.order.name) == "PAID"

@@ -11,6 +11,7 @@ names and values, and ``(defaults)`` the defaults that the first format cannot h
 To an outline, types such as ``date`` and ``UUID`` are alike.  It must stay so: earlier releases compare its bytes.
 """
 
+from ast import literal_eval
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import chain, islice, tee
@@ -22,7 +23,7 @@ from trio_raft._classes import first_format
 from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.defaults import Group, unpacked
 from trio_raft._classes.enums import StoredEnums
-from trio_raft._state.graph import TYPES
+from trio_raft._state.graph import TYPES, Members
 from trio_raft._values.classes import are_alike
 from trio_raft._values.vocabulary import Describer, Reading, Vocabulary
 
@@ -90,16 +91,39 @@ def code_of(declaration: Declaration) -> bytes:
     return msgpack.packb(list(outline))
 
 
-def read_if_retyped(declaration: Declaration, pieces: Iterable[bytes], *, only_enums: bool = False) -> None:
+def read_if_retyped(declaration: Declaration, pieces: Iterable[bytes]) -> None:
     """Read a snapshot, unless its header is followed by this class's own types and enums.  Raises ValueError."""
     rest = iter(pieces)
     start = b"".join(islice(rest, 2))
-    state = declaration.state
-    ahead, rest = tee(rest)
-    is_retyped = not only_enums and msgpack.packb([TYPES, state.declared.terms]) not in start
-    if is_retyped or state.has_other_enums(start, ahead):
+    if msgpack.packb([TYPES, declaration.state.declared.terms]) in start:
+        read_if_enums_differ(declaration, {}, chain([start], rest))
+    else:
+        declaration.state.read(chain([start], rest))
+
+
+def read_if_enums_differ(declaration: Declaration, dropped: dict[str, Members], pieces: Iterable[bytes]) -> None:
+    ahead, pieces = tee(pieces)
+    if dropped or declaration.state.has_other_enums(b"".join(islice(ahead, 2)), ahead):
         del ahead  # It would keep all pieces in memory.
-        state.read(chain([start], rest))
+        declaration.state.read(pieces, dropped)
+
+
+def dropped_enums(earlier: bytes, outline: bytes) -> dict[str, Members]:
+    """Those that annotations no longer name.  Before format 4, only the earlier outline has their members."""
+    before, now = _noted_enums(earlier), _noted_enums(outline)
+    return {title: members for title, members in before.items() if title not in now}
+
+
+def _noted_enums(outline: bytes) -> dict[str, Members]:
+    """Without namesakes."""
+    packed = outline and _outline_in(outline).groups.get(_ENUMS, {}).get(_ENUMS)
+    noted: list[Any] = unpacked(packed)[1] if packed else []
+    titles = [each[0] for each in noted]
+    return {
+        title: tuple((name, literal_eval(value)) for name, value in members.items())
+        for title, members, _ in noted
+        if titles.count(title) == 1
+    }
 
 
 class LoggedCalls:

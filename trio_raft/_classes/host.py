@@ -117,9 +117,13 @@ class ClassHost(MachineHost):
                 return
             calls = evolution.LoggedCalls(vocabulary, earlier)
             has_commands = await _decode_log(attrs.evolve(stored, decode=partial(_compare, stored, calls)))
-            closed_at = await self._restored_close(stored, only_enums=True)
+            dropped = evolution.dropped_enums(earlier, outline)
+            read = partial(evolution.read_if_enums_differ, self._declaration, dropped)
+            closed_at = await self._restored_close(stored, read)
             with suppress(ShiftedEnum) if closed_at else nullcontext():  # Only the restored members count.
                 await stored.read_snapshot(self.require_restorable)
+                if dropped and self._declaration.attributes:
+                    await stored.read_snapshot(read)
             has_data = has_commands or stored.snapshot is not None
             if not (earlier and has_data and self._continues(earlier, calls)):
                 outline = evolution.outline_of(self._declaration, b"")
@@ -134,26 +138,27 @@ class ClassHost(MachineHost):
 
     async def _require_startable(self, stored: "StoredData", vocabulary: Vocabulary) -> None:
         """With the same outline, only what this start reads must fit.  Raises ValueError."""
-        closed_at = await self._restored_close(stored)
+        read = partial(evolution.read_if_retyped, self._declaration)
+        closed_at = await self._restored_close(stored, read)
         if self._declaration.attributes and not closed_at:
-            await stored.read_snapshot(partial(evolution.read_if_retyped, self._declaration))
+            await stored.read_snapshot(read)
         if vocabulary.leaves:
             after = max(closed_at, stored.recovered.last_index - CHECKED_ENTRIES)
             await _decode_log(stored, after=after, stored_through=stored.applied_index or 0)
 
-    async def _restored_close(self, stored: "StoredData", *, only_enums: bool = False) -> int:
+    async def _restored_close(self, stored: "StoredData", read: Callable[[Iterable[bytes]], None]) -> int:
         """The index of the closing snapshot that this start will restore, or 0.  Raises ShiftedEnum."""
         from trio_raft._server.snapshots.closing import last_readable_close  # noqa: PLC0415  # Not in a client.
 
         shifts: list[ShiftedEnum] = []
 
-        def read(pieces: Iterable[bytes]) -> None:
+        def check(pieces: Iterable[bytes]) -> None:
             try:
-                evolution.read_if_retyped(self._declaration, pieces, only_enums=only_enums)
+                read(pieces)
             except ShiftedEnum as error:  # A replay is no way around it: the state would get other values.
                 shifts.append(error)
 
-        closed_at = await stored.run_blocking(Worker.SNAPSHOT, last_readable_close, stored, read)
+        closed_at = await stored.run_blocking(Worker.SNAPSHOT, last_readable_close, stored, check)
         if stored.snapshot is not None and closed_at <= stored.snapshot.position.index:
             return 0
         if shifts:

@@ -26,11 +26,12 @@ def members_of(layout: Layout | None) -> Members:
     return tuple((name, member._value_) for name, member in layout.cls.__members__.items())
 
 
-def require_same_values(graph: Graph, declared: Declared) -> None:
-    """The graph has the reader's labels.  Raises ShiftedEnum."""
+def require_same_values(graph: Graph, declared: Declared, noted: dict[str, Members]) -> None:
+    """The graph has the reader's labels.  ``noted`` stands in for what an older format lacks.  Raises ShiftedEnum."""
     for block in graph.blocks:
-        if block.kind.members and (layout := declared.layout_named(block.kind.label)):
-            _require_no_shift(layout, dict(block.kind.members), {*block.content[0].values})
+        members = block.kind.members or noted.get(block.kind.label)
+        if members and block.kind.form is Form.VALUE and (layout := declared.layout_named(block.kind.label)):
+            _require_no_shift(layout, dict(members), {*block.content[0].values})
 
 
 def _require_no_shift(layout: Layout, before: dict[str, Any], stored: set[Any]) -> None:
