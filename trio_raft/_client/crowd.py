@@ -3,6 +3,9 @@
 Whatever makes one client move makes all of them move, and just when the members need their CPU time for an election.
 So members say how many clients they have, and a client of a crowd waits for a random time that grows with that number.
 
+A dial that times out at a slow member has cost it CPU time for nothing, and a crowd that repeats such dials keeps it
+slow.  So a crowd backs off further from that member.  Dials that are refused or lost cost nothing, and go on as usual.
+
 An idle crowd costs its cluster two things: the work for each connection, and a round of replication for each renewal of
 a lease.  So its clients stay with the members that they first reached, and renew at the same moments.
 """
@@ -25,6 +28,9 @@ ELECTION = 0.4
 """Heartbeat timeouts that a crowd waits first when it has lost the leader.  Candidates dial, too, and would queue
 behind it."""
 
+FIRST_BACKOFF, LONGEST_BACKOFF = 6.0, 24.0
+"""Heartbeat timeouts for which a crowd avoids a slow member.  With the wait for its turn, a client is back in 30."""
+
 BUSY_CALLS, BUSY_WINDOW = 20, 2.0
 """A client that makes so many calls within so many heartbeat timeouts is worth a place at the leader."""
 
@@ -40,12 +46,35 @@ class Crowd:
         self._uses_tls = config.tls is not None
         self._share = TLS_SHARE if self._uses_tls else PLAIN_SHARE
         self._size, self._counted_at = 0, environment.clock.now()
+        self._backoff = FIRST_BACKOFF
+        """The most heartbeat timeouts for which the next slow member is avoided."""
+        self._avoided_until: dict[str, float] = {}
+        """By address."""
 
     def note(self, clients: int) -> None:
         """A member has so many.  A smaller number counts only later: the others may still be on their way to it."""
         now = self._environment.clock.now()
         if clients >= self._size or now > self._counted_at + self._timeouts.replication_stall_timeout:
             self._size, self._counted_at = clients, now
+
+    def note_slow_dial(self, address: str) -> None:
+        """The member has accepted a connection, but has not answered in time."""
+        if self._size <= FEW:
+            return
+        now = self._environment.clock.now()
+        self._counted_at = now  # The others cannot get through either, so the members count too few.
+        longest = self._backoff * self._timeouts.heartbeat_timeout
+        self._avoided_until = {each: until for each, until in self._avoided_until.items() if until > now}
+        self._avoided_until[address] = now + longest * self._environment.random.uniform(0.25, 1)
+        self._backoff = min(2 * self._backoff, LONGEST_BACKOFF)
+
+    def note_answered_dial(self) -> None:
+        self._backoff = FIRST_BACKOFF
+        self._avoided_until.clear()
+
+    def avoids(self, address: str) -> bool:
+        """Is it too early to dial there again?"""
+        return address in self._avoided_until and self._environment.clock.now() < self._avoided_until[address]
 
     @property
     def spread(self) -> float:

@@ -35,6 +35,7 @@ from trio_raft._errors import HandshakeRefused, NoLeader, ProtocolError
 from trio_raft._runtime.environment import Environment, random_id
 from trio_raft._runtime.event_hub import EventHub
 from trio_raft._settings.config import Config
+from trio_raft._transport.acceptance import when_accepted
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import Channel, ChannelBroken, dial
 from trio_raft._transport.credentials import CurrentCredentials
@@ -336,7 +337,7 @@ class Members:
 
     async def _try(self, member: ServerId, address: str) -> bool:
         """Use this member for as long as it serves, and then any leader that it has led to.  True if one answered."""
-        channel = await self._spare.take(address) or await self._dial(member, address)
+        channel = await self._reach(member, address)
         name = member or address
         has_served = False
         while channel is not None:
@@ -371,16 +372,27 @@ class Members:
             is_given=True,
         )
 
+    async def _reach(self, member: ServerId, address: str) -> Channel | None:
+        """The spare, or else a new connection, unless the crowd is backing off from this member."""
+        if (spare := await self._spare.take(address)) is not None:
+            return spare
+        return None if self._crowd.avoids(address) else await self._dial(member, address)
+
     async def _dial(self, member: ServerId, address: str) -> Channel | None:
         """A connection to this member of this client's cluster.  None if that failed; then ``_problems`` says why."""
+        accepted_at: list[float] = []
         try:
-            channel = await self._shake_hands(self._handshake, member, address)
+            with when_accepted(lambda: accepted_at.append(self.clock.now())):
+                channel = await self._shake_hands(self._handshake, member, address)
         except (ChannelBroken, ProtocolError) as error:
+            if accepted_at and self.clock.now() - accepted_at[0] > self.timeouts.dial_timeout / 2:
+                self._crowd.note_slow_dial(address)
             self._problems[member or address] = problem_of(error, address)
             if isinstance(error, HandshakeRefused) and error.code == "cluster":
                 self._stranger = address
             self._is_blocked = isinstance(error, HandshakeRefused) and error.code == "blocked"
             return None
+        self._crowd.note_answered_dial()
         if problem := self._cluster_problem(channel):
             self._problems[member or address] = WhyNot(Cause.ANSWERED, problem)
             if problem == _OTHER_CLUSTER:
@@ -551,7 +563,7 @@ class Members:
         if self._crowd.spread:
             await self.clock.sleep(self._crowd.draw_pause())
         for member, address in cycle(places):
-            channel = await self._spare.take(address) or await self._dial(member, address)
+            channel = await self._reach(member, address)
             if channel is not None:
                 try:
                     if await self._has_leader(channel, link, member or address, began) and self._leader is None:

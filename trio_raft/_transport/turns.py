@@ -3,24 +3,44 @@
 A step takes a millisecond or two of CPU time, and strangers or a crowd of clients may begin hundreds at once (A3).
 
 * Each turn of the event loop has a few steps.  With only one, a busy member would finish ten handshakes in a second.
+* If steps are slow, a turn has fewer.  A dial needs many turns, and those of the members must not time out.
 * The hosts take turns, so that a member does not wait for all connections of a stranger (A2).
 * Handshakes that have begun get half of the steps, and of a host's new ones the newest goes first.  In the order of
   arrival, each would get its steps just as its peer gives up, and under overload none would ever finish.
 """
 
-from contextlib import ExitStack
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager
 from weakref import WeakValueDictionary
 
 import trio
 
+from trio_raft._runtime.environment import TrioClock
+
 STEPS_PER_TURN = 16
+SECONDS_PER_TURN = 0.05
+
+_step_seconds = trio.lowlevel.RunVar[float]("trio_raft TLS step", default=0.0)
+"""How long the next step is likely to take."""
+
+
+@contextmanager
+def timed_step() -> Generator[None, None, None]:
+    """The estimate rises at once and falls by halves, because steps that fail early are mixed with the full ones."""
+    began = TrioClock.now()
+    try:
+        yield
+    finally:
+        seconds = min(TrioClock.now() - began, SECONDS_PER_TURN)
+        _step_seconds.set(max(seconds, (seconds + _step_seconds.get()) / 2))
 
 
 class _Places:
     """A semaphore that may serve the newest waiter first."""
 
     def __init__(self, *, newest_first: bool) -> None:
-        self._free, self._newest_first = STEPS_PER_TURN // 2, newest_first
+        self._taken = 0
+        self._newest_first = newest_first
         self._waiting: dict[trio.lowlevel.Task, None] = {}
 
     @trio.lowlevel.enable_ki_protection
@@ -31,8 +51,8 @@ class _Places:
             del self._waiting[task]
             return trio.lowlevel.Abort.SUCCEEDED
 
-        if self._free:
-            self._free -= 1
+        if self._has_room() and not self._waiting:
+            self._taken += 1
         else:
             self._waiting[task := trio.lowlevel.current_task()] = None
             await trio.lowlevel.wait_task_rescheduled(give_up)
@@ -40,12 +60,17 @@ class _Places:
 
     @trio.lowlevel.enable_ki_protection
     def _pass_on(self) -> None:
-        if self._waiting:
+        self._taken -= 1
+        while self._waiting and self._has_room():
+            self._taken += 1
             task = next(reversed(self._waiting) if self._newest_first else iter(self._waiting))
             del self._waiting[task]
             trio.lowlevel.reschedule(task)
-        else:
-            self._free += 1
+
+    def _has_room(self) -> bool:
+        """Each of the two stages has half of a turn, and at least one step."""
+        steps = 2 * (self._taken + 1)
+        return not self._taken or (steps <= STEPS_PER_TURN and steps * _step_seconds.get() <= SECONDS_PER_TURN)
 
 
 _queues = trio.lowlevel.RunVar[WeakValueDictionary[tuple[bool, str | None], _Places]]("trio_raft TLS handshakes")
