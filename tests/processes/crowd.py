@@ -1,9 +1,10 @@
 """A child process with many clients, each with a lease of 10 s and a watch.
 
-    python crowd.py CLIENTS CERTIFICATES ADDRESS...
+    python crowd.py CLIENTS SECONDS CERTIFICATES ADDRESS...
 
-CERTIFICATES is a directory, or empty.  It prints ``arrived`` when all clients have both, and ``moved`` when all have
-seen the key ``moved``.  It ends with an error if a lease is lost.
+The clients start within SECONDS.  CERTIFICATES is a directory, or empty.  It prints the seconds so far and ``arrived``
+when all clients have both, and ``moved`` when all have seen the key ``moved``.  It ends with an error if a lease is
+lost.
 """
 
 import gc
@@ -16,11 +17,8 @@ from trio_raft._runtime.platform import raise_open_file_limit
 from trio_raft._transport import default
 from trio_raft.store import connect_store
 
-ARRIVAL_SECONDS = 20
-"""A client needs 5 ms of CPU time to start.  These clients have no machines of their own."""
 
-
-async def main(clients, certificates, addresses):
+async def main(clients, seconds, certificates, addresses):
     async def run(delay):
         await trio.sleep(delay)
         async with connect_store(addresses, tls=certificates or None) as store, store.lease(10):
@@ -34,12 +32,13 @@ async def main(clients, certificates, addresses):
     def count(state):
         counts[state] += 1
         if counts[state] == clients:
-            print(state, flush=True)  # noqa: T201
+            print(f"{trio.current_time() - began:.3f} s: {state}", flush=True)  # noqa: T201
 
     counts = Counter()
+    began = trio.current_time()
     async with trio.open_nursery() as nursery:
         for number in range(clients):
-            nursery.start_soon(run, number * ARRIVAL_SECONDS / clients)
+            nursery.start_soon(run, number * seconds / clients)
 
 
 def share_certificates():
@@ -61,4 +60,4 @@ if __name__ == "__main__":
     share_certificates()
     raise_open_file_limit()
     gc.set_threshold(50_000)  # A real client has a process of its own, and few objects to scan.
-    trio.run(main, int(sys.argv[1]), sys.argv[2], sys.argv[3:])
+    trio.run(main, int(sys.argv[1]), float(sys.argv[2]), sys.argv[3], sys.argv[4:])

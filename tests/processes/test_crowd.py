@@ -1,6 +1,5 @@
-"""A thousand clients lose their member at the same moment."""
+"""Up to a thousand clients lose their member at the same moment."""
 
-import os
 import re
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -16,9 +15,22 @@ from trio_raft import TLS
 from trio_raft.store import connect_store
 
 CROWD, MODULE = Path(__file__).parent / "crowd.py", Path("-m")
-PROCESSES, CLIENTS, LEASE_SECONDS = 4, 250, 10
-TLS_CLIENTS = CLIENTS if (os.cpu_count() or 1) >= PROCESSES + 2 else 100
-"""On two cores, ``benchmarks/compare.py crowd`` runs a thousand."""
+PROCESSES, LEASE_SECONDS = 4, 10
+FEWEST, MOST = 15, 250
+"""Clients in each process.  The fewest are still a crowd."""
+SAMPLE = 50
+ARRIVAL_SECONDS = 20
+"""The clients start one by one, because they have no machines of their own."""
+MOVE_SECONDS = 2.5
+"""Half of what a lease leaves: a shared host may lose half of its speed at any time."""
+
+
+async def clients_per_process(certificates, address):
+    """As many as this host can move in time.  A sample arrives at once, and an arrival costs more than a move."""
+    async with start_program(CROWD, str(SAMPLE), "0", certificates, address) as sample:
+        await sample.wait_for_output("arrived")
+    seconds_each = float(re.search(r"([\d.]+) s: arrived", sample.output)[1]) / SAMPLE
+    return min(max(int(MOVE_SECONDS / seconds_each / PROCESSES), FEWEST), MOST)
 
 
 @pytest.mark.soak
@@ -39,7 +51,7 @@ async def test_crowd_keeps_its_leases(tmp_path, uses_tls, kills_leader):
     async def crowd_has(word, began):
         for program in crowd:
             await program.wait_for_output(word)
-        print(f"{word} after {trio.current_time() - began:.1f} s")  # noqa: T201
+        print(f"{PROCESSES * clients} {word} after {trio.current_time() - began:.1f} s")  # noqa: T201
 
     async with AsyncExitStack() as stack:
         members, servers = members_at(list(stack.enter_context(held_ports(3)))), {}
@@ -59,8 +71,10 @@ async def test_crowd_keeps_its_leases(tmp_path, uses_tls, kills_leader):
         before = await until(winners)
         victim = next(name for name in members if (name == before[-1]) == kills_leader)
 
-        clients, began = TLS_CLIENTS if uses_tls else CLIENTS, trio.current_time()
-        arguments = [str(clients), str(tmp_path / "client") * uses_tls, members[victim]]
+        certificates = str(tmp_path / "client") if uses_tls else ""
+        clients = await clients_per_process(certificates, members[victim])
+        began = trio.current_time()
+        arguments = [str(clients), str(ARRIVAL_SECONDS), certificates, members[victim]]
         crowd = [await stack.enter_async_context(start_program(CROWD, *arguments)) for _ in range(PROCESSES)]
         await crowd_has("arrived", began)
         await trio.sleep(LEASE_SECONDS / 2)

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import product
 
 import pytest
 import trio
@@ -140,4 +141,46 @@ async def test_crowd_at_a_member_that_is_cut_off_takes_only_one_turn(autojump_cl
             cluster.partition([leader.node_id], cluster.others(leader))
             with trio.fail_after(5.1):
                 await all_served(clients)
+            cluster.heal()
+
+
+@pytest.mark.parametrize(
+    ("fault", "few", "backs_off"), [("frozen", CLIENTS - 1, True), ("frozen", CLIENTS, False), ("cut off", 0, False)]
+)
+async def test_only_a_crowd_backs_off_and_only_if_accepted(autojump_clock, dials, monkeypatch, fault, few, backs_off):
+    """A few clients cannot keep a member slow, and a dial that is lost costs it nothing."""
+    monkeypatch.setattr(crowd, "FEW", few)
+    async with running_stores(1, max_clients=40 * CLIENTS) as cluster:
+        await cluster.elected()
+        async with crowd_of(cluster) as clients:
+            await trio.sleep(2)
+            if fault == "frozen":
+                cluster.network.pause("n1")
+            else:
+                cluster.partition(["n1"], cluster.client_names)
+            dials.clear()
+            await trio.sleep(16)
+            assert (len(dials) <= 4 * CLIENTS) == backs_off
+            cluster.network.resume("n1")
+            cluster.heal()
+            await trio.sleep(30 if backs_off else 1.2)
+            assert cluster.nodes["n1"].statistics().clients == CLIENTS
+            await all_served(clients)
+
+
+async def test_frozen_member_does_not_keep_a_crowd_from_the_others(autojump_clock, dials):
+    """The crowd has backed off from it while the others were out of reach."""
+    async with running_stores(max_clients=CLIENTS) as cluster:
+        leader = await cluster.elected()
+        async with crowd_of(cluster) as clients:
+            await trio.sleep(2)
+            cluster.network.pause(leader.node_id)
+            cluster.partition(cluster.others(leader), cluster.client_names)
+            await trio.sleep(15)
+            for name, client in product(cluster.others(leader), cluster.client_names):
+                cluster.network.mend(name, client)
+                cluster.network.mend(client, name)
+            with trio.fail_after(3.1):
+                await all_served(clients)
+            cluster.network.resume(leader.node_id)
             cluster.heal()

@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 import trio
-from trio.testing import wait_all_tasks_blocked
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from tests.support.tls import Authority
 from tests.tasks.streams import RECORD_OVERHEAD, close_while_receiving, ended, receive_all, until_arrived
+from trio_raft._transport.acceptance import when_accepted
 from trio_raft._transport.credentials import TLSSocket
 from trio_raft._transport.tls import RECORD_BYTES, RECORDS_PER_TURN, TLSStream
-from trio_raft._transport.turns import STEPS_PER_TURN, wait_for_turn
+from trio_raft._transport.turns import STEPS_PER_TURN, timed_step, wait_for_turn
 
 MORE_THAN_A_BUFFER_HOLDS = 16 << 20
 
@@ -242,6 +243,51 @@ async def test_newest_handshake_goes_first() -> None:
             nursery.cancel_scope.cancel()
         assert order.index(-1) < 2 * STEPS_PER_TURN
         assert 2 * STEPS_PER_TURN <= len(order) <= 8 * STEPS_PER_TURN
+
+
+def steps_in_a_turn(earlier_steps: list[float]) -> int:
+    """Of one stage, in a new run whose steps have taken so many seconds."""
+    clock = MockClock()
+
+    async def main() -> int:
+        for seconds in earlier_steps:
+            with timed_step():
+                clock.jump(seconds)
+        async with trio.open_nursery() as nursery:
+            for _ in range(STEPS_PER_TURN):
+                nursery.start_soon(wait_for_turn, "10.0.0.9")
+            trio.lowlevel.add_instrument(ends := EndsInEachTurn())
+        return max(ends.counts)
+
+    return trio.run(main, clock=clock)
+
+
+class EndsInEachTurn(trio.abc.Instrument):
+    def __init__(self) -> None:
+        self.counts = [0]
+
+    def before_io_wait(self, timeout: float) -> None:
+        self.counts.append(0)
+
+    def task_exited(self, task: trio.lowlevel.Task) -> None:
+        self.counts[-1] += 1
+
+
+def test_turn_has_fewer_steps_only_while_they_are_slow() -> None:
+    """Neither a pause of the process nor an earlier run has a lasting effect (A3)."""
+    assert steps_in_a_turn([0.007]) == 3
+    assert steps_in_a_turn([60]) == 1
+    assert steps_in_a_turn([]) == STEPS_PER_TURN // 2
+    assert steps_in_a_turn([60, *[0.001] * 5]) == STEPS_PER_TURN // 2
+
+
+async def test_dial_is_accepted_before_its_handshake(tmp_path: Path) -> None:
+    """That is how a crowd tells a frozen member from one that is cut off."""
+    transport = Authority(tmp_path).transport("n1")
+    with socket.create_server(("127.0.0.1", 0)) as frozen, trio.fail_after(60):
+        with trio.CancelScope() as scope, when_accepted(scope.cancel):
+            await transport.dial(f"127.0.0.1:{frozen.getsockname()[1]}")
+        assert scope.cancelled_caught
 
 
 async def test_name_that_is_no_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
