@@ -16,7 +16,7 @@ from trio_raft._types.messages import CLIENT
 from trio_raft.testing._world.environment import test_environment
 
 TASK_STEP_SECONDS = 0.0003
-FEW, MANY = (24, 0.075, 25), (200, 0.02, 60)
+FEW, MANY = (36, 0.075, 30), (200, 0.02, 60)
 """Clients, seconds for a step of TLS, and seconds for all to return.  Only the many back off."""
 
 
