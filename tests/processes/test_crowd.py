@@ -67,6 +67,7 @@ async def test_crowd_keeps_its_leases(tmp_path, uses_tls, kills_leader):
             nursery.start_soon(read, server)
         tls = TLS.from_directory(tmp_path / "client") if uses_tls else None
         store = await stack.enter_async_context(connect_store([*members.values()], tls=tls))
+        await until(winners)  # On a slow host, the members need longer to start than a call waits.
         await store.put("begun", 1)
         before = await until(winners)
         victim = next(name for name in members if (name == before[-1]) == kills_leader)
