@@ -14,7 +14,7 @@ from trio_raft._classes.snapshots import to_the_end
 from trio_raft._server.machine.host import host_of
 from trio_raft._server.trust import digests
 from trio_raft._server.trust.excuses import comparable_groups, skipped_attributes
-from trio_raft._values.digest_parts import packed, parts_of, totals, unpacked, without_traits
+from trio_raft._values.digest_parts import Topic, packed, parts_of, totals, unpacked, without_topic, without_traits
 
 HEAD = """
 import enum, trio_raft
@@ -277,6 +277,14 @@ def test_a_release_that_takes_traits_for_data_finds_no_difference_in_them(load):
     as_data = [{key: part._replace(is_trait=False) for key, part in each.items()} for each in states]
     assert len({*map(packed, states)}) == 3
     assert len({*totals(dict(enumerate([*as_data, without_traits(states[0])]))).values()}) == 1
+
+
+def test_counts_of_dicts_displace_no_other_trait_from_a_report(load, monkeypatch):
+    whole = parts(load(program("dict", "[{}, defaultdict(int, a=0)]")))
+    others = without_topic(whole, Topic.COUNT)
+    assert len(without_traits(whole)) < len(others) < len(whole)
+    monkeypatch.setattr(digests, "MOST_PARTS", len(others) / 2)
+    assert digests.Digest("1", "ab", whole).reported_parts == packed(others)
 
 
 def test_traits_displace_no_part_from_a_report(load, monkeypatch):

@@ -103,6 +103,10 @@ def without_traits(parts: Parts) -> Parts:
     return {key: part for key, part in parts.items() if not part.is_trait}
 
 
+def without_topic(parts: Parts, topic: Topic) -> Parts:
+    return {key: part for key, part in parts.items() if not (part.is_trait and part.hash[0] == topic)}
+
+
 @attrs.frozen
 class StateInParts:
     """A captured state."""

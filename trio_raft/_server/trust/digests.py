@@ -13,7 +13,7 @@ import trio
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
 from trio_raft._values.digest import RULES
-from trio_raft._values.digest_parts import Parts, packed, without_traits
+from trio_raft._values.digest_parts import Parts, Topic, packed, without_topic, without_traits
 
 MARK = b"digest"
 
@@ -47,7 +47,11 @@ class Digest(NamedTuple):
 
     @property
     def reported_parts(self) -> bytes:
-        parts = self.parts if len(self.parts) <= 2 * MOST_PARTS else without_traits(self.parts)
+        parts = self.parts
+        if len(parts) > 2 * MOST_PARTS:
+            parts = without_topic(parts, Topic.COUNT)  # These go first, because the others excuse sound members.
+        if len(parts) > 2 * MOST_PARTS:
+            parts = without_traits(parts)
         return b"" if self._is_large else packed(parts)
 
     @property
