@@ -1,5 +1,7 @@
 """Runs a record's constructor to compute the fields that older code did not store, as a replay of the log would.
 
+Such a constructor may set any field that has a default.  So digests let older code lack that field, whatever it holds.
+
 House rule: a result counts only if the constructor has left its arguments as they were.  One that doubles a price has
 doubled the stored one before, and would compute from the wrong value.
 """

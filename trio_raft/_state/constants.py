@@ -6,6 +6,9 @@ exactly equal, or else the only one that is.  Otherwise the stored value stands.
 
 A *sentinel*, a bare ``object()``, has no value.  So it needs a name of its own, and must keep that.
 
+``from helpers import function`` and ``import shop.helpers`` reach the constants of ``helpers``, but not its sentinels,
+nor a constant that equals an upper-case one, or a part of one, that is reached in another way.
+
 House rule: a constant replaces only its equal, so no global can change what a state is worth, or share what may change.
 """
 

@@ -3,6 +3,9 @@
 That is a name behind a module's ``__getattr__``, a module of ``importlib.util.LazyLoader``, a ``lazy import`` of
 Python 3.15, or an import inside a function.
 
+A restore first asks the program's modules for a missing name (``load_name``).  If a class is still missing, it runs the
+imports that it finds in the source of the methods (``load_used``).  Neither adds to the classes that a state may hold.
+
 House rule: only the program's own code names a module to import.  A snapshot never does.
 """
 

@@ -1,5 +1,7 @@
 """Finds the modules that are still being imported, and tells from the sources whether another import would need them.
 
+It cannot foresee an import that a function or a ``__getattr__`` makes.  The module that calls one stays half imported.
+
 House rule: nothing is imported.  A conditional import counts, because a load that gets stuck harms the program.
 """
 
