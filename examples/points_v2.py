@@ -4,7 +4,7 @@ import trio_raft
 
 
 class Points(trio_raft.Replicated):
-    state_version = 2  # the default is 1
+    state_version = 2
 
     points: int = 0
     spent: int = 0  # a new attribute

@@ -55,7 +55,7 @@ def test_unit_test_passes():
 
 @pytest.mark.slow
 async def test_the_upgrade_of_the_points(raft_cluster):
-    shown = opening("deploying-versions")
+    [shown] = blocks("deploying-versions", "Without a pause")
     assert (DOCS.parent / "examples" / "points_v2.py").read_text(encoding="utf-8").endswith(f'"""\n\n{shown}')
     names = {}
     exec(*blocks("deploying-versions", "Testing the upgrade"), names)
