@@ -92,7 +92,8 @@ PROCESS = (
 CLOCK = "Probably the machine uses a clock. Use entry.time, which is the same on every server."
 ZONE = (
     "Probably it calls timestamp() or astimezone() of a naive datetime, or fromtimestamp() without a zone. Name the "
-    "zone, as in replace(tzinfo=UTC), or give all members the same one."
+    "zone, as in replace(tzinfo=UTC), or give all members the same one. Or it keeps data from an earlier run, as in a "
+    "mutable default argument."
 )
 SQLITE_CLOCK = "In SQLite, 'now' and current_timestamp read the clock, also in a trigger or as the default of a column."
 SQLITE_RANDOM = "In SQLite, random() and randomblob() differ in each run, too."
