@@ -51,6 +51,16 @@ class ConfigurationError(RaftError):
         self.problem = problem
 
 
+def unfit(error: ErrorT) -> ErrorT:
+    """Mark an error which says that the program does not fit its stored data, so that it would start without them."""
+    vars(error)["_is_unfit"] = True
+    return error
+
+
+def is_unfit(error: BaseException) -> bool:
+    return "_is_unfit" in vars(error)
+
+
 # ------------------------------------------------------------------------------------- data directory and disk
 
 
@@ -304,9 +314,10 @@ class IncompatibleVersion(RaftError):
     """
 
     def __init__(self, what: str, *, found: int, supported: int, code: str = "trio_raft") -> None:
+        undo = "" if code == "trio_raft" else " If state_version was lowered, or a migration removed, put it back."
         super().__init__(
             f"{what} has format version {found}, but this version of {code} knows only versions up to {supported}. "
-            f"Upgrade {code} on this node; nothing was changed."
+            f"Upgrade {code} on this node; nothing was changed.{undo}"
         )
         self.what = what
         self.found = found
@@ -561,6 +572,10 @@ class StateMachineError(RaftError):
         )
         self.index = index
         self.term = term
+
+
+END_DEPLOY = "Stop any deploy, and go back to the earlier code if it still starts; otherwise keep the new code"
+"""The earlier code cannot read a command or a field that only the new code has."""
 
 
 class ReplayDiffers(StateMachineError):

@@ -10,7 +10,7 @@ import logging
 
 import attrs
 
-from trio_raft._errors import RaftError, wrong_incarnation
+from trio_raft._errors import END_DEPLOY, RaftError, wrong_incarnation
 from trio_raft._log_text import log_text
 from trio_raft._types.event import (
     CertificateExpires,
@@ -806,9 +806,7 @@ class ClockSkew(Event, subsystem="node", level=logging.WARNING):
         )
 
 
-KEEP_AND_REPLACE = (
-    "Stop any deploy, and go back to the earlier code. Find out which state is right, because the majority can be wrong"
-)
+KEEP_AND_REPLACE = f"{END_DEPLOY}. Find out which state is right, because the majority can be wrong"
 
 
 @attrs.frozen

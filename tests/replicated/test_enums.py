@@ -104,7 +104,7 @@ def refusal(*classes):
     for cls in classes:
         assert problem == ""
         earlier, outline = outline, outline_of(cls, outline)
-        problem = evolution.shift_of_enums(cls.__raft_declaration__, earlier)
+        problem = evolution.change_of_meaning(cls.__raft_declaration__, earlier)
     return problem
 
 
@@ -190,5 +190,5 @@ def test_the_outline_keeps_the_layout_of_the_first_release():
     outline = outline_of(shop)
     types, first_state, groups = msgpack.unpackb(outline)
     of_release = msgpack.packb([types, first_state, {"add()": groups["add()"]}])
-    assert evolution.shift_of_enums(shop.__raft_declaration__, of_release) == ""
+    assert evolution.change_of_meaning(shop.__raft_declaration__, of_release) == ""
     assert outline_of(shop, of_release) == outline_of(shop, outline) == outline

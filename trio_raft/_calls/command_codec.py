@@ -38,7 +38,7 @@ from trio_raft._values.results import why_unreadable
 from trio_raft._values.shapes import Shapes
 from trio_raft._values.strict import Structure, require
 from trio_raft._values.unpacking import unpack_within
-from trio_raft._values.wide import Wide
+from trio_raft._values.wide import Wide, may_have_marks
 
 T = TypeVar("T")
 
@@ -241,7 +241,10 @@ class CommandCodec(Generic[T]):
             for leaf in leaves(error):
                 if isinstance(leaf, OtherCode):
                     raise with_log_text(ValueError(str(leaf))) from error
-            text = self._undecodable(error, lambda problem: str(problem) or repr(problem))
+            if may_have_marks(data):  # They would mean nothing to the reader.
+                text = self._undecodable(error, lambda _: "a value does not fit its type, which may have been Any")
+            else:
+                text = self._undecodable(error, lambda problem: str(problem) or repr(problem))
             raise with_log_text(ValueError(text), self._undecodable(error, foreign_log_text)) from error
         return value
 

@@ -172,19 +172,28 @@ def _names(group: Group, earlier: _Names | None) -> _Names:
     return names
 
 
-def shift_of_enums(declaration: Declaration, earlier: bytes) -> str:
-    """What has shifted since the outline ``earlier``, and the way on.  Empty if nothing has."""
-    return _enums(declaration, earlier).shift()
+def change_of_meaning(declaration: Declaration, earlier: bytes) -> str:
+    """An enum that has shifted or a parameter that was renamed since ``earlier``, and the way on.  Empty if none.
+
+    Either may also make the log unreadable.  Then this is the cause to report, because no snapshot helps.
+    """
+    known = _outline_in(earlier).groups if earlier else {}
+    renamings = (_renaming(group, known.get(group.name, {})) for group in _groups(declaration))
+    return _enums(declaration, earlier).shift() or next(filter(None, renamings), "")
 
 
 def require_same_defaults(declaration: Declaration, earlier: bytes) -> None:
-    """And the same values of enums.  Raises ValueError."""
-    if shift := shift_of_enums(declaration, earlier):
-        raise ValueError(shift)
+    """And the same values of enums, and names of parameters.  Raises ValueError."""
+    if change := change_of_meaning(declaration, earlier):
+        raise ValueError(change)
     outline = _outline_in(earlier)
     own_state, _ = _first_state(declaration)
-    # On the way back from a float, an int could not read the default 0.0.
-    first_state = declaration.state.read(first_format.with_numbers_of(own_state, outline.first_state))
+    try:
+        # On the way back from a float, an int could not read the default 0.0.
+        first_state = declaration.state.read(first_format.with_numbers_of(own_state, outline.first_state))
+    except ValueError as error:
+        advice = "The log begins with the earlier default, so put the type back, and add a new attribute"
+        raise ValueError(f"{error}. {advice}") from None
     if other_defaults := outline.groups.get(_DEFAULTS, {}).get(_DEFAULTS):
         first_state |= declaration.state.read([other_defaults])
     for name, value in first_state.items():
@@ -196,7 +205,6 @@ def require_same_defaults(declaration: Declaration, earlier: bytes) -> None:
                 f"that back instead, and add a new attribute"
             )
     for group in _groups(declaration):
-        _require_no_renaming(group, outline.groups.get(group.name, {}))
         for name, default in group.packed_defaults().items():
             first = outline.groups.get(group.name, {}).get(name)
             if first is not None and first != default and not _means(first, default, group, name):
@@ -206,14 +214,15 @@ def require_same_defaults(declaration: Declaration, earlier: bytes) -> None:
                 )
 
 
-def _require_no_renaming(group: Group, earlier: _Names) -> None:
+def _renaming(group: Group, earlier: _Names) -> str:
     """A stored argument that had its default would be passed over, and get the default of the new name."""
     lost, gained = earlier.keys() - group.parts.keys(), group.parts.keys() - earlier.keys()
     if lost and gained and group.name.endswith("()"):
-        raise ValueError(
+        return (
             f"{group.name} has lost the parameter {min(lost)} and gained {min(gained)}, which may change what logged "
-            f"calls mean. Keep the old parameter, or remove it in a release of its own"
+            f"calls mean. Put the old parameter back. To use the new one, add a command with another name"
         )
+    return ""
 
 
 def _means(first: bytes, default: bytes, group: Group, name: str) -> bool:

@@ -27,6 +27,7 @@ from trio_raft._calls.command_codec import PREFIXES, CommandCodec
 from trio_raft._classes.defaults import GroupedShapes, unpacked
 from trio_raft._classes.sharing import joined, marks_of, shared_in
 from trio_raft._log_text import with_log_text
+from trio_raft._state.building import lost_attribute
 from trio_raft._values import classes, records
 from trio_raft._values.containers import Alternative
 from trio_raft._values.hints import Hint, name_of
@@ -213,9 +214,7 @@ def read(owner: str, attributes: Mapping[str, AttributeCodec], pieces: Iterable[
         elif is_default:
             list(slices)
         else:
-            problem = f"the snapshot has data in the attribute {name!r}, which {owner} lacks"
-            advice = "If newer code wrote it, upgrade this node. If it was renamed or removed, put it back"
-            raise with_log_text(ValueError(f"{problem}. {advice}"))
+            raise with_log_text(ValueError(lost_attribute(name, owner)))
     return state
 
 

@@ -23,7 +23,7 @@ from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.hook_failures import HookFailures
 from trio_raft._classes.query_guard import read_without_adding_keys
 from trio_raft._classes.snapshots import Copy
-from trio_raft._errors import ConfigurationError, RaftError
+from trio_raft._errors import ConfigurationError, RaftError, unfit
 from trio_raft._log_text import foreign_log_text
 from trio_raft._runtime.environment import RunBlocking, Worker
 from trio_raft._runtime.topics import applying
@@ -128,10 +128,9 @@ class ClassHost(MachineHost):
             if not (earlier and has_data and self._continues(earlier, calls)):
                 outline = evolution.outline_of(self._declaration, b"")
         except ValueError as error:
-            # A shift may also leave a stored value without a member.
-            cause = evolution.shift_of_enums(self._declaration, earlier) or error
+            cause = evolution.change_of_meaning(self._declaration, earlier) or error
             problem = f"{type(self.machine).__name__} does not fit the stored data, which was left as it is: {cause}"
-            raise ConfigurationError("", problem) from None
+            raise unfit(ConfigurationError("", problem)) from None
         self._change = _Change(stored.run_blocking, notes, earlier, outline)
         with suppress(RaftError):  # Then the next start checks again.
             await stored.run_blocking(Worker.JOURNAL, notes.replace, [outline])

@@ -16,6 +16,7 @@ from trio_raft._deprecated import open_log_store
 from trio_raft._errors import ConfigurationError, DirectoryInUse, IncompatibleVersion, LogCorrupt, RaftError
 from trio_raft._rules.bootstrap import incarnation_in
 from trio_raft._runtime.environment import Environment, Worker, random_id
+from trio_raft._server.fresh_start import has_one_member, offering_fresh_start
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.machine.rejected_entries import REJECTED_NOTES, RejectedEntries, marks_in
 from trio_raft._server.machine.stored_data import Claim, Owner, StoredData
@@ -66,6 +67,8 @@ class Opened:
     """Without ``applied_index``, which the machine tells only after its claim."""
     is_new: bool
     """Has this start created the log?"""
+    is_lone: bool
+    """Has the cluster no other member, not even a learner?"""
 
 
 async def open_stores(
@@ -86,9 +89,14 @@ async def open_stores(
         return stores.snapshots.open(identity)
 
     found = await environment.run_blocking(Worker.SNAPSHOT, open_snapshots)
-    _check_restore(config, machine, found.newest)
+    # Only the log, which is not open yet, tells whether the cluster has grown since the snapshot.
+    was_lone = found.newest is not None and len({*found.newest.meta.configuration.members, *config.members}) == 1
+    with offering_fresh_start(machine.host, is_lone=was_lone and not config.join, condition=" and no member was added"):
+        _check_restore(config, machine, found.newest)
     recovered, switches, rejected = await _open_log(config, stores, identity, found, environment)
-    versions = _recovered_versions(machine, found.newest, switches)
+    is_lone = has_one_member(found.newest, recovered)
+    with offering_fresh_start(machine.host, is_lone=is_lone):
+        versions = _recovered_versions(machine, found.newest, switches)
     owner = Owner(config.cluster_id, config.node_id, recovered.incarnation)
 
     def notes(name: str) -> Notes:
@@ -106,7 +114,7 @@ async def open_stores(
         rejected=rejected,
     )
     is_new = recovered.incarnation == identity.new_incarnation
-    return Opened(found, recovered, versions, rejected, claim, stored, is_new=is_new)
+    return Opened(found, recovered, versions, rejected, claim, stored, is_new=is_new, is_lone=is_lone)
 
 
 async def open_tenant(

@@ -13,7 +13,7 @@ import attrs
 
 from trio_raft._calls.arguments import CONSTANTS, copy_of
 from trio_raft._calls.versions import FIRST_FORMAT, FIRST_VERSION
-from trio_raft._errors import ConfigurationError, MethodFailed, Rejected
+from trio_raft._errors import ConfigurationError, MethodFailed, Rejected, unfit
 from trio_raft._server.machine.stored_data import Claim
 from trio_raft._sqlite import results, snapshots
 from trio_raft._sqlite.connections import own_tables, temporary_directory
@@ -190,7 +190,7 @@ class Database:
         try:
             migrations.require_unedited(name, scripts, done)
         except ValueError as error:
-            raise ConfigurationError("", f"{path} was left as it is: {error}") from None
+            raise unfit(ConfigurationError("", f"{path} was left as it is: {error}")) from None
         if writer.committed and writer.label.tried_migrations != tried:
             self._check_scripts(range(len(done) + 1, len(scripts) + 1), has_hook=has_hook)
         writer.label = writer.label._replace(tried_migrations=tried)

@@ -16,7 +16,7 @@ from trio_raft._classes import failed_switch
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.host import ClassHost
 from trio_raft._classes.machine import Replicated
-from trio_raft._errors import CannotApply, StorageError
+from trio_raft._errors import CannotApply, StorageError, unfit
 from trio_raft._log_text import with_log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
@@ -114,7 +114,7 @@ class DatabaseHost(ClassHost):
 
         if self._refusal is not None:
             if server.is_alone or not self.guards_state:
-                raise error_of(self._refusal)
+                raise unfit(error_of(self._refusal))
             server.trust.refuse(self._refusal)
         database = self._machine._raft_open()
         self._on_loop = LoopReads(server, self._declaration, database.quick_readers(), self._machine._raft_view)

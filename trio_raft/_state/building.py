@@ -96,6 +96,15 @@ def unknown_class(label: str, declared: Declared) -> Unreadable:
     )
 
 
+def lost_attribute(name: str, owner: str) -> str:
+    return (
+        f"the snapshot has data in the attribute {name[:200]!r}, which {owner} lacks. If newer code wrote it, upgrade "
+        f"this node. If it was renamed or removed, put it back. Removing it takes two releases. The first raises "
+        f"state_version, resets it to its default in switch_version(self, entry), and no longer changes it in that "
+        f"version. The second removes it, once every member has taken a snapshot after the switch"
+    )
+
+
 def is_passed_over(block: Block, place: int, layout: Layout, declared: Declared) -> bool:
     """Does the class lack this stored attribute?  Raises Unreadable if data would be lost."""
     name = block.kind.names[place]
@@ -106,9 +115,8 @@ def is_passed_over(block: Block, place: int, layout: Layout, declared: Declared)
     if block.at_default[place]:
         return True
     if block.kind.label == ROOT:
-        problem = f"the snapshot has data in the attribute {name[:200]!r}, which {declared.name} lacks"
-    else:
-        problem = f"a value has the field {name[:200]!r}, which {layout.cls.__name__} does not have"
+        raise Unreadable(lost_attribute(name, declared.name))
+    problem = f"a value has the field {name[:200]!r}, which {layout.cls.__name__} does not have"
     raise Unreadable(f"{problem}. If newer code wrote it, upgrade this node. If it was renamed or removed, put it back")
 
 

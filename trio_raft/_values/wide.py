@@ -25,6 +25,9 @@ from trio_raft._values.untyped import untyped_shape
 PAIRS = b"dict"
 """The tag of a dict with other keys.  Its content is the list of keys and the list of values."""
 
+_PACKED_MARK = b"\x82\xc3\xc4"
+"""How msgpack begins a map of two items, whose first has the key True and short bytes."""
+
 _TUPLE = b"tuple"
 _OBJECT = b"object"
 _FOLD = b"\xc1fold"
@@ -47,6 +50,11 @@ class Wide(enum.Enum):
 def tag_of(plain: Any) -> Any:
     """None if it is not marked."""
     return plain[True] if plain.__class__ is dict and next(iter(plain), None) is True else None
+
+
+def may_have_marks(packed: bytes) -> bool:
+    """Only for the text of an error, because other values may hold the same bytes."""
+    return _PACKED_MARK in packed or _FOLD in packed
 
 
 def is_wide(plain: Any) -> bool:

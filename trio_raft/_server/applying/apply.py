@@ -44,6 +44,7 @@ from trio_raft._server.applying.restoring import Restorer
 from trio_raft._server.applying.results import Results
 from trio_raft._server.applying.session_commands import SessionCommands
 from trio_raft._server.applying.switches import Switches
+from trio_raft._server.fresh_start import offer_fresh_start
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import defines_digest
@@ -149,6 +150,8 @@ class Applier(Generic[CommandT, ResultT]):
                 except ReplayDiffers as error:
                     if self._server.is_alone:
                         await self._host.note_refusal(is_over=False)
+                        if len(self._server.state.configuration.members) == 1:
+                            offer_fresh_start(error, self._host)
                         raise
                     self._batches.refuse_replay(error, can_resume=self._batches.is_check_due)
                     await self._host.note_refusal(is_over=False)

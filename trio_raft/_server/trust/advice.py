@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 import attrs
 
+from trio_raft._errors import END_DEPLOY
 from trio_raft._rules.trust import Condition, Trust, permissions
 from trio_raft._server.trust.member_trust import MemberTrust, trust_named
 from trio_raft._types.configuration import Configuration
@@ -18,6 +19,11 @@ from trio_raft._types.messages import Problem, ServerId, StatusReply
 _MOVE_AWAY = (
     "move its data directory and its database away, keep them, and start it again with the leader's code, Python and "
     "SQLite"
+)
+
+_REJECT = (
+    "If no member has applied the entry, reject it: stop all members, run trio-raft reject on each, and start them "
+    "with the same code"
 )
 
 
@@ -37,8 +43,8 @@ def trust_of(report: StatusReply) -> Trust:
 def tie_of(member: ServerId, index: int) -> Problem:
     text = f"the states differ at log index {index}, and no majority says which is right"
     remedy = (
-        "Delete nothing before you know which state is right. Stop any deploy, and go back to the earlier code. Start "
-        "all members, then run trio-raft verify"
+        f"Delete nothing before you know which state is right. {END_DEPLOY}. "
+        "Start all members, then run trio-raft verify"
     )
     return Problem("diverged", member, text, remedy)
 
@@ -80,6 +86,13 @@ class Advisor:
         serving = [each for each in self._voters if each in self._reports and each not in self._fenced]
         return [each for each in serving if trust_of(self._reports[each]) is Trust.TRUSTED]
 
+    @property
+    def _have_all_halted(self) -> bool:
+        """At the same entry.  A member that is silent or further on may have applied it."""
+        members = self._configuration.members
+        halted = {name: each for name, each in self._reports.items() if each.condition == Condition.HALTED.value}
+        return halted.keys() >= set(members) and len({each.last_applied for each in halted.values()}) == 1
+
     def possible_leaders(self) -> list[ServerId]:
         """The working voters that may serve, and can get all entries."""
         return [each for each in self._voters if each not in self._fenced and self._is_within_reach(each)]
@@ -99,12 +112,14 @@ class Advisor:
         text = f"no voter can lead: {', '.join(fenced)} may not serve, and no other one has the log"
         with_log = [each for each in fenced if self._is_within_reach(each)]
         able = [each for each in with_log if fenced[each].condition != Condition.HALTED.value]
+        if self._have_all_halted:
+            return Problem("no_leader", ServerId(""), text, f"{_REJECT}. The remedy for each member has its command")
         if not able:
             return Problem("no_leader", ServerId(""), text, f"Follow the remedy for {with_log[0]}")
         first = min(able, key=lambda each: not permissions(trust_of(fenced[each])).serve)
         remedy = (
-            f"If a deploy has caused this, go back to the earlier code. Otherwise choose the state that is right, of "
-            f"{', '.join(able)}. For that of {first}, run this on {first}: trio-raft unfence"
+            f"If a deploy has caused this, go back to the earlier code if it still starts. Otherwise choose the state "
+            f"that is right, of {', '.join(able)}. For that of {first}, run this on {first}: trio-raft unfence"
         )
         return Problem("no_leader", ServerId(""), text, remedy)
 
@@ -116,6 +131,8 @@ class Advisor:
         report = self._reports[member]
         if problem.code == "diverged" and trust_of(report) is Trust.CHOSEN:
             return attrs.evolve(problem, remedy=self._for_chosen(member))
+        if problem.code == "fenced" and self._have_all_halted:
+            return attrs.evolve(problem, remedy=f"{_REJECT}. To keep the entry instead: {problem.remedy}")
         steps = [problem.remedy] if problem.code == "fenced" else self._for_difference(problem)
         if not self._can_spare(member) and self.possible_leaders():
             steps.insert(0, self._keep_running(member))

@@ -283,8 +283,8 @@ def _refused(refusal: Refusal) -> Fenced:
     accept = "run trio-raft unfence on it" if refusal.can_resume else f"start it with accept_replay={refusal.last}"
     return Fenced(
         refusal.finding,
-        f"Go back to the earlier code, Python and libraries on every member. Or say that its new result is the right "
-        f"one: {accept}",
+        f"Go back to the earlier code, Python and libraries on every member; if that no longer starts, put back only "
+        f"the bodies of its commands. Or say that its new result is the right one: {accept}",
     )
 
 

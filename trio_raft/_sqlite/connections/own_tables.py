@@ -150,7 +150,9 @@ def require_owner(db: Connection, label: Label, owner: Owner) -> None:
     found = label.owner
     if found is None or found == owner:
         return
+    hint = ""
     if found == NO_NODE:
+        hint = f" {_NOT_IN_INIT}."
         problem = "was written without a node, so the other members lack its data"
     elif found.cluster_id != owner.cluster_id:
         problem = f"belongs to the cluster {found.cluster_id!r}, not to {owner.cluster_id!r}"
@@ -160,8 +162,12 @@ def require_owner(db: Connection, label: Label, owner: Owner) -> None:
         problem = "belongs to another data directory of this name, which was emptied or replaced"
     else:
         return
-    raise ConfigurationError("", f"{db.path} {problem}. It was left as it is. {_USE_ANOTHER}. {_OR_IMPORT}")
+    raise ConfigurationError("", f"{db.path} {problem}. It was left as it is.{hint} {_USE_ANOTHER}. {_OR_IMPORT}")
 
+
+_NOT_IN_INIT = (
+    "If __init__ uses self.db, that is the cause: set up the connection in connection_opened, and tables in migrations"
+)
 
 _USE_ANOTHER = (
     "Pass another path, or move the file away together with its -wal and -shm: the node builds a new database from "

@@ -1,0 +1,220 @@
+"""Each test makes a small edit to a class or a database, and then does what the refusal or the status says."""
+
+import sys
+import types
+
+import attrs
+import pytest
+import trio
+
+import trio_raft
+from tests.replicated.deploys import DEARER, OLD, hotel
+from tests.replicated.doubts import WITH_LOG, differ, income, lead, left_in_doubt, pay, problems
+from tests.sqlite.test_guards import Old, Unguarded
+from trio_raft import ConfigurationError, IncompatibleVersion, StateMachineError
+
+pytestmark = pytest.mark.slow
+
+HEAD = """
+import enum
+from typing import Any
+from trio_raft import Replicated, ReplicatedSQLite, command
+
+class Color(enum.Enum):
+    RED = enum.auto()
+"""
+COUNTER = """
+class App(Replicated):
+    state_version = 2
+    value: int = 0
+
+    @command
+    def add(self, amount: int, tag: Any, color: Color) -> None:
+        self.value += amount
+"""
+NOTES = """
+class App(ReplicatedSQLite):
+    migrations = ["create table notes (text)", "create table tags (name)"]
+
+    @command
+    def add(self, amount: int, tag: Any, color: Color) -> None:
+        self.db.execute("insert into notes values (?)", [amount])
+"""
+PROGRAMS = {"counter": HEAD + COUNTER, "notes": HEAD + NOTES}
+
+
+@pytest.fixture
+def start(config, path, monkeypatch):
+    async def start(source, *, adds=False, snapshot=False, is_fresh=False):
+        module = types.ModuleType("edited")
+        monkeypatch.setitem(sys.modules, "edited", module)
+        exec(source, vars(module))
+        file = path.with_name("fresh.db") if is_fresh else path
+        settings = attrs.evolve(config, data_directory=path.with_name("fresh")) if is_fresh else config
+        async with trio_raft.open_node(settings, module.App(file) if "migrations" in source else module.App()) as node:
+            await node.wait_leader()
+            await node.barrier()
+            if adds:
+                await node.propose(module.App.add(1, (1, 2), module.Color.RED))
+            if snapshot:
+                await node.snapshot()
+
+    return start
+
+
+async def refusal(start, source, kind=ConfigurationError):
+    with pytest.raises(kind) as caught:
+        await start(source)
+    assert caught.type is kind
+    text = str(caught.value)
+    last = text.rsplit(". ", maxsplit=1)[-1]
+    assert "if the data may be thrown away" in last
+    assert ("fresh file" in last) == ("migrations" in source)
+    return text
+
+
+@pytest.mark.parametrize(
+    ("program", "old", "new"),
+    [
+        ("counter", "def add", "def plus"),
+        ("counter", "tag: Any, ", ""),
+        ("counter", "tag: Any", "tag: tuple[int, int]"),
+        ("counter", "tag: Any", "tag: dict[str, int]"),
+        ("notes", "amount: int", "amount: str"),
+    ],
+)
+async def test_a_snapshot_lets_a_command_change(start, program, old, new):
+    source = PROGRAMS[program]
+    await start(source, adds=True)
+    text = await refusal(start, source.replace(old, new))
+    assert "once a snapshot covers its calls" in text
+    assert "True" not in text
+    await start(source, snapshot=True)
+    await start(source.replace(old, new))
+
+
+OTHER_COMMAND = "    @command\n    def plus(self, step: int) -> None: ...\n    @command"
+
+
+@pytest.mark.parametrize(
+    ("program", "edit", "advice", "followed"),
+    [
+        ("counter", ("amount", "step"), "add a command with another name", ("    @command", OTHER_COMMAND)),
+        ("notes", ("amount", "step"), "add a command with another name", ("    @command", OTHER_COMMAND)),
+        ("counter", ("int = 0", "str = ''"), "add a new attribute", ("= 0", "= 0; text: str = ''")),
+        ("counter", ("= 0", "= 5"), "Put it back", ("", "")),
+        ("counter", ("RED", "TAN = 1; RED"), "RED = 1", ("enum.auto()", "1; TAN = 2")),
+        ("notes", ("(text)", "(text, day)"), "append a new", ('(name)"', '(name)", "alter table notes add day"')),
+    ],
+)
+async def test_a_change_of_meaning_is_not_sent_to_a_snapshot(start, program, edit, advice, followed):
+    source = PROGRAMS[program]
+    await start(source, adds=True)
+    text = await refusal(start, source.replace(*edit))
+    assert advice in text
+    assert "snapshot" not in text
+    await start(source.replace(*edit), is_fresh=True)
+    await start(source.replace(*followed))
+
+
+@pytest.mark.parametrize("snapshot", [False, True])
+@pytest.mark.parametrize(
+    ("program", "cut"), [("counter", "state_version = 2"), ("notes", '"create table tags (name)"')]
+)
+async def test_a_lowered_version_is_put_back(start, program, cut, snapshot):
+    source = PROGRAMS[program]
+    await start(source, adds=True, snapshot=snapshot)
+    assert "put it back" in await refusal(start, source.replace(cut, ""), IncompatibleVersion)
+    await start(source)
+
+
+async def test_two_releases_remove_an_attribute(start):
+    source = PROGRAMS["counter"]
+    raised = source.replace("version = 2", "version = 3")
+    first = raised.replace("self.value +=", "if self.entry.version < 3: self.value +=")
+    first += "    def switch_version(self, entry): self.value = 0"
+    second = raised.replace("value: int = 0", "").replace("self.value += amount", "pass")
+    await start(source, adds=True, snapshot=True)
+    assert "takes two releases" in await refusal(start, second)
+    await start(first, adds=True, snapshot=True)
+    await start(second, adds=True)
+
+
+async def test_a_connection_is_set_up_in_its_hook(start):
+    source = PROGRAMS["notes"]
+    early = "    def __init__(self, path): super().__init__(path); self.db.execute('select 1')"
+    with pytest.raises(ConfigurationError, match=r"__init__ uses self\.db.*connection_opened"):
+        await start(source + early)
+    await start(source + "    def connection_opened(self, db): db.create_function('one', 0, int)", is_fresh=True)
+
+
+async def test_a_changed_body_starts_after_an_orderly_close(raft_cluster):
+    async with raft_cluster(OLD, attrs.evolve(left_in_doubt(WITH_LOG), size=1)) as cluster:
+        await pay(await cluster.wait_leader(), 10)
+        await trio.sleep(3)
+        cluster.expect_divergence()
+        cluster.expect_failure("n1", StateMachineError)
+        await cluster.deploy(DEARER)
+        assert str(cluster.failures["n1"]).endswith("thrown away, start with a fresh data directory")
+        await cluster.deploy(OLD)
+        await cluster.start()
+        await cluster.wait_leader()
+        await cluster.deploy(DEARER, orderly=True)
+        assert await income(await cluster.wait_leader()) == 10
+
+
+class Empty(trio_raft.Replicated):
+    @trio_raft.command
+    def other(self) -> None: ...
+
+
+@pytest.mark.parametrize("founders", [1, 3])
+async def test_a_member_of_a_cluster_is_not_told_to_throw_its_data_away(raft_cluster, founders):
+    async with raft_cluster(OLD, attrs.evolve(WITH_LOG, size=founders)) as cluster:
+        leader = await cluster.wait_leader()
+        if founders == 1:
+            await leader.add_member(await cluster.start_new(), "n2:1")
+        await pay(leader, 10)
+        await trio.sleep(1)
+        cluster.expect_failure("n1", ConfigurationError)
+        await cluster.deploy(Empty, "n1")
+        assert "thrown away" not in str(cluster.failures["n1"])
+        await cluster.deploy(OLD, "n1")
+        await cluster.start()
+
+
+async def test_a_tie_ends_with_the_new_code(raft_cluster):
+    async with raft_cluster(OLD, left_in_doubt(WITH_LOG)) as cluster:
+        await differ(cluster, hotel, n2=1, n3=2)
+        await cluster.deploy(hotel(fee=3), orderly=True)
+        leader = await lead(cluster, "n1")
+        assert "keep the new code" in (await problems(leader, "diverged"))["n1"].remedy
+        await leader.unfence()
+        for name in "n2", "n3":
+            await cluster.restart(name, disk="wiped")
+            await trio.sleep(10)
+        assert not (await leader.verify()).diverged
+        assert [await income(node) for node in cluster.nodes.values()] == [10, 10, 10]
+
+
+async def test_members_that_have_all_halted_reject_the_entry(raft_cluster):
+    async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
+        cluster.expect_divergence()
+        await cluster.client().propose(Old.add("before"))
+        await trio.sleep(1)
+        await cluster.kill("n3")  # This holds the switch back.
+        await cluster.deploy(Unguarded)
+        ticket = await (await cluster.wait_leader()).submit(Unguarded.add("during"))
+        await trio.sleep(3)
+        assert (await problems(cluster.nodes["n1"], "fenced"))["n1"].remedy.startswith("Add the guard")
+        await cluster.start("n3")
+        await trio.sleep(10)
+        for code, member in ("no_leader", ""), ("fenced", "n1"):
+            remedy = (await problems(cluster.nodes["n1"], code))[member].remedy
+            assert remedy.startswith("If no member has applied the entry, reject it")
+        await cluster.kill(*cluster.ids)
+        for name in cluster.ids:
+            cluster.reject(name, index=ticket.index, term=ticket.term)
+        await cluster.start()
+        await cluster.client().propose(Unguarded.add("after"))
+        assert await cluster.client().query(Old.titles()) == ["first", "before", "after"]

@@ -1,0 +1,44 @@
+"""This module adds the last advice to a start that is refused because the code does not fit the stored data.
+
+House rule: only a lone node gets it.  A member of a cluster would get the same data again, and the quorum may need it.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from trio_raft._errors import ConfigurationError, RaftError, is_unfit
+from trio_raft._server.machine.host import MachineHost
+from trio_raft._types.configuration import decode_configuration
+from trio_raft._types.entry import BadRecord
+from trio_raft.abc import Recovered, StoredSnapshot
+
+
+@contextmanager
+def offering_fresh_start(host: MachineHost, *, is_lone: bool, condition: str = "") -> Iterator[None]:
+    try:
+        yield
+    except RaftError as error:
+        if is_lone and is_unfit(error):
+            offer_fresh_start(error, host, condition)
+        raise
+
+
+def offer_fresh_start(error: RaftError, host: MachineHost, condition: str = "") -> None:
+    file = "" if host.storage is None else ", and a fresh file for the database"
+    advice = f"Or, if the data may be thrown away{condition}, start with a fresh data directory{file}"
+    error.args = (f"{str(error).removesuffix('.')}. {advice}",)
+    if isinstance(error, ConfigurationError):
+        error.problem += f". {advice}"
+
+
+def has_one_member(snapshot: StoredSnapshot | None, log: Recovered) -> bool:
+    """The settings cannot tell, because the cluster may have grown."""
+    if log.configurations and (snapshot is None or log.configurations[-1].index > snapshot.position.index):
+        try:
+            return len(decode_configuration(log.configurations[-1]).members) == 1
+        except BadRecord:  # The start reports it later.
+            return False
+    if snapshot is not None:
+        return len(snapshot.meta.configuration.members) == 1
+    first = log.bootstrap
+    return first is not None and first.done and [*first.incarnations.values()] == [log.incarnation]
