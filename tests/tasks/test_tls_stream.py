@@ -205,6 +205,27 @@ async def test_hosts_take_turns() -> None:
     assert order.index("10.0.0.2") < 2 * STEPS_PER_TURN
 
 
+async def test_lasting_flood_from_several_hosts_starves_nobody() -> None:
+    """Although it always has a newer connection than the member (A2)."""
+    order: list[str] = []
+    strangers = [f"10.0.1.{number}" for number in range(4)]
+
+    async def flood(host: str) -> None:
+        while len(order) < 50 * STEPS_PER_TURN:
+            await wait_for_turn(host)
+            order.append(host)
+
+    async with trio.open_nursery() as nursery:
+        for host in strangers * 2 * STEPS_PER_TURN:
+            nursery.start_soon(flood, host)
+        for _ in range(20):
+            await trio.lowlevel.checkpoint()
+        before = len(order)
+        await wait_for_turn("10.0.0.2")
+        assert len(order) - before <= 2 * STEPS_PER_TURN
+    assert set(order[before : before + 10 * STEPS_PER_TURN]) == set(strangers)
+
+
 @pytest.mark.parametrize("hosts", [1, 20])
 async def test_handshake_that_has_begun_overtakes_new_ones(hosts: int) -> None:
     """Behind a crowd it would time out, and so would each of the others in its turn."""
@@ -223,12 +244,13 @@ async def test_handshake_that_has_begun_overtakes_new_ones(hosts: int) -> None:
     assert order.index(True) < 3 * STEPS_PER_TURN
 
 
-async def test_newest_handshake_goes_first() -> None:
+@pytest.mark.parametrize("own_hosts", [False, True])
+async def test_newest_handshake_goes_first(own_hosts: bool) -> None:
     """The peers of the older ones may have given up.  Neither they nor their places hold up the others."""
     order: list[int] = []
 
     async def step(number: int) -> None:
-        await wait_for_turn("10.0.0.9")
+        await wait_for_turn(f"host {number}" if own_hosts else "10.0.0.9")
         order.append(number)
 
     for _ in range(2):

@@ -4,11 +4,12 @@ A step takes a millisecond or two of CPU time, and strangers or a crowd of clien
 
 * Each turn of the event loop has a few steps.  With only one, a busy member would finish ten handshakes in a second.
 * If steps are slow, a turn has fewer.  A dial needs many turns, and those of the members must not time out.
-* The hosts take turns, so that a member does not wait for all connections of a stranger (A2).
-* Handshakes that have begun get half of the steps, and of a host's new ones the newest goes first.  In the order of
+* Handshakes that have begun get half of the steps, and of the new ones the newest goes first.  In the order of
   arrival, each would get its steps just as its peer gives up, and under overload none would ever finish.
+* Hosts with many connections take turns behind the others, so that a member does not wait for a stranger (A2).
 """
 
+from collections import OrderedDict
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from weakref import WeakValueDictionary
@@ -36,25 +37,29 @@ def timed_step() -> Generator[None, None, None]:
 
 
 class _Places:
-    """A semaphore that may serve the newest waiter first."""
+    """A semaphore whose waiters join its queue at either end."""
 
-    def __init__(self, *, newest_first: bool) -> None:
+    def __init__(self) -> None:
         self._taken = 0
-        self._newest_first = newest_first
-        self._waiting: dict[trio.lowlevel.Task, None] = {}
+        self._waiting = OrderedDict[trio.lowlevel.Task, None]()
+
+    @property
+    def is_free(self) -> bool:
+        return self._has_room() and not self._waiting
 
     @trio.lowlevel.enable_ki_protection
-    async def take(self, until: ExitStack) -> None:
+    async def take(self, until: ExitStack, *, goes_first: bool) -> None:
         """This is a checkpoint only if it has to wait."""
 
         def give_up(_: object) -> trio.lowlevel.Abort:
             del self._waiting[task]
             return trio.lowlevel.Abort.SUCCEEDED
 
-        if self._has_room() and not self._waiting:
+        if self.is_free:
             self._taken += 1
         else:
             self._waiting[task := trio.lowlevel.current_task()] = None
+            self._waiting.move_to_end(task, last=not goes_first)
             await trio.lowlevel.wait_task_rescheduled(give_up)
         until.callback(self._pass_on)
 
@@ -63,8 +68,7 @@ class _Places:
         self._taken -= 1
         while self._waiting and self._has_room():
             self._taken += 1
-            task = next(reversed(self._waiting) if self._newest_first else iter(self._waiting))
-            del self._waiting[task]
+            task, _ = self._waiting.popitem(last=False)
             trio.lowlevel.reschedule(task)
 
     def _has_room(self) -> bool:
@@ -83,7 +87,10 @@ async def wait_for_turn(host: str, *, has_begun: bool = False) -> None:
         queues = _queues.get()
     except LookupError:
         _queues.set(queues := WeakValueDictionary[tuple[bool, str | None], _Places]())
+    of_host = queues.setdefault((has_begun, host), _Places())
+    of_all = queues.setdefault((has_begun, None), _Places())
+    is_host_quiet = of_host.is_free
     with ExitStack() as step:
-        await queues.setdefault((has_begun, host), _Places(newest_first=not has_begun)).take(step)
-        await queues.setdefault((has_begun, None), _Places(newest_first=False)).take(step)
+        await of_host.take(step, goes_first=not has_begun)
+        await of_all.take(step, goes_first=is_host_quiet and not has_begun)
         await trio.lowlevel.checkpoint()
