@@ -12,10 +12,12 @@ from tests.support.processors import Processors, spend
 from tests.support.tls import Authority
 from trio_raft import Config, NoLeader, Replicated, command, open_client, open_node
 from trio_raft._runtime.platform import raise_open_file_limit
+from trio_raft._transport.turns import wait_for_turn
 from trio_raft._types.messages import CLIENT
 from trio_raft.testing._world.environment import test_environment
 
 TASK_STEP_SECONDS = 0.0003
+FIRST_LIFE_SECONDS = 15
 FEW, MANY = (36, 0.075, 30), (200, 0.02, 60)
 """Clients, seconds for a step of TLS, and seconds for all to return.  Only the many back off."""
 
@@ -28,14 +30,18 @@ class Counter(Replicated):
         self.value += 1
 
 
+@pytest.mark.parametrize("own_hosts", extent([True], [True, False]))
 @pytest.mark.parametrize(("size", "tls_step_seconds", "limit"), extent([FEW], [FEW, MANY]))
-def test_cluster_comes_back_under_a_crowd(tmp_path, monkeypatch, size, tls_step_seconds, limit):
+def test_cluster_comes_back_under_a_crowd(tmp_path, monkeypatch, size, tls_step_seconds, limit, own_hosts):
     """The members' own dials get through, and then those of all clients."""
 
     def slow_handshake(socket, do_handshake=ssl.SSLSocket.do_handshake):
         if socket.server_side:
             spend(tls_step_seconds)
         do_handshake(socket)
+
+    async def wait_as_own_host(_host, **stage):
+        await wait_for_turn(repr(trio.lowlevel.current_task()), **stage)
 
     async def run_member(name, is_slow):
         if is_slow:
@@ -74,9 +80,11 @@ def test_cluster_comes_back_under_a_crowd(tmp_path, monkeypatch, size, tls_step_
 
     raise_open_file_limit()
     monkeypatch.setattr(ssl.SSLSocket, "do_handshake", slow_handshake)
+    if own_hosts:
+        monkeypatch.setattr("trio_raft._transport.tls.wait_for_turn", wait_as_own_host)
     processors = Processors()
     authority = Authority(tmp_path)
     with held_ports(3) as ports:
         members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, start=1)}
         tls = {name: authority.issue(name) for name in [*members, CLIENT]}
-        processors.run(main)
+        processors.run(main, within=FIRST_LIFE_SECONDS + limit)

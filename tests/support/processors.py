@@ -4,6 +4,7 @@ Sockets may be real, because the loopback interface delivers at once.  The host'
 """
 
 import math
+import random
 from collections import deque
 from contextvars import ContextVar
 
@@ -28,7 +29,10 @@ class Processor:
 
     def take_steps(self):
         if not self.this_turn:
-            self.this_turn, self.next_turn = self.next_turn, []
+            # Trio wakes cancelled tasks in the order of their addresses, which no seed repeats.
+            self.this_turn = sorted(self.next_turn, key=lambda task: task._counter)
+            random.shuffle(self.this_turn)
+            self.next_turn = []
         steps = self.this_turn[:STEPS_AT_ONCE]
         del self.this_turn[:STEPS_AT_ONCE]
         return steps
@@ -55,8 +59,12 @@ class Processors(trio.abc.Clock, trio.abc.Instrument):
         self._queue = _RunQueue()
         self._must_poll = True
 
-    def run(self, main):
-        return trio.run(main, clock=self, instruments=[self])
+    def run(self, main, *, within):
+        async def limited():
+            with trio.fail_after(within):
+                await main()
+
+        trio.run(limited, clock=self, instruments=[self])
 
     def add(self, step_seconds):
         """A processor for this task, and for those that it starts."""
