@@ -30,6 +30,16 @@ class Counter(Replicated):
         self.value += 1
 
 
+async def wait_as_own_host(_host, **stage):
+    await wait_for_turn(repr(trio.lowlevel.current_task()), **stage)
+
+
+async def write(client):
+    while True:
+        with suppress(NoLeader):
+            return await client.propose(Counter.add())
+
+
 @pytest.mark.parametrize("own_hosts", extent([True], [True, False]))
 @pytest.mark.parametrize(("size", "tls_step_seconds", "limit"), extent([FEW], [FEW, MANY]))
 def test_cluster_comes_back_under_a_crowd(tmp_path, monkeypatch, size, tls_step_seconds, limit, own_hosts):
@@ -39,9 +49,6 @@ def test_cluster_comes_back_under_a_crowd(tmp_path, monkeypatch, size, tls_step_
         if socket.server_side:
             spend(tls_step_seconds)
         do_handshake(socket)
-
-    async def wait_as_own_host(_host, **stage):
-        await wait_for_turn(repr(trio.lowlevel.current_task()), **stage)
 
     async def run_member(name, is_slow):
         if is_slow:
@@ -56,11 +63,6 @@ def test_cluster_comes_back_under_a_crowd(tmp_path, monkeypatch, size, tls_step_
             await client.propose(Counter.add())
             task_status.started(client)
             await trio.sleep_forever()
-
-    async def write(client):
-        while True:
-            with suppress(NoLeader):
-                return await client.propose(Counter.add())
 
     async def main():
         async with trio.open_nursery() as nursery:
