@@ -2,7 +2,7 @@
 
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
-from itertools import product
+from itertools import chain, product, repeat
 
 import pytest
 import trio
@@ -10,7 +10,12 @@ import trio
 from tests.scenarios.test_clients import running_stores
 from tests.support.extent import extent
 from tests.support.scenario import limits_with
+from trio_raft import open_client
 from trio_raft._client import crowd, link, members
+from trio_raft._transport.channel import ChannelBroken
+from trio_raft._types.messages import CLIENT
+from trio_raft.testing._cluster import CLUSTER_ID
+from trio_raft.testing._world.environment import test_environment
 
 CLIENTS = 12
 
@@ -184,3 +189,37 @@ async def test_frozen_member_does_not_keep_a_crowd_from_the_others(autojump_cloc
                 await all_served(clients)
             cluster.network.resume(leader.node_id)
             cluster.heal()
+
+
+@pytest.mark.parametrize("has_others", [True, False])
+async def test_crowd_behind_a_load_balancer(autojump_clock, dials, monkeypatch, has_others):
+    """One frozen member is no reason to avoid the only address that leads to the others."""
+    dial, routes = members.dial, {}
+    monkeypatch.setattr("trio_raft.testing._world.network.BACKLOG", 1000)  # A balancer accepts every dial.
+
+    async def balanced(transport, address, *arguments, **options):
+        if address != "balancer:1":
+            raise ChannelBroken(address, "no route")
+        return await dial(transport, f"{next(routes[id(transport)])}:1", *arguments, **options)
+
+    monkeypatch.setattr(members, "dial", balanced)
+    async with running_stores(max_clients=40 * CLIENTS) as cluster, AsyncExitStack() as stack:
+        leader = await cluster.elected()
+        frozen = cluster.others(leader)[0]
+        machine = type(cluster.make_machine())
+        for number in range(CLIENTS):
+            cluster.network.certificates[f"app{number}"] = CLIENT
+            transport = cluster.network.transport(f"app{number}")
+            routes[id(transport)] = chain([frozen] * 3, repeat(leader.node_id if has_others else frozen))
+            world = {"transport": transport, "environment": test_environment(number)}
+            await stack.enter_async_context(open_client(["balancer:1"], CLUSTER_ID, machine, **world))
+        await trio.sleep(2)
+        cluster.network.pause(frozen)
+        dials.clear()
+        if has_others:
+            await trio.sleep(10)
+            assert leader.statistics().clients == CLIENTS
+        else:
+            await trio.sleep(25)
+            assert len(dials) <= 8 * CLIENTS
+        cluster.network.resume(frozen)

@@ -31,6 +31,9 @@ behind it."""
 FIRST_BACKOFF, LONGEST_BACKOFF = 6.0, 24.0
 """Heartbeat timeouts for which a crowd avoids a slow member.  With the wait for its turn, a client is back in 30."""
 
+BALANCER_DIALS = 3
+"""So many slow dials in a row do not count against a load balancer: the next one may lead to another member."""
+
 BUSY_CALLS, BUSY_WINDOW = 20, 2.0
 """A client that makes so many calls within so many heartbeat timeouts is worth a place at the leader."""
 
@@ -48,6 +51,8 @@ class Crowd:
         self._size, self._counted_at = 0, environment.clock.now()
         self._backoff = FIRST_BACKOFF
         """The most heartbeat timeouts for which the next slow member is avoided."""
+        self._slow_dials = 0
+        """Since the last one that was answered."""
         self._avoided_until: dict[str, float] = {}
         """By address."""
 
@@ -57,12 +62,15 @@ class Crowd:
         if clients >= self._size or now > self._counted_at + self._timeouts.replication_stall_timeout:
             self._size, self._counted_at = clients, now
 
-    def note_slow_dial(self, address: str) -> None:
+    def note_slow_dial(self, address: str, *, may_be_balancer: bool) -> None:
         """The member has accepted a connection, but has not answered in time."""
         if self._size <= FEW:
             return
         now = self._environment.clock.now()
         self._counted_at = now  # The others cannot get through either, so the members count too few.
+        self._slow_dials += 1
+        if may_be_balancer and self._slow_dials <= BALANCER_DIALS:
+            return
         longest = self._backoff * self._timeouts.heartbeat_timeout
         self._avoided_until = {each: until for each, until in self._avoided_until.items() if until > now}
         self._avoided_until[address] = now + longest * self._environment.random.uniform(0.25, 1)
@@ -70,6 +78,7 @@ class Crowd:
 
     def note_answered_dial(self) -> None:
         self._backoff = FIRST_BACKOFF
+        self._slow_dials = 0
         self._avoided_until.clear()
 
     def avoids(self, address: str) -> bool:

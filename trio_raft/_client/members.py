@@ -386,7 +386,7 @@ class Members:
                 channel = await self._shake_hands(self._handshake, member, address)
         except (ChannelBroken, ProtocolError) as error:
             if accepted_at and self.clock.now() - accepted_at[0] > self.timeouts.dial_timeout / 2:
-                self._crowd.note_slow_dial(address)
+                self._crowd.note_slow_dial(address, may_be_balancer=not member and address not in self._told.values())
             self._problems[member or address] = problem_of(error, address)
             if isinstance(error, HandshakeRefused) and error.code == "cluster":
                 self._stranger = address
