@@ -34,6 +34,12 @@ FIRST_BACKOFF, LONGEST_BACKOFF = 6.0, 24.0
 BALANCER_DIALS = 3
 """So many slow dials in a row do not count against a load balancer: the next one may lead to another member."""
 
+SLOW_GREETING = 0.2
+"""Of ``dial_timeout``, which is meant to be at least five round trips."""
+
+RELIEF_GREETINGS, LONGEST_RELIEF = 20, 10.0
+"""A crowd asks slow members for a leader once in so many greetings, or else in so many heartbeat timeouts."""
+
 BUSY_CALLS, BUSY_WINDOW = 20, 2.0
 """A client that makes so many calls within so many heartbeat timeouts is worth a place at the leader."""
 
@@ -53,6 +59,7 @@ class Crowd:
         """The most heartbeat timeouts for which the next slow member is avoided."""
         self._slow_dials = 0
         """Since the last one that was answered."""
+        self._greeting_seconds, self._greeted_at = 0.0, 0.0
         self._avoided_until: dict[str, float] = {}
         """By address."""
 
@@ -76,10 +83,20 @@ class Crowd:
         self._avoided_until[address] = now + longest * self._environment.random.uniform(0.25, 1)
         self._backoff = min(2 * self._backoff, LONGEST_BACKOFF)
 
-    def note_answered_dial(self) -> None:
+    def note_answered_dial(self, greeting_seconds: float) -> None:
+        self._greeting_seconds, self._greeted_at = greeting_seconds, self._environment.clock.now()
         self._backoff = FIRST_BACKOFF
         self._slow_dials = 0
         self._avoided_until.clear()
+
+    def draw_relief(self) -> float:
+        """Seconds between probes for a leader, if a member has just been slow.  More probes would keep it slow."""
+        longest = LONGEST_RELIEF * self._timeouts.heartbeat_timeout
+        is_recent = self._environment.clock.now() < self._greeted_at + longest
+        is_slow = self._greeting_seconds > SLOW_GREETING * self._timeouts.dial_timeout
+        if self._size > FEW and is_recent and is_slow:
+            return min(RELIEF_GREETINGS * self._greeting_seconds, longest) * self._environment.random.uniform(0.5, 1.5)
+        return 0.0
 
     def avoids(self, address: str) -> bool:
         """Is it too early to dial there again?"""

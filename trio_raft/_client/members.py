@@ -392,7 +392,7 @@ class Members:
                 self._stranger = address
             self._is_blocked = isinstance(error, HandshakeRefused) and error.code == "blocked"
             return None
-        self._crowd.note_answered_dial()
+        self._crowd.note_answered_dial(channel.greeting_seconds)
         if problem := self._cluster_problem(channel):
             self._problems[member or address] = WhyNot(Cause.ANSWERED, problem)
             if problem == _OTHER_CLUSTER:
@@ -561,7 +561,7 @@ class Members:
     ) -> None:
         """End the search when the member at one of these places has a leader."""
         if self._crowd.spread:
-            await self.clock.sleep(self._crowd.draw_pause())
+            await self.clock.sleep(self._crowd.draw_pause() + self._crowd.draw_relief())
         for member, address in cycle(places):
             channel = await self._reach(member, address)
             if channel is not None:
@@ -597,4 +597,4 @@ class Members:
     def _pause_since(self, began: float) -> float:
         """Seconds between probes: short while an election may end at any moment, longer in an outage or a crowd."""
         pause = max(self.timeouts.heartbeat_interval / 2, (self.clock.now() - began) / 20, self._crowd.spread)
-        return min(pause, self.timeouts.heartbeat_timeout)
+        return max(min(pause, self.timeouts.heartbeat_timeout), self._crowd.draw_relief())
