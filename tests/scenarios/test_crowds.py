@@ -119,6 +119,28 @@ async def test_crowd_asks_seldom_for_a_leader(autojump_clock, dials, monkeypatch
             await all_served(clients)
 
 
+@pytest.mark.parametrize(("delay", "few", "relieves"), [(0.15, 0, True), (0.15, CLIENTS, False), (0.05, 0, False)])
+async def test_only_a_crowd_asks_slow_members_less_often(autojump_clock, dials, monkeypatch, delay, few, relieves):
+    """Without TLS every dial succeeds, and the probes would take the CPU time that a new leader needs."""
+    answers, why_no_leader = [], members.why_no_leader
+    monkeypatch.setattr(members, "why_no_leader", lambda reply: answers.append(reply) or why_no_leader(reply))
+    monkeypatch.setattr(crowd, "FEW", few)
+    async with running_stores(max_clients=CLIENTS) as cluster:
+        leader = await cluster.elected()
+        async with crowd_of(cluster, leader.node_id) as clients:
+            await trio.sleep(1)
+            for name, client in product(cluster.others(leader), cluster.client_names):
+                cluster.network.set_delay(client, name, delay)
+                cluster.network.set_delay(name, client, delay)
+            for name in cluster.ids:
+                cluster.partition([name], [other for other in cluster.ids if other != name])
+            await trio.sleep(9)
+            assert answers
+            assert (len(answers) <= 2 * 3 * CLIENTS) == relieves
+            cluster.heal()
+            await all_served(clients)
+
+
 async def test_clients_that_time_out_together_come_back_apart(autojump_clock, dials):
     """No member has told them yet that they are a crowd."""
     async with running_stores(1, max_clients=CLIENTS) as cluster:

@@ -59,7 +59,8 @@ class Crowd:
         """The most heartbeat timeouts for which the next slow member is avoided."""
         self._slow_dials = 0
         """Since the last one that was answered."""
-        self._greeting_seconds, self._greeted_at = 0.0, 0.0
+        self._greeting_seconds = 0.0
+        self._greeted_at = 0.0
         self._avoided_until: dict[str, float] = {}
         """By address."""
 
@@ -84,7 +85,8 @@ class Crowd:
         self._backoff = min(2 * self._backoff, LONGEST_BACKOFF)
 
     def note_answered_dial(self, greeting_seconds: float) -> None:
-        self._greeting_seconds, self._greeted_at = greeting_seconds, self._environment.clock.now()
+        self._greeting_seconds = greeting_seconds
+        self._greeted_at = self._environment.clock.now()
         self._backoff = FIRST_BACKOFF
         self._slow_dials = 0
         self._avoided_until.clear()
