@@ -273,7 +273,7 @@ async def test_logged_values_keep_their_meaning_in_a_deploy(one_node):
         await node.propose(tagger().tag({DAY: (1, 2)}))
     async with one_node(tagger(("a",), dict)()):
         pass
-    for changed, text in ((tagger(("b",), dict), "got tags with the default"), (tagger(("a",), list), "expected list")):
+    for changed, text in ((tagger(("b",), dict), "got tags with the default"), (tagger(("a",), list), "been Any")):
         with pytest.raises(ConfigurationError, match=text):
             async with one_node(changed()):
                 pass

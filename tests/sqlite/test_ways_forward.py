@@ -218,3 +218,40 @@ async def test_members_that_have_all_halted_reject_the_entry(raft_cluster):
         await cluster.start()
         await cluster.client().propose(Unguarded.add("after"))
         assert await cluster.client().query(Old.titles()) == ["first", "before", "after"]
+
+
+class ByHand(trio_raft.abc.StateMachine[int, None]):
+    """Unlike a class, it takes no snapshot for a new member."""
+
+    def apply(self, entry): ...
+    def switch_version(self, entry): ...
+
+    def snapshot(self):
+        return [b"state"]
+
+    def restore(self, state):
+        list(state)
+
+
+class Raised(ByHand):
+    state_version = 2
+
+
+async def test_a_cluster_that_has_grown_since_its_snapshot_keeps_its_data(raft_cluster):
+    async with raft_cluster(Raised, attrs.evolve(WITH_LOG, size=1)) as cluster:
+        leader = await cluster.wait_leader()
+        await trio.sleep(5)  # For the switch.
+        await leader.propose(1)
+        await leader.snapshot()
+        await leader.add_member(await cluster.start_new(), "n2:1")
+        cluster.expect_failure("n1", IncompatibleVersion)
+        await cluster.deploy(ByHand, "n1")
+        assert "thrown away" not in str(cluster.failures["n1"])
+        await cluster.deploy(Raised, "n1")
+        await cluster.start()
+
+
+async def test_a_default_that_fits_two_members_of_a_new_union_is_named(start):
+    source = PROGRAMS["counter"] + "    items: list[int] = []"
+    await start(source, adds=True)
+    assert "fits several members" in await refusal(start, source.replace("list[int]", "list[int] | set[int]"))

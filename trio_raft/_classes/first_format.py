@@ -124,6 +124,8 @@ class _StateShapes(GroupedShapes):
                     return plain
                 case _:
                     found = _readings(plain, members)
+                    if len(found) > 1 and type(plain) is list:
+                        raise ValueError("a value fits several members of the union")
                     return found[0] if len(found) == 1 else shape.structure(plain, None)
 
         return attrs.evolve(shape, structure=structure)

@@ -11,12 +11,12 @@ from typing import Any
 import attrs
 
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._calls.versions import Switch, Versions
+from trio_raft._calls.versions import Switch, Versions, require_format
 from trio_raft._deprecated import open_log_store
 from trio_raft._errors import ConfigurationError, DirectoryInUse, IncompatibleVersion, LogCorrupt, RaftError
 from trio_raft._rules.bootstrap import incarnation_in
 from trio_raft._runtime.environment import Environment, Worker, random_id
-from trio_raft._server.fresh_start import has_one_member, offering_fresh_start
+from trio_raft._server.fresh_start import is_only_member, offering_fresh_start
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.machine.rejected_entries import REJECTED_NOTES, RejectedEntries, marks_in
 from trio_raft._server.machine.stored_data import Claim, Owner, StoredData
@@ -89,12 +89,9 @@ async def open_stores(
         return stores.snapshots.open(identity)
 
     found = await environment.run_blocking(Worker.SNAPSHOT, open_snapshots)
-    # Only the log, which is not open yet, tells whether the cluster has grown since the snapshot.
-    was_lone = found.newest is not None and len({*found.newest.meta.configuration.members, *config.members}) == 1
-    with offering_fresh_start(machine.host, is_lone=was_lone and not config.join, condition=" and no member was added"):
-        _check_restore(config, machine, found.newest)
+    _check_restore(config, machine, found.newest)
     recovered, switches, rejected = await _open_log(config, stores, identity, found, environment)
-    is_lone = has_one_member(found.newest, recovered)
+    is_lone = is_only_member(config.node_id, found.newest, recovered)
     with offering_fresh_start(machine.host, is_lone=is_lone):
         versions = _recovered_versions(machine, found.newest, switches)
     owner = Owner(config.cluster_id, config.node_id, recovered.incarnation)
@@ -145,7 +142,10 @@ def _check_restore(config: Config, machine: MachineInfo, snapshot: StoredSnapsho
     Raises IncompatibleVersion if the cluster had switched to a later version or format.  The log is not tidied yet.
     """
     if snapshot is not None:
-        machine.code.require_switches(snapshot.meta)
+        require_format(snapshot.meta)
+        # A lone node's version is checked once the log tells whether the cluster has grown, which decides the advice.
+        if len(snapshot.meta.configuration.members) > 1 or not machine.restores:
+            machine.code.require_version(snapshot.meta.version_in_force)
     if snapshot is not None and not machine.restores:
         raise ConfigurationError(
             "data_directory",
