@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 from functools import partial
 from unittest import mock
 
+import attrs
 import pytest
 import trio
 
@@ -397,3 +398,65 @@ def test_a_rollback_does_not_read_the_schema_again():
     machine.run("create virtual table f using fts5 (k)")
     assert not reads_schema("select * from t; rollback")
     assert reads_schema("insert into f (f, rank) values ('pgsz', 100); rollback")
+
+
+def test_a_bare_cursor_cannot_roll_back_whatever_is_cached():
+    class Bare(trio_raft.ReplicatedSQLite):
+        migrations = [TABLES]
+
+        @trio_raft.command
+        def add(self) -> list:
+            self.db.execute("insert into t values (1)")
+            with pytest.raises(sqlite3.DatabaseError, match="not authorized"):
+                sqlite3.Cursor(self.db).execute("rollback")
+            self.db.rollback()
+            return self.db.execute("select * from t").fetchall()
+
+    machine = Bare(":memory:")
+    assert [machine.add(), machine.add()] == [[], []]
+
+
+@pytest.mark.parametrize("is_direct", [False, True])
+async def test_a_wrapped_database_keeps_the_outcomes_of_release_0_9(one_node, path, is_direct):
+    inner = Sql(path)
+    call = Sql.run("rollback")
+
+    class Wrapper(trio_raft.abc.StateMachine[int, str]):
+        def apply(self, entry):
+            try:
+                inner.run("rollback") if is_direct else inner.apply(attrs.evolve(entry, command=call))
+            except (sqlite3.Error, trio_raft.MethodFailed) as error:
+                return str(error)
+            return ""
+
+        def node_closed(self):
+            inner.node_closed()
+
+    async with one_node(Wrapper()) as node:
+        assert "rollback are refused" in await node.propose(1)
+
+
+class SwallowingWrapper(trio_raft.abc.StateMachine[int, None]):
+    def __init__(self):
+        self.refusals = 0
+
+    def apply(self, entry):
+        try:
+            Sql(":memory:").run("rollback")
+        except sqlite3.Error:
+            self.refusals += 1
+
+    def snapshot(self):
+        return [bytes([self.refusals])]
+
+    def restore(self, state):
+        [self.refusals] = b"".join(state)
+
+
+@pytest.mark.slow
+async def test_the_simulator_replays_a_wrapped_database_as_its_members_do(raft_cluster):
+    async with raft_cluster(SwallowingWrapper) as cluster:
+        node = await cluster.wait_leader()
+        await node.propose(1)
+        assert await node.read(lambda machine: machine.refusals) == 1
+        await node.snapshot()

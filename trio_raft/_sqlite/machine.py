@@ -16,11 +16,11 @@ from functools import partial, wraps
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, cast
 
-from trio_raft._calls.versions import FIRST_VERSION, FOURTH_FORMAT
+from trio_raft._calls.versions import FIRST_VERSION, FOURTH_FORMAT, THIRD_FORMAT
 from trio_raft._classes.declaration import TypedMethod
 from trio_raft._classes.machine import Replicated
 from trio_raft._classes.publishing import logged_in_check
-from trio_raft._runtime.topics import is_run_by_node
+from trio_raft._runtime.topics import is_applying, is_run_by_node
 from trio_raft._sqlite import results
 from trio_raft._sqlite.host import DatabaseHost
 from trio_raft._sqlite.migrations.migration_files import scripts_in_folder
@@ -199,6 +199,7 @@ class ReplicatedSQLite(Replicated):
 
     def _raft_transact(self, database: "Database", entry: Committed[Command[Any]]) -> Any:
         database.require_own_thread()
+        self._raft_limit_format(database)
         try:
             return database.apply(entry, self._raft_apply)
         except BaseException:
@@ -298,13 +299,22 @@ class ReplicatedSQLite(Replicated):
             return results.prepared(codec, result, is_wide=db.format >= FOURTH_FORMAT)
         return codec.prepare_in_first_format(result)
 
+    def _raft_is_wrapped(self) -> bool:
+        """Is another machine calling this one, which the node does not know?"""
+        return self._raft_format is None and is_applying()
+
+    def _raft_limit_format(self, database: "Database") -> None:
+        """No switch reaches a wrapped database, so it keeps the rules with which release 0.9.0 has applied its log."""
+        if self._raft_is_wrapped():
+            database.writer.db.format = min(database.writer.db.format, THIRD_FORMAT)
+
     def _raft_is_without_node(self) -> bool:
         database = self._raft_database
         return not self._raft_pin and not is_run_by_node(self) and (database is None or database.is_without_node)
 
     def _raft_can_begin_transaction(self) -> bool:
         """Only without a node.  A unit test may also have replaced ``db``, or have a savepoint open."""
-        if self._raft_path is None or not self._raft_is_without_node():
+        if self._raft_path is None or not self._raft_is_without_node() or self._raft_is_wrapped():
             return False
         db = self.db
         return self._raft_database is not None and db is self._raft_database.writer.db and not db.in_transaction
@@ -313,7 +323,8 @@ class ReplicatedSQLite(Replicated):
         """The method checks its result if no node has the instance."""
         if not self._raft_is_without_node():
             return method
-        return results.checking(self, method, self.__raft_declaration__.methods[name].results)
+        codec = self.__raft_declaration__.methods[name].results
+        return results.checking(self, method, codec, is_wide=not self._raft_is_wrapped())
 
     def _raft_as_transaction(self, command: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(command)
@@ -321,6 +332,7 @@ class ReplicatedSQLite(Replicated):
             database = None if self._raft_pin else self._raft_database or self._raft_open_without_node()
             if database is None or database.writer.db.is_in_method:
                 return command(*arguments, **named)
+            self._raft_limit_format(database)
             as_transaction = self._raft_publishing_at_end(database.call_without_node)
             return as_transaction(self.entry, command.__name__, lambda: command(*arguments, **named))
 

@@ -32,7 +32,7 @@ class Running(NamedTuple):
 running = ContextVar("running", default=Running())  # noqa: B039  # It is immutable.
 
 
-def prepared(codec: DatabaseResultCodec, result: object, *, is_wide: bool = True) -> bytes | None:
+def prepared(codec: DatabaseResultCodec, result: object, *, is_wide: bool) -> bytes | None:
     """See ``DatabaseResultCodec.prepare_or_raise``."""
     try:
         return codec.prepare_or_raise(result, is_wide=is_wide)
@@ -40,7 +40,9 @@ def prepared(codec: DatabaseResultCodec, result: object, *, is_wide: bool = True
         raise with_log_text(TypeError(f"{_MISFIT}: {error}"), _MISFIT) from None
 
 
-def checking(machine: object, method: Callable[..., Any], codec: DatabaseResultCodec) -> Callable[..., Any]:
+def checking(
+    machine: object, method: Callable[..., Any], codec: DatabaseResultCodec, *, is_wide: bool
+) -> Callable[..., Any]:
     """For one call of a bound method of an instance that no node has.  The outermost raises TypeError for a misfit."""
     if running.get().machine is machine:
         return method
@@ -50,7 +52,7 @@ def checking(machine: object, method: Callable[..., Any], codec: DatabaseResultC
         token = running.set(Running(machine))
         try:
             result = method(*arguments, **named)
-            data = prepared(codec, result)
+            data = prepared(codec, result, is_wide=is_wide)
         finally:
             running.reset(token)
         return result if data is None else codec.decode(data)

@@ -124,8 +124,13 @@ def _adapted(value: Any) -> object:
 
 
 @lru_cache(maxsize=128)
+def first_word(sql: str) -> str:
+    return cast("re.Match[str]", _FIRST_WORD.match(sql))[1].lower()
+
+
+@lru_cache(maxsize=128)
 def _hash_of_write(sql: str, has_rows: bool) -> int:
     """0 for any other statement.  White space does not count."""
-    word = cast("re.Match[str]", _FIRST_WORD.match(sql))[1].lower()
+    word = first_word(sql)
     is_write = word in _WRITING_WORDS or (word == "with" and (not has_rows or "returning" in sql.lower()))
     return 1 + sum(map(crc32, _TOKEN.findall(sql.encode()))) if is_write else 0

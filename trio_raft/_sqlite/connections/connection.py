@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, Self
 
 import trio
 
-from trio_raft._calls.versions import FOURTH_FORMAT, LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
+from trio_raft._calls.versions import LATEST_FORMAT, SECOND_FORMAT, THIRD_FORMAT
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._sqlite.connections import functions
 from trio_raft._sqlite.connections.callbacks import reporting, reporting_aggregate
@@ -398,7 +398,7 @@ class Connection(sqlite3.Connection):
         if schema == "temp" and first == "sqlite_master":  # As for ``create table temp.x``.
             first = "sqlite_temp_master"
         refusal = self._judge(action, (first or "").lower(), (second or "").lower())
-        if refusal is self.no_transactions and self.format >= FOURTH_FORMAT:
+        if refusal is self.no_transactions and self._follows_transaction():
             self._note_savepoint(first or "", None)
             return sqlite3.SQLITE_IGNORE  # The statement does nothing, and ``note_executed`` acts in its place.
         if refusal:
@@ -409,6 +409,10 @@ class Connection(sqlite3.Connection):
         if action == sqlite3.SQLITE_SAVEPOINT:
             self._note_savepoint(first or "", second or "")
         return sqlite3.SQLITE_OK
+
+    def _follows_transaction(self) -> bool:
+        """SQLite is preparing a statement that begins or ends one.  False if that must be refused."""
+        return True
 
     def _note_savepoint(self, operation: str, name: str | None) -> None:
         """SQLite is preparing a statement that begins or ends this savepoint; without a name, a transaction."""

@@ -17,6 +17,8 @@ from typing import Protocol
 from trio_raft._sqlite.connections.savepoints import Savepoints
 from trio_raft._sqlite.connections.scripts import quoted
 
+TRANSACTION_WORDS = frozenset({"begin", "commit", "end", "rollback"})
+
 _SAVEPOINT = "_trio_raft_nested"
 
 

@@ -23,7 +23,7 @@ from typing import Any, NoReturn, TypeVar
 from trio_raft._calls.versions import FOURTH_FORMAT, THIRD_FORMAT
 from trio_raft._errors import text_of
 from trio_raft._sqlite.connections import functions
-from trio_raft._sqlite.connections.changes import Writes
+from trio_raft._sqlite.connections.changes import Writes, first_word
 from trio_raft._sqlite.connections.connection import Connection, code_of, host_error, is_from_module
 from trio_raft._sqlite.connections.full_disks import has_room
 from trio_raft._sqlite.connections.own_tables import time_of_state
@@ -43,7 +43,7 @@ from trio_raft._sqlite.connections.refused_sql import (
 from trio_raft._sqlite.connections.savepoints import Savepoints
 from trio_raft._sqlite.connections.schema import HIGHEST_ROWID, Schema, schema_rows
 from trio_raft._sqlite.connections.steps import CALL_STEPS, RANDOM_BYTES_PER_STEP
-from trio_raft._sqlite.connections.transactions import MethodTransaction, NestedTransaction
+from trio_raft._sqlite.connections.transactions import TRANSACTION_WORDS, MethodTransaction, NestedTransaction
 
 T = TypeVar("T")
 
@@ -61,6 +61,9 @@ _FULL = (
 
 _PROBE_MARK = "/* trio_raft probe */ "
 """With it, a probe finds no statement of a command in Python's cache, which would pass unjudged."""
+
+_TRANSACTION_MARK = "/* trio_raft transaction */ "
+"""With it, a bare ``sqlite3.Cursor(db)`` finds no ``rollback`` in that cache, which would silently do nothing."""
 
 
 class WriteConnection(Connection):
@@ -169,6 +172,9 @@ class WriteConnection(Connection):
         else:
             self._require_transaction().commit()
 
+    def _follows_transaction(self) -> bool:
+        return self.statement == hash(self.sql) and self.sql.startswith(_TRANSACTION_MARK)
+
     def _note_savepoint(self, operation: str, name: str | None) -> None:
         self.savepoints.note_prepared(self.statement, operation, name)
         if len(self.savepoints.statements) > MOST_STATEMENTS:
@@ -261,6 +267,8 @@ class WriteConnection(Connection):
     def begin_statement(self, sql: str) -> str:
         if self._is_in_probe:
             sql = _PROBE_MARK + sql
+        elif self.format >= FOURTH_FORMAT and issubclass(type(sql), str) and first_word(sql) in TRANSACTION_WORDS:
+            sql = _TRANSACTION_MARK + sql
         super().begin_statement(sql)
         if self._recorded is not None and len(self._recorded) < MOST_STATEMENTS and not self.is_migrating:
             self._recorded.add(self.statement)

@@ -18,6 +18,7 @@ from trio_raft._sqlite.connections.connection import Connection
 from trio_raft._sqlite.connections.schema import SchemaRow, is_behind, schema_rows
 from trio_raft._sqlite.connections.scripts import without_comments
 from trio_raft._sqlite.connections.steps import Steps
+from trio_raft._sqlite.connections.transactions import TRANSACTION_WORDS
 from trio_raft._sqlite.connections.write_connection import WriteConnection
 
 MOST_READ_BYTES = 16 << 20
@@ -40,7 +41,6 @@ _WRITTEN_TABLE = re.compile(
     re.IGNORECASE,
 )
 _CHANGES_SCHEMA = ("create", "alter", "drop")
-_ENDS_TRANSACTION = ("begin", "commit", "end", "rollback")
 _MAY_CHANGE_ROWS = ("insert", "replace", "update", "delete", "with")
 
 _NO_SCHEMA_CHANGES = (
@@ -66,7 +66,7 @@ class Statements:
         sqlite3.Connection.setlimit(db, sqlite3.SQLITE_LIMIT_LENGTH, min(usual, LONGEST_VALUE))
         try:
             for statement, verb in self._each():
-                if verb in _ENDS_TRANSACTION:  # A query would ignore it.
+                if verb in TRANSACTION_WORDS:  # A query would ignore it.
                     raise sqlite3.NotSupportedError(db.no_transactions)
                 answer.add_result(db, statement)
         finally:

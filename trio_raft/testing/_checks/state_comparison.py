@@ -20,6 +20,7 @@ from trio_raft._errors import Rejected, error_text
 from trio_raft._guest import HasGuest
 from trio_raft._runtime.environment import unix_time
 from trio_raft._runtime.stack import call_at_depth
+from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import migrate
@@ -197,6 +198,13 @@ class Replay:
         self._apply(self._committed[max(1, index + 1 - REPEATED_ENTRIES) : index + 1])
 
     def _apply(self, slots: Sequence[Slot]) -> None:
+        token = applying.set(lambda _topic: None)  # As on a member.  A wrapped database asks for it.
+        try:
+            self._apply_each(slots)
+        finally:
+            applying.reset(token)
+
+    def _apply_each(self, slots: Sequence[Slot]) -> None:
         for slot in slots:
             has_command = slot.kind is EntryKind.COMMAND or is_in_session(slot.record)
             is_to_come = has_command or bool(switch_in(slot.record))
