@@ -113,7 +113,7 @@ class Advisor:
         with_log = [each for each in fenced if self._is_within_reach(each)]
         able = [each for each in with_log if fenced[each].condition != Condition.HALTED.value]
         if self._have_all_halted:
-            return Problem("no_leader", ServerId(""), text, f"{_REJECT}. The remedy for each member has its command")
+            return Problem("no_leader", ServerId(""), text, f"{_REJECT}. The remedy for {with_log[0]} has the command")
         if not able:
             return Problem("no_leader", ServerId(""), text, f"Follow the remedy for {with_log[0]}")
         first = min(able, key=lambda each: not permissions(trust_of(fenced[each])).serve)
