@@ -16,11 +16,15 @@ class _Savepoint(NamedTuple):
     take_back: TakeBack | None
 
 
+def _no_mark(**_: bool) -> None:
+    """For a connection without a machine."""
+
+
 class Savepoints:
     """Mirrors SQLite's stack of the running method's savepoints.  A statement is known by the hash of its text."""
 
     def __init__(self) -> None:
-        self.mark_messages: Callable[..., TakeBack | None] = lambda at_start=False: None  # noqa: ARG005
+        self.mark_messages: Callable[..., TakeBack | None] = _no_mark
         """The machine's.  It returns None if its messages go nowhere."""
         self.statements: dict[int, tuple[str, str | None]] = {}
         """The operation and the name of each that begins or ends a savepoint.  A transaction has no name."""
