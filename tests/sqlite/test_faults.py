@@ -36,7 +36,7 @@ CATCHING_SEEDS = {
     "late-call-runs": (takeovers.run_seed, 3, APPLIED_AGAIN),
     "abandoned-machine-stays-open": (without_readers, 12, "is in use: another node has opened"),
     "node-closed-after-release": (takeovers.run_seed, 3, APPLIED_AGAIN),
-    "lost-wal-trusted": (only_with("lost wal"), 0, OTHER_STATE),
+    "lost-wal-trusted": (only_with("lost wal"), 32, OTHER_STATE),
     "old-file-trusted": (only_with("old file"), 1, r"one of the first \d+ migrations of \w+ was edited"),
     "checkpoint-before-note": (without_readers, 2, REBUILT),
     "checkpoints-by-sqlite": (without_readers, 2, REBUILT),
