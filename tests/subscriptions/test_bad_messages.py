@@ -1,7 +1,6 @@
 """A node and ``check_machine`` log the command, the line and the remedy of a message that no subscriber can get."""
 
 import re
-import uuid
 
 import pytest
 
@@ -23,7 +22,7 @@ class Commands:
 
     @command
     def create(self) -> None:
-        self.tell({"secret": [1, {"id": uuid.UUID(int=7)}]})
+        self.tell({"secret": [1, (b"", {"id": object()})]})
 
     @command
     def tag(self) -> None:
@@ -59,9 +58,9 @@ class Mistyped(Ledger):
 
 IN_TELL = rf"at Commands.tell \(test_bad_messages.py:{Commands.tell.__code__.co_firstlineno + 1}\)"
 EXPECTED = [
-    f"command create, {IN_TELL}.* value of type UUID.* declare the class's message_type",
+    f"command create, {IN_TELL}.* value of type object.* declare the class's message_type",
     f"command tag, {IN_TELL}.* value of type set",
-    f"command loop, {IN_TELL}.* type list that is not plain JSON",
+    f"command loop, {IN_TELL}.* type list that cannot be encoded",
     "command shout, at Commands.shout .* 1 to 1024 characters",
 ]
 

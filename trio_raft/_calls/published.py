@@ -32,6 +32,15 @@ HOW_TO_SUBSCRIBE = (
 SHARED_BYTES = 256
 """The subscribers on a node share an immutable message of at most this size, so that it is decoded only once."""
 
+_NAMES_CLASSES = b"\xc1cls"
+"""Before a message with an object whose class is not declared.  Release 0.10.0 cannot read that, and gets a state.
+
+It would take any class of the same name, and so swap or drop the columns of a row factory's rows.
+"""
+
+_PACKED_OBJECT = b"\xc3\xc4\x06object"
+"""The mark of such an object (``_values/wide.py``), in msgpack."""
+
 Position = tuple[int, int, int]
 """The index of an entry, the step in that entry, and the number of the message in that step, from 1 on."""
 
@@ -93,21 +102,32 @@ class MessageCodec:
     def encode(self, message: object) -> bytes:
         """Raises TypeError."""
         try:
-            data = self._lists.prepare([message])
+            data = self._lists.prepare_wide([message])
+            if isinstance(data, bytes) and self._names_classes(message, data):
+                data = _NAMES_CLASSES + data
         except Exception as error:  # A message may have any code of the program in it.
             data = text_of(error)
         if not isinstance(data, bytes):
-            raise TypeError(f"the message does not fit the class's message_type, which by default is JSON: {data}")
+            raise TypeError(f"the message does not fit the class's message_type, which by default is Any: {data}")
         return data
+
+    def _names_classes(self, message: object, data: bytes) -> bool:
+        """A message that needs no wide value keeps its bytes, even if it holds those of the mark."""
+        return _PACKED_OBJECT in data and isinstance(self._lists.prepare([message]), str)
 
     def decode(self, published: Published) -> Message:
         """Raises TypeError."""
-        [value] = self._lists.decode(published.data)
+        [value] = self._lists.decode(published.data.removeprefix(_NAMES_CLASSES))
         message = Message(published.topic, value)
-        if not published.was_decoded and len(published.data) <= SHARED_BYTES and copy_of(value) is value:
+        if not published.was_decoded and len(published.data) <= SHARED_BYTES and _is_immutable(value):
             published.shared = message
         published.was_decoded = True
         return message
+
+
+def _is_immutable(value: object) -> bool:
+    """``copy_of`` also shares an exception, because that only equals itself."""
+    return copy_of(value) is value and not isinstance(value, Exception)
 
 
 def checked_topic(topic: object) -> str:

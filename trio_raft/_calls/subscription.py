@@ -108,7 +108,7 @@ class Subscription(Generic[AnswerT_co]):
             self._has_warned = True
             logging.getLogger("trio_raft").warning(
                 "a message does not fit this program's message_type, so its subscriber gets the state again. Deploy "
-                "the members' class here"
+                "the members' class here, and import the classes of its messages"
             )
 
     async def _fetch(self) -> None:

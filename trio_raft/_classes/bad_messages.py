@@ -16,7 +16,7 @@ from trio_raft.abc import Committed
 
 SEARCHED_LEVELS = 10
 SEARCHED_ITEMS = 1000
-"""Of each list or dict in a message.  The search for the wrong value holds up the command."""
+"""Of each list, tuple or dict in a message.  The search for the wrong value holds up the command."""
 
 _GAP = "Its subscribers get the state again"
 
@@ -48,10 +48,10 @@ def misfit(declaration: Declaration, message: object) -> str:
             f"check_machine names the wrong field"
         )
     part = _wrong_part(declaration.message_codec, message)
-    problem = "is" if part is message else f"has a value of type {type(part).__name__}, which is"
+    problem = "cannot" if part is message else f"has a value of type {type(part).__name__}, which cannot"
     return (
-        f"{_named(message)} that {problem} not plain JSON. {_GAP}. Convert the value to a str, a number of up to 64 "
-        f"bits, a list or a dict with str keys, or declare the class's message_type"
+        f"{_named(message)} that {problem} be encoded. {_GAP}. Convert the value to a str, a number of up to 64 "
+        f"bits, a list or a dict, or declare the class's message_type"
     )
 
 
@@ -60,9 +60,9 @@ def _named(message: object) -> str:
 
 
 def _wrong_part(codec: MessageCodec, value: Any, level: int = 0) -> object:
-    """The innermost value that is not plain JSON."""
+    """The innermost value that cannot be encoded."""
     kind = type_of(value)
-    if kind in (list, dict) and level < SEARCHED_LEVELS:
+    if kind in (list, tuple, dict) and level < SEARCHED_LEVELS:
         for part in islice(value.values() if kind is dict else value, SEARCHED_ITEMS):
             try:
                 codec.encode(part)

@@ -93,7 +93,7 @@ class Declaration:
 
     @property
     def declares_message_type(self) -> bool:
-        """Otherwise its messages are plain JSON."""
+        """Otherwise its messages have the type ``Any``."""
         name = "message_type"
         has_other_use = name in self.attributes or name in self.methods
         return not has_other_use and any(name in vars(each) for each in self._class.__mro__)

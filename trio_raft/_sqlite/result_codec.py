@@ -33,14 +33,14 @@ class DatabaseResultCodec(ResultCodec):
         self.plain_results = self._primitives - {int, str}  # Some of these have no msgpack.
 
     def prepare(self, result: object, longest: int = UNLIMITED) -> bytes | str | None:
-        """For a message."""
+        """Tells whether a message needs wide values."""
         try:
             return self.prepare_or_raise(result, longest)
         except TypeError as error:
             return str(error)
 
     def prepare_wide(self, result: object, longest: int = UNLIMITED) -> bytes | str | None:
-        """For a query."""
+        """For a query or a message."""
         try:
             return self.prepare_or_raise(result, longest, is_wide=True)
         except TypeError as error:
