@@ -17,7 +17,7 @@ from tests.corpus.comparisons import differences_between
 from tests.corpus.program import new_machine
 from tests.support.releases import ROOT, directory_of
 
-RELEASES = {"0.9.0": "cca961dd", "0.8.0": "9445ab2f"}
+RELEASES = {"0.10.0": "ef32991e", "0.9.0": "cca961dd"}
 """The last two.  Each name is that of a comparison."""
 
 MISSING_NAME = re.compile(r"(module 'trio_raft'|'(Committed|Node)' object) has no attribute '\w+'")
@@ -35,7 +35,8 @@ class Release:
     def __init__(self, name, modules):
         self.name = name
         command = [sys.executable, "-m", "tests.corpus.releases", *modules]
-        self._reports = json.loads(subprocess.check_output(command, timeout=PROCESS_SECONDS, **options_for(name)))
+        output = subprocess.check_output(command, timeout=PROCESS_SECONDS, **options_for(RELEASES[name]))
+        self._reports = json.loads(output)
         self.running = [module for module, report in self._reports.items() if "lines" in report]
         """The programs that run on it."""
 
@@ -47,10 +48,10 @@ class Release:
         return differences_between(report["lines"], on_nodes.in_both_versions(pkgutil.resolve_name(module)))
 
 
-def options_for(release):
+def options_for(commit):
     """Of a process in which ``python -m`` imports that release."""
     variables = {"PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": ""}
-    return {"cwd": directory_of(RELEASES[release]), "env": os.environ | variables}
+    return {"cwd": directory_of(commit), "env": os.environ | variables}
 
 
 def report_of(module):

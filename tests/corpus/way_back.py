@@ -22,10 +22,10 @@ import trio
 from tests.corpus import on_nodes
 from tests.corpus.comparisons import differences_between
 from tests.corpus.members import IN_MEMORY, open_members
-from tests.corpus.releases import options_for
+from tests.corpus.releases import RELEASES, options_for
 from tests.support.formats import held_at
 
-RELEASE = "0.9.0"
+RELEASE = "0.10.0"
 COMPARISON = f"back to {RELEASE}"
 UPGRADE = f"from {RELEASE}"
 
@@ -35,7 +35,7 @@ def open_comparison():
     """Yields ``compare`` without its first parameter.  One process serves all programs."""
     command = [sys.executable, "-m", "tests.corpus.way_back"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen(command, text=True, **pipes, **options_for(RELEASE)) as release:
+    with subprocess.Popen(command, text=True, **pipes, **options_for(RELEASES[RELEASE])) as release:
         try:
             yield partial(compare, release)
         finally:

@@ -17,11 +17,11 @@ RELEASE = next(iter(RELEASES))
 
 
 @contextmanager
-def open_release(name=RELEASE):
+def open_release(commit=RELEASES[RELEASE]):
     """Gives the release's ``trial.run``.  Raises NoHistory."""
     command = [sys.executable, "-m", "tests.deploys.release"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    with subprocess.Popen(command, **pipes, **options_for(name)) as process:
+    with subprocess.Popen(command, **pipes, **options_for(commit)) as process:
 
         def run(case):
             print(json.dumps(case), file=process.stdin, flush=True)

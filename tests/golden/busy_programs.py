@@ -18,7 +18,7 @@ from pathlib import Path
 import trio
 
 import trio_raft
-from tests.golden.programs import Crate, FirstCrate, FirstShelf, Rack
+from tests.golden.programs import Chest, FirstChest, FirstShelf, Rack
 from tests.golden.sample import config_of, free_address, without_owner
 
 
@@ -67,7 +67,7 @@ async def fill(root, target):
     if target.parent.name == "databases":
         first, second = FirstShelf(live / "n1.db"), Rack(live / "n1.db")
     else:
-        first, second = FirstCrate(), Crate()
+        first, second = FirstChest(), Chest()
     parts = {}
     async with running(config, first) as node:
         parts["snapshot"] = await write_part(node, "snapshot")

@@ -3,6 +3,7 @@
     PYTHONPATH=RELEASE:. python tests/golden/habit_programs.py tests/golden/refusals/NAME_class.tar.xz
     PYTHONPATH=RELEASE:. python tests/golden/habit_programs.py tests/golden/refusals/NAME_database.tar.xz
 
+If the name ends in "_snapshot", a snapshot has the outcomes too.
 Add archives for each release.  Never make an existing one again: users have data like it.
 """
 
@@ -11,7 +12,7 @@ import json
 import trio
 
 from tests.golden.busy_programs import make_archive, running
-from tests.golden.habits import Daybook, Notebook, outcome_of
+from tests.golden.habits import EVERYDAY_VALUES, Daybook, Notebook, outcome_of
 from tests.golden.program_checks import remove
 from tests.golden.sample import config_of, free_address
 from tests.support.samples import opened
@@ -31,7 +32,11 @@ async def fill(root, target):
     live.mkdir()
     config = config_of(live, "n1", members={"n1": free_address()})
     async with running(config, new_machine(target.name, live)) as node:
+        for value in EVERYDAY_VALUES.values():  # From format 4 on, the log has them as arguments.
+            await outcome_of(node.propose(type(node.machine).take(value)))
         facts = await call_all(node)
+        if target.name.endswith("_snapshot.tar.xz"):
+            await node.snapshot()
         (live / "facts.json").write_text(json.dumps(facts))
         await trio.sleep(3)  # Each second, the node records what a replay must match.
         await trio.run_process(["cp", "-a", live, root / "killed"])

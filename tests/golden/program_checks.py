@@ -2,21 +2,21 @@
 
 import pytest
 
-from tests.golden.programs import Basket, Crate, Hamper, Rack, Shelf
+from tests.golden.programs import Basket, Chest, Crate, Hamper, Rack, Shelf
 from tests.support.samples import opened
 from trio_raft import CommandKey, MethodFailed, Rejected, recovery
 
 CLASS_SOURCES = ("snapshot and log", "log")
 DATABASE_SOURCES = ("file", *CLASS_SOURCES)
 
-EARLIER_FORMATS = {"70008683": 1, "ef95b71f": 2}
+EARLIER_FORMATS = {"70008683": 1, "ef95b71f": 2, "9445ab2f": 3, "cca961dd": 3}
 
 
 async def check_class(name, source, root, facts):
     recovery.inspect_log(root / "n1", verify=True)
     if source == "log":
         remove(root, "n1/*.snapshot")
-    program = {1: Basket, 2: Hamper, 3: Crate}[format_of(name)]
+    program = {1: Basket, 2: Hamper, 3: Crate, 4: Chest}[format_of(name)]
     await check_two_starts(root, facts, program)
     async with opened(root, program()) as node:
         assert node.machine.items[0] is node.machine.owners["snapshot"][0]
@@ -28,13 +28,13 @@ async def check_database(name, source, root, facts):
         remove(root, "n1.db*")
     if source == "log":
         remove(root, "n1/*.snapshot")
-    program = Rack if format_of(name) == 3 else Shelf
+    program = Rack if format_of(name) >= 3 else Shelf
     misfit = TypeError if format_of(name) == 1 else MethodFailed
     await check_two_starts(root, facts, lambda: program(root / "n1.db"), misfit=misfit)
 
 
 def format_of(name):
-    return EARLIER_FORMATS.get(name.removesuffix("_killed"), 3)
+    return EARLIER_FORMATS.get(name.removesuffix("_killed"), 4)
 
 
 def remove(root, pattern):

@@ -1,10 +1,12 @@
 """The classes whose data ``busy_programs.py`` has stored.  Change them only as users may change a deployed class."""
 
 import http
+import threading
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
+from functools import cached_property
 
 from trio_raft import Rejected, Replicated, ReplicatedSQLite, command, query
 
@@ -221,4 +223,36 @@ class FirstCrate(FirstHamper):
 
 
 class Crate(FirstCrate):
+    state_version = 3
+
+
+@dataclass
+class Parcel:
+    weight: int
+
+    def __post_init__(self):
+        self.lock = threading.Lock()
+        self.fee = 0
+
+    @cached_property
+    def fee(self):
+        return self.weight
+
+
+class FirstChest(FirstCrate):
+    """It also has values that need format 4."""
+
+    parcels: list[Parcel] = []
+
+    @command
+    def register(self, owner: str) -> None:
+        super().register(owner)
+        self.parcels += [Parcel(1), Parcel(2)]
+        del self.parcels[-1].fee
+
+    def contents(self):
+        return super().contents() | {"fees": [each.fee for each in self.parcels]}
+
+
+class Chest(FirstChest):
     state_version = 3

@@ -96,7 +96,7 @@ class Member(member.Member):
         raise AssertionError("the result was accepted")
 
     async def wait_format(self, number):
-        """Only on this checkout."""
+        """Only on 0.10.0 and later."""
         await member.until(lambda: self.node._server.versions.format == number)
 
     async def guard_events(self):

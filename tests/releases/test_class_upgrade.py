@@ -37,6 +37,12 @@ async def return_by_snapshot(cluster, name, release, *, leader):
     assert await cluster.call(name, "restores") == 1
 
 
+async def reopen(cluster, name, release):
+    await cluster.close(name)
+    await cluster.start(name, release)
+    await cluster.wait_writes()
+
+
 async def start_founders(cluster, machine, release, module="class_member"):
     cluster.program = f"tests.releases.{module}"
     cluster.machine = machine
@@ -127,7 +133,7 @@ async def test_class_is_upgraded(cluster, old):
     [
         ("cca961dd", Daybook),
         ("cca961dd", Notebook),
-        ("9445ab2f", Daybook),
+        pytest.param("9445ab2f", Daybook, marks=pytest.mark.soak),
         pytest.param("9445ab2f", Notebook, marks=pytest.mark.soak),
     ],
 )
@@ -142,20 +148,15 @@ async def test_refusals_last_until_the_switch_and_so_does_the_way_back(cluster, 
         assert await cluster.call("n1", "taken_values") == taken
         await check_equal(cluster, compares_all=True)
 
-    async def reopen(name, release):
-        await cluster.close(name)
-        await cluster.start(name, release)
-        await cluster.wait_writes()
-
     await return_by_snapshot(cluster, "n1", NEW, leader="n3")
     await check_old_rules()
     await cluster.call("n1", "lead")
-    await reopen("n2", NEW)
+    await reopen(cluster, "n2", NEW)
     await check_old_rules()
 
     await return_by_snapshot(cluster, "n1", old, leader="n2")
     await check_old_rules()
-    await reopen("n2", old)
+    await reopen(cluster, "n2", old)
     await check_equal(cluster, compares_all=True)
 
     await cluster.restart("n1", NEW)
@@ -175,4 +176,30 @@ async def test_refusals_last_until_the_switch_and_so_does_the_way_back(cluster, 
     await cluster.kill("n4")
     await cluster.wait_writes()
     await check_equal(cluster, compares_all=True)
+    await cluster.check_nothing_is_lost()
+
+
+@pytest.mark.parametrize("program", [Daybook, Notebook])
+@pytest.mark.parametrize("old", ["ef32991e"])
+async def test_whole_cluster_rolls_forward_and_back_in_the_latest_format(cluster, old, program):
+    """In each direction, one member is closed, one is killed, and one installs a snapshot of the other version."""
+    await start_founders(cluster, program.__name__, old, "habit_member")
+    for name in FOUNDERS:
+        await cluster.call(name, "wait_format", LATEST_FORMAT)
+    outcomes = await cluster.call("n1", "outcomes")
+    assert lifted_in(program).items() <= outcomes.items()
+
+    async def check_same_rules():
+        assert await cluster.call("n1", "outcomes") == outcomes
+        assert await cluster.call("n1", "taken_values") == list(EVERYDAY_VALUES)
+        await check_equal(cluster, compares_all=True)
+
+    for release in NEW, old:
+        await return_by_snapshot(cluster, "n1", release, leader="n3")
+        await check_same_rules()
+        await cluster.call("n1", "lead")
+        await reopen(cluster, "n2", release)
+        await check_same_rules()
+        await cluster.restart("n3", release)
+        await check_same_rules()
     await cluster.check_nothing_is_lost()

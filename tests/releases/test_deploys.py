@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from tests.corpus.releases import RELEASES
 from tests.deploys import trial
 from tests.deploys.drawing import draw
 from tests.deploys.release import RELEASE, open_release
@@ -13,9 +14,9 @@ from tests.deploys.verdicts import Judge
 from tests.support.releases import NoHistory
 
 
-def running(release):
+def running(commit):
     try:
-        with open_release(release) as run:
+        with open_release(commit) as run:
             yield run
     except NoHistory as error:
         (pytest.fail if os.environ.get("CI") else pytest.skip)(str(error))
@@ -23,13 +24,13 @@ def running(release):
 
 @pytest.fixture(scope="module")
 def on_last_release():
-    yield from running(RELEASE)
+    yield from running(RELEASES[RELEASE])
 
 
 @pytest.fixture(scope="module")
 def on_release():
-    """The one that has these faults."""
-    yield from running("0.8.0")
+    """0.8.0, which has these faults."""
+    yield from running("9445ab2f")
 
 
 FAULTS_OF_RELEASE = {3518: Fault.STOPPED, 3963: Fault.PAST_CHANGED, 441: Fault.FENCED}

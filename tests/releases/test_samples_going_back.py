@@ -8,7 +8,7 @@ import pytest
 
 pytestmark = pytest.mark.processes
 
-OLD, NEW = "cca961dd", None
+OLD, NEW = "ef32991e", None
 
 
 @pytest.mark.parametrize(
@@ -19,7 +19,8 @@ OLD, NEW = "cca961dd", None
         ("busy_programs", "databases/new"),
         ("doubting_programs", "doubts/new_database_killed"),
         pytest.param("habit_programs", "refusals/new_class", marks=pytest.mark.soak),
-        pytest.param("habit_programs", "refusals/new_database", marks=pytest.mark.soak),
+        ("habit_programs", "refusals/new_database"),
+        pytest.param("habit_programs", "refusals/new_class_snapshot", marks=pytest.mark.soak),
         pytest.param("busy_store", "stores/new", marks=pytest.mark.soak),
         pytest.param("busy_programs", "classes/new", marks=pytest.mark.soak),
         pytest.param("busy_programs", "databases/new_killed", marks=pytest.mark.soak),

@@ -379,7 +379,10 @@ async def test_format_4_works_throughout_an_upgrade_and_back(cluster, old):
         await cluster.kill(name)
 
 
-@pytest.mark.parametrize("old", [pytest.param("9445ab2f", marks=pytest.mark.soak), "cca961dd"])
+@pytest.mark.parametrize(
+    "old",
+    [pytest.param("9445ab2f", marks=pytest.mark.soak), pytest.param("cca961dd", marks=pytest.mark.soak), "ef32991e"],
+)
 async def test_whole_store_rolls_forward_and_back(cluster, old):
     """In each direction, one member is closed, one is killed, and one installs a snapshot of the other version."""
     async with trio.open_nursery() as nursery:

@@ -81,7 +81,7 @@ async def test_refused_commands_keep_their_outcomes(name, source, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", names_in(REFUSALS))
+@pytest.mark.parametrize("name", ["cca961dd_class", "cca961dd_database"])
 async def test_one_replay_has_the_old_rules_before_the_switch_and_the_new_ones_after_it(name, tmp_path):
     before = unpack(name, tmp_path, REFUSALS)
     async with opened(tmp_path, habit_programs.new_machine(name, tmp_path)) as node:

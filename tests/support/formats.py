@@ -4,7 +4,7 @@ from unittest import mock
 
 from trio_raft._server.members.features import FORMAT_FEATURES
 
-RELEASED_FORMAT = 3
+RELEASED_FORMAT = 4
 """That of the last release."""
 
 
