@@ -67,6 +67,19 @@ async def test_a_rebuild_under_changed_code_is_refused_and_commits_nothing_wrong
     assert await amounts_after_start(config, Fees(path)) == [(5,), (7,)]
 
 
+async def test_a_refused_rebuild_blames_no_commit(config, path, charged, caplog):
+    class Committing(Fees):
+        @trio_raft.command
+        def charge(self, amount: int) -> None:
+            with self.db:
+                self.db.execute("insert into fees (amount) values (? + 1)", (amount,))
+
+    path.unlink()
+    with pytest.raises(trio_raft.StateMachineError, match="accept_replay"):
+        await amounts_after_start(config, Committing(path))
+    assert "after a commit" not in caplog.text
+
+
 async def test_a_rebuild_after_a_refactoring_names_that_cause_and_can_be_accepted(config, path, charged):
     path.unlink()
     with pytest.raises(trio_raft.StateMachineError, match=f"harmless rewrite.*accept_replay={charged}"):

@@ -135,6 +135,7 @@ class Database:
             db = kind(path, f"{path.as_uri()}?mode=ro{options}")
         except sqlite3.Error as error:
             raise host_error(error, path) from error
+        db.warn_once = self.writer.db.warn_once
         try:
             db.set_up(self._definition.connection_opened)
         except sqlite3.Error as error:

@@ -34,6 +34,7 @@ from trio_raft._sqlite.connections import full_disks, unwritable
 from trio_raft._sqlite.connections.connection import code_of, extended_code_of, host_error, is_callers_mistake
 from trio_raft._sqlite.connections.descriptors import NoTemporaryFile, patiently
 from trio_raft._sqlite.connections.functions import Draws
+from trio_raft._sqlite.connections.method_warnings import KEPT_WRITES, UNDONE_COMMIT
 from trio_raft._sqlite.connections.own_tables import (
     OUTCOME_BYTES,
     READ_INDEX,
@@ -110,8 +111,6 @@ class Writer:
         """Are some of them rolled back, and not yet repeated?"""
         self.note_change: Callable[[int, int], object] | None = None
         """A node's.  It gets the index and the checksum of each command, which is rolled back if it raises."""
-        self.note_undone_commit: Callable[[str], object] = lambda _method: None
-        """The machine's.  It gets the name of a method that has failed after its own ``commit``."""
         self._erasing = Erasing(db)
         db.run("pragma synchronous = normal")
         migrations.enforce_stored_setting(db)
@@ -410,9 +409,18 @@ class Writer:
         return may_violate and bool(self._run("select 1 from pragma_foreign_key_check limit 1"))
 
     def _keep_method(self, entry: Committed[Any]) -> None:
-        index = entry.index
-        if self.db.nested is not None and self.db.nested.has_undone_label:
+        nested = self.db.nested
+        if nested is None:
+            self._release_method(entry.index)
+            return
+        may_be_half_done = nested.may_be_half_done()  # Before our own writes.
+        if nested.has_undone_label:
             self._store_entry(entry)
+        self._release_method(entry.index)
+        if may_be_half_done:
+            self.db.warn_once(KEPT_WRITES, nested.method)
+
+    def _release_method(self, index: int) -> None:
         try:
             if not self.db.may_violate_deferred_key():
                 self.db.run("release _trio_raft")
@@ -443,11 +451,12 @@ class Writer:
         elif isinstance(error, StorageError | MemoryError):
             self._roll_back()
         else:
+            nested = self.db.nested
+            if nested is not None and nested.has_committed_writes and not isinstance(error, ReplayDiffers):
+                self.db.warn_once(UNDONE_COMMIT, nested.method)
             self._undo_method()
 
     def _undo_method(self) -> None:
-        if self.db.nested is not None and self.db.nested.has_committed_writes:
-            self.note_undone_commit(self.db.nested.method)
         if not self.db.in_transaction:
             self._repeat_lost_commands()
             return

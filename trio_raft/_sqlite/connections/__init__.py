@@ -11,6 +11,7 @@
 * ``changes.py``: the checksum of what a command writes.
 * ``savepoints.py``: takes messages back when a method rolls back to a savepoint.
 * ``transactions.py``: a method's ``commit`` and ``rollback``.
+* ``method_warnings.py``: what the log says when those differ from ``sqlite3``.
 * ``own_tables.py``: what a file says about itself, and whether a node may use it.
 * ``schema.py``: the tables that need care.
 * ``scripts.py``: splits SQL into statements, and quotes names.

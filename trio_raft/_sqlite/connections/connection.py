@@ -32,6 +32,7 @@ from trio_raft._sqlite.connections import functions
 from trio_raft._sqlite.connections.callbacks import reporting, reporting_aggregate
 from trio_raft._sqlite.connections.defensive_mode import leave_defensive_mode
 from trio_raft._sqlite.connections.descriptors import lacks_descriptors
+from trio_raft._sqlite.connections.method_warnings import REFUSED_CLOSE
 from trio_raft._sqlite.connections.refused_sql import NO_SETTINGS, NO_TRANSACTIONS
 from trio_raft._sqlite.connections.script_text import BYTE_ORDER_MARK
 from trio_raft._sqlite.connections.scripts import statements_in
@@ -141,6 +142,8 @@ class Connection(sqlite3.Connection):
         """The hash of the text of the one that is being executed."""
         self.format = LATEST_FORMAT
         """The entries keep the rules of this format."""
+        self.warn_once: Callable[..., object] = lambda *_: None
+        """The machine's.  It takes a text of ``method_warnings.py``, and its arguments."""
         self.is_in_method = False
         self.failure: BaseException | None = None
         """The running method must fail with it."""
@@ -501,6 +504,10 @@ class Connection(sqlite3.Connection):
         self._require_transaction()
         self.execute("rollback")
 
+    def close(self) -> None:
+        self.warn_once(REFUSED_CLOSE)  # The usual ``except sqlite3.Error`` hides the refusal.
+        _never("close")()
+
     def __enter__(self) -> Self:
         self._require_transaction()
         return self
@@ -543,7 +550,7 @@ def _never(name: str) -> Callable[..., NoReturn]:
     return call
 
 
-for _name in ("close", "interrupt", "backup", "blobopen", "serialize", "deserialize", "set_authorizer"):
+for _name in ("interrupt", "backup", "blobopen", "serialize", "deserialize", "set_authorizer"):
     setattr(Connection, _name, _never(_name))
 
 for _name in ("isolation_level", "autocommit"):

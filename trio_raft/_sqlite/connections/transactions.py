@@ -14,6 +14,7 @@ House rule: a method that makes no such call pays for no second savepoint.
 import sqlite3
 from typing import Protocol
 
+from trio_raft._sqlite.connections.changes import Writes
 from trio_raft._sqlite.connections.savepoints import Savepoints
 from trio_raft._sqlite.connections.scripts import quoted
 
@@ -44,6 +45,8 @@ class _Writable(Protocol):
 
     savepoints: Savepoints
     schema_changes: int
+    writes: Writes
+    committing_methods: set[str]
 
     @property
     def total_changes(self) -> int: ...
@@ -62,8 +65,14 @@ class NestedTransaction(MethodTransaction):
         """The writer stores it inside its savepoint, and must then do so again."""
         self._is_first = True
         self._changes_before = (0, db.schema_changes)
+        self._writes_before = 0
+        self._writes_at_failure: int | None = None
+        """Both are values of ``Writes.total``, which grows with each writing statement."""
+        self._clean_savepoints = 0
+        """So many at the bottom of the stack began before any uncommitted write."""
 
     def commit(self) -> None:
+        self._db.committing_methods.add(self.method)
         has_written = self._changes() != self._changes_before
         self.begin()
         self.has_committed_writes |= has_written
@@ -79,6 +88,7 @@ class NestedTransaction(MethodTransaction):
             db.savepoints.note("ROLLBACK", _SAVEPOINT)
         db.note_rolled_back()
         self._changes_before = self._changes()
+        self._writes_before = db.writes.total
         try:
             self.begin()  # Or each rollback would also restore the pages of all earlier ones.
         except sqlite3.OperationalError as error:
@@ -96,6 +106,28 @@ class NestedTransaction(MethodTransaction):
         db.savepoints.note("BEGIN", _SAVEPOINT)
         self._is_first = False
         self._changes_before = self._changes()
+        self._writes_before = db.writes.total
+
+    def may_be_half_done(self) -> bool:
+        """After the method has returned: has it left writes that it may expect a ``close`` to discard?"""
+        db = self._db
+        is_suspect = self._writes_at_failure == db.writes.total or self.method in db.committing_methods
+        return is_suspect and self._has_uncommitted_writes()
+
+    def note_failed_statement(self) -> None:
+        self._writes_at_failure = self._db.writes.total
+
+    def note_savepoint(self, operation: str) -> None:
+        """The stack has followed a statement of the method.  A rollback to a clean savepoint leaves no writes."""
+        depth = len(self._db.savepoints.stack)
+        if operation == "BEGIN":
+            self._clean_savepoints = min(self._clean_savepoints, depth - 1) if self._has_uncommitted_writes() else depth
+        elif operation == "ROLLBACK" and depth <= self._clean_savepoints:
+            self._writes_before = self._db.writes.total
+
+    def _has_uncommitted_writes(self) -> bool:
+        """One count would not do: a write may match no row, and SQLite counts the triggers of a failed statement."""
+        return self._db.writes.total != self._writes_before and self._db.total_changes != self._changes_before[0]
 
     def _changes(self) -> tuple[int, int]:
         return self._db.total_changes, self._db.schema_changes

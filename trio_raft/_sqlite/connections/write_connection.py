@@ -97,7 +97,7 @@ class WriteConnection(Connection):
         self._recorded: set[int] | None = None
         self._builds_index = False
         self._changes_before = 0
-        self._writes = Writes()
+        self.writes = Writes()
         self._report_write: Callable[[int], object] | None = None
         self._reported_total = 0
         self.savepoints = Savepoints()
@@ -105,6 +105,8 @@ class WriteConnection(Connection):
         """Of the last method, if it may commit and roll back."""
         self.outside_methods: Callable[[], MethodTransaction | None] = lambda: None
         """Only a unit test has a transaction there."""
+        self.committing_methods: set[str] = set()
+        """Those that have begun or committed a transaction.  It differs between members, so it only serves to warn."""
         self.schema_changes = 0
         """Counts the statements that may have made one."""
         self.sql = ""
@@ -135,7 +137,7 @@ class WriteConnection(Connection):
         self.defers_all_keys = False
         self._draws = draws
         self._changes_before = super().total_changes
-        self._writes.total = 0
+        self.writes.total = 0
         self.mistake = None
         self.savepoints.stack.clear()
         self.nested = None
@@ -155,16 +157,18 @@ class WriteConnection(Connection):
     def checksum(self) -> int:
         """Of what the method has written (``changes.py``).  Raises sqlite3.Error."""
         has_virtual_tables = self.current_schema().has_virtual_tables  # The upkeep of their indexes would count, too.
-        return self._writes.checksum(0 if has_virtual_tables else self.total_changes)
+        return self.writes.checksum(0 if has_virtual_tables else self.total_changes)
 
     def note_executed(self, sql: str, parameters: Any, *, has_rows: bool) -> None:
-        self._writes.add_statement(sql, parameters, has_rows=has_rows)
+        self.writes.add_statement(sql, parameters, has_rows=has_rows)
         if self.statement in self.savepoints.statements and not has_rows:  # With rows, it was only explained.
             self._follow(*self.savepoints.statements[self.statement])
 
     def _follow(self, operation: str, savepoint: str | None) -> None:
         if savepoint is not None:
             self.savepoints.note(operation, savepoint)
+            if self.nested is not None:
+                self.nested.note_savepoint(operation)
             if operation == "ROLLBACK":
                 self.note_rolled_back()
         elif operation == "ROLLBACK":
@@ -181,7 +185,7 @@ class WriteConnection(Connection):
             self._is_schema_stale = True  # So the next statement forgets them all.
 
     def counted_rows(self, sql: str, rows: Iterable[Any]) -> Iterable[Any]:
-        return super().counted_rows(sql, self._writes.add_rows(sql, rows))
+        return super().counted_rows(sql, self.writes.add_rows(sql, rows))
 
     def finish_method(self) -> None:
         super().finish_method()
@@ -290,7 +294,7 @@ class WriteConnection(Connection):
     def reporting_writes(self, report: Callable[[int], object]) -> Iterator[None]:
         """It gets the checksum of the text and the parameters of each write in the block."""
         self._report_write = report
-        self._reported_total = self._writes.total
+        self._reported_total = self.writes.total
         try:
             yield
         finally:
@@ -310,18 +314,20 @@ class WriteConnection(Connection):
             self._note_collation_failed(error)
         error = super().error_of_statement(sql, error)
         if not isinstance(error, sqlite3.Error | MemoryError):  # ``fail`` sees the others.
+            self._note_failed_statement()
             self.end_statement()
         return error
 
     def end_statement(self) -> None:
-        if self._report_write is not None and self._writes.total != self._reported_total:
-            self._report_write(self._writes.total - self._reported_total)
-            self._reported_total = self._writes.total
+        if self._report_write is not None and self.writes.total != self._reported_total:
+            self._report_write(self.writes.total - self._reported_total)
+            self._reported_total = self.writes.total
         self._check_tables()
         if self.failure is not None:
             raise self.failure
 
     def fail(self, error: sqlite3.Error | MemoryError) -> NoReturn:
+        self._note_failed_statement()
         if code_of(error) == sqlite3.SQLITE_FULL and self.run("select last_insert_rowid()") == [(HIGHEST_ROWID,)]:
             self.failure = sqlite3.DataError(_NO_HIGHEST_ROWID)
         if code_of(error) == sqlite3.SQLITE_INTERRUPT and self.steps.is_counting:
@@ -336,6 +342,10 @@ class WriteConnection(Connection):
             elif self.failure is None:
                 self.end_statement()  # ``executemany`` and ``insert or fail`` keep their first rows.
             raise
+
+    def _note_failed_statement(self) -> None:
+        if self.nested is not None:
+            self.nested.note_failed_statement()
 
     def failure_for(self, error: sqlite3.Error) -> Exception:
         trusts_free_space = self.is_in_memory or self.thread is None  # Without a node, no replica could differ.
