@@ -15,7 +15,7 @@ shift
 
 selection=(
     tests/tasks/test_command_{attributes,codec,types}.py
-    tests/replicated/test_{mistakes,state}.py
+    tests/replicated/test_{host_values,mistakes,state}.py
     tests/sqlite/test_{commands,sql}.py
 )
 if (($#)); then

@@ -5,6 +5,7 @@ From the class statement to a call:
 * ``machine.py``: ``Replicated``, which applies a call by calling its method.
 * ``methods.py``: the decorators ``command`` and ``query``.
 * ``class_body.py``: finds the methods and the state in a class statement, and refuses mistakes.
+* ``other_attributes.py``: the loggers and locks that an instance may keep, and the advice for other values.
 * ``declaration.py``: their types and codecs.
 * ``host.py``: what a node does for such a class, such as the checks at its start.
 
@@ -15,6 +16,7 @@ While a method or a hook runs:
 * ``failed_switch.py``: what a member remembers of a switch whose trial has failed.
 * ``publishing.py``: what becomes of a published message, on a node and in a unit test.
 * ``bad_messages.py``: what the log says about a message that no subscriber can get.
+* ``host_values.py``: warns of a command that takes the time, an id or a random number from its host.
 * ``query_guard.py``: notices a query that changes the state.
 
 Stored data, and changes of the class:

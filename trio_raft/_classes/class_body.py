@@ -15,6 +15,7 @@ import attrs
 
 from trio_raft._calls.bulk_copy import is_constant
 from trio_raft._classes.methods import Method
+from trio_raft._classes.other_attributes import advice_for_database
 from trio_raft._values.annotations import annotations_of
 from trio_raft._values.classes import type_of
 
@@ -95,13 +96,15 @@ def read_class(cls: type) -> ClassBody:
             elif name in _NO_HOOKS:
                 raise TypeError(f"{owner.__name__}.{name} needs another name: trio_raft.{base.__name__} uses this one")
             elif name not in annotated and name not in taken and name != "message_type":
-                _check_other_member(f"{owner.__name__}.{name}", name, member)
+                _check_other_member(f"{owner.__name__}.{name}", name, member, is_database=base.__raft_is_database__)
     for name in (*methods, *attributes):
         if name in taken:
             raise TypeError(f"{cls.__name__}.{name} needs another name: trio_raft.{base.__name__} uses this one")
     for name, definitions in methods.items():
         _check_method(cls, name, definitions[0][1])
     for name in attributes:
+        if base.__raft_is_database__:
+            raise TypeError(f"{cls.__name__}.{name} would not be stored. {advice_for_database(_member(cls, name))}")
         _check_attribute(cls, name)
     return ClassBody(methods, attributes, shadowed)
 
@@ -139,7 +142,7 @@ def _check_attribute(cls: type, name: str) -> None:
         raise TypeError(f"{title} needs a plain default, such as 0 or {{}}. {advice}")
 
 
-def _check_other_member(title: str, name: str, member: Any) -> None:
+def _check_other_member(title: str, name: str, member: Any, *, is_database: bool) -> None:
     """For one that is neither decorated nor annotated."""
     if name.startswith(("__", "_abc_")) or name in ("_is_protocol", "_is_runtime_protocol"):
         return
@@ -148,10 +151,10 @@ def _check_other_member(title: str, name: str, member: Any) -> None:
     if isinstance(member, functools.cached_property) or hasattr(member, "cache_clear"):
         raise TypeError(f"{title} has a cache, which would differ between the replicas. Remove it")
     if not (callable(member) or hasattr(type_of(member), "__get__") or _is_constant(member)):
-        raise TypeError(
-            f"{title} has no annotation, so it would not be replicated. Annotate it with its type to make it state, or "
-            f"with ClassVar if it is none"
-        )
+        advice = "Annotate it with its type to make it state, or with ClassVar if it is none"
+        if is_database:
+            advice = advice_for_database(member)
+        raise TypeError(f"{title} has no annotation, so it would not be replicated. {advice}")
 
 
 def _is_constant(value: Any) -> bool:

@@ -15,6 +15,7 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.method_results import MethodResult, ResultCodec
 from trio_raft._calls.published import MessageCodec
 from trio_raft._classes.class_body import ClassBody
+from trio_raft._classes.host_values import HostValueWatch
 from trio_raft._classes.methods import Method
 from trio_raft._classes.snapshots import Attribute, DeclaredState
 from trio_raft._values.annotations import annotations_of
@@ -37,6 +38,7 @@ class TypedMethod:
     results: ResultCodec
     primitives: dict[str, type]
     """The parameters that are declared as one, with their types."""
+    watch: HostValueWatch
 
     def is_plain(self, call: object) -> bool:
         """Is it certain that encoding and decoding would give the same arguments, and that they cannot change?"""
@@ -69,6 +71,8 @@ class Declaration:
         self.methods = {name: self._method(definitions) for name, definitions in body.methods.items()}
         parameters = [hint for each in self.methods.values() for hint in each.signature.parameters.values()]
         self.state = DeclaredState(cls, self.attributes, parameters)
+        self.expire_watch = HostValueWatch(f"{self.name}.expire", cls)
+        self.switch_watch = HostValueWatch(f"{self.name}.switch_version", cls)
         self._shadowed = tuple(_shadowed(each, body) for each in body.shadowed)
         self.commands = self._by_call_class(Command)
         self.queries = self._by_call_class(Query)
@@ -124,7 +128,7 @@ class Declaration:
             results = self._result_codec(result, f"{method.title} {done}, but its result")
         signature = Signature(method.call_class, frozenset(each.title for _, each in definitions), parameters, defaults)
         primitives = {name: hint.kind for name, hint in parameters.items() if hint.origin in PRIMITIVES}
-        return TypedMethod(method, signature, results, primitives)
+        return TypedMethod(method, signature, results, primitives, HostValueWatch(method.title, self._class))
 
     def _by_call_class(self, kind: type[Any]) -> dict[type, TypedMethod]:
         return {each.method.call_class: each for each in self.methods.values() if each.method.kind is kind}

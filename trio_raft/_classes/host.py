@@ -21,6 +21,7 @@ from trio_raft._classes.copier import ClassCopier
 from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.hook_failures import HookFailures
+from trio_raft._classes.other_attributes import is_lock, is_logger
 from trio_raft._classes.query_guard import read_without_adding_keys
 from trio_raft._classes.snapshots import Copy
 from trio_raft._errors import ConfigurationError, RaftError, unfit
@@ -249,7 +250,8 @@ class ClassHost(MachineHost):
 
     def try_expire(self, time: float, index: LogIndex, term: Term) -> None:
         try:
-            self.expire(time, index, term)
+            with self._declaration.expire_watch.watching(self.machine):
+                self.expire(time, index, term)
         except Exception as error:
             if self._is_of_host(error):
                 raise
@@ -269,7 +271,8 @@ class ClassHost(MachineHost):
 
     def switch_version(self, entry: Committed[None]) -> None:
         self._hook_failures.of_switch = ""
-        super().switch_version(entry)
+        with self._declaration.switch_watch.watching(self.machine):
+            super().switch_version(entry)
 
     def survive_switch(self, entry: Committed[None], error: Exception) -> bool:
         """No trial has found it.  As in a command, the changes before the exception stay."""
@@ -330,7 +333,8 @@ class ClassHost(MachineHost):
         cls = type(self.machine)
         names = {*vars(self.machine), *classes.slots_of(cls)} - {*self._declaration.state.attributes, "state_version"}
         methods = {name for name in names if callable(getattr(cls, name, None))}  # A test may replace one.
-        return any(not name.startswith(("_raft_", "__")) for name in names - methods)
+        without_data = {name for name, each in vars(self.machine).items() if is_lock(each) or is_logger(each)}
+        return any(not name.startswith(("_raft_", "__")) for name in names - methods - without_data)
 
     def _switch_copy(self, copy: Copy, entry: Committed[None], report: Callable[[Exception], None]) -> None:
         self._copier.build(copy)

@@ -291,7 +291,7 @@ class DatabaseHost(ClassHost):
         in_force = machine.state_version
         object.__setattr__(machine, "state_version", before)
         try:
-            with super()._during(entry):
+            with super()._during(entry), self._declaration.switch_watch.watching(machine):
                 machine.switch_version(entry)
         finally:
             object.__setattr__(machine, "state_version", in_force)

@@ -13,6 +13,8 @@ from hashlib import blake2b
 from types import BuiltinFunctionType, FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
+from trio_raft._classes.methods import HasMethods
+from trio_raft._classes.other_attributes import is_lock, is_logger
 from trio_raft._state.factories import equals_sample, sample_of
 from trio_raft._values.classes import cached_names, is_record, type_of
 from trio_raft._values.sql_rows import is_row_class
@@ -200,7 +202,10 @@ def plain_text(value: object) -> str:
 def fields(value: Any) -> dict[str, Any]:
     """The attributes of an object that hold data.  Those of its class count, too: they may be defaults, or shared."""
     found = {name: getattr(value, name) for name in _class_names(type_of(value)) if hasattr(value, name)}
-    return {**found, **getattr(value, "__dict__", {})}
+    found.update(getattr(value, "__dict__", {}))
+    if issubclass(type_of(value), HasMethods):
+        return {name: each for name, each in found.items() if not is_logger(each) and not is_lock(each)}
+    return found
 
 
 def state_fields(value: Any) -> dict[str, Any]:

@@ -1,0 +1,216 @@
+"""A node warns of a command that takes the time, an id or a random number from its host, and changes no outcome."""
+
+import cProfile
+import dataclasses
+import logging
+import os
+import pstats
+import random
+import secrets
+import sys
+import time
+import uuid
+from datetime import UTC, date, datetime
+
+import attrs
+import pydantic
+import pytest
+
+import trio_raft
+from trio_raft._classes.host_values import MOST_CALLS
+
+
+@dataclasses.dataclass
+class Order:
+    at: datetime = dataclasses.field(default_factory=datetime.now)
+
+
+@attrs.define
+class Visit:
+    at: float = attrs.field(factory=time.time)
+
+
+class User(pydantic.BaseModel):
+    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
+
+
+class StampedHandler(logging.Handler):
+    def emit(self, record):
+        record.stamp = datetime.now()
+
+
+def class_with(functions, base=trio_raft.Replicated):
+    """A new class, so that its calls are the first."""
+
+    class Shop(base):
+        @trio_raft.command
+        def run(self, number: int = 0) -> str:
+            return str(functions[number](self))
+
+    return Shop
+
+
+def warnings_in(caplog):
+    return [each for each in caplog.messages if "from this host" in each]
+
+
+NOW = "datetime.fromtimestamp(self.entry.time, timezone.utc)"
+WRONG = {
+    lambda _: time.time(): "self.entry.time.",
+    lambda _: time.monotonic(): "self.entry.time.",
+    lambda _: time.time_ns(): "int(self.entry.time * 1e9)",
+    lambda _: datetime.now(): f"{NOW}, with .replace(tzinfo=None) if it was naive",
+    lambda _: datetime.now(UTC): NOW,
+    lambda _: date.today(): f"{NOW}.date()",
+    lambda _: uuid.uuid4(): "self.entry.uuid()",
+    lambda _: uuid.uuid1(node=1): "self.entry.uuid()",
+    lambda _: random.random(): "self.entry.random",
+    lambda _: random.choices("abc", k=3): "self.entry.random",
+    lambda _: random.randint(1, 6): "self.entry.random",
+    lambda _: random.Random().random(): "self.entry.random",
+    lambda _: secrets.token_hex(): "an argument",
+    lambda _: "".join(secrets.choice("abc") for _ in range(3)): "an argument",
+    lambda _: os.urandom(4): "an argument",
+    lambda _: Order(): NOW,
+    lambda _: Visit(): "self.entry.time.",
+    lambda _: User(): "self.entry.uuid()",
+}
+
+
+@pytest.mark.parametrize("is_database", [False, True])
+async def test_each_source_is_named_once_with_its_line_and_replacement(one_node, tmp_path, caplog, is_database):
+    shop = class_with(list(WRONG), trio_raft.ReplicatedSQLite if is_database else trio_raft.Replicated)
+    async with one_node(shop(tmp_path / "db") if is_database else shop()) as node:
+        for number, (function, replacement) in enumerate(WRONG.items()):
+            caplog.clear()
+            await node.propose(shop.run(number))
+            await node.propose(shop.run(number))
+            [warning] = warnings_in(caplog)
+            assert warning.startswith("Shop.run takes ")
+            assert f"{__file__}:{function.__code__.co_firstlineno}." in warning
+            assert f"Use {replacement}" in warning
+            assert "new version" in warning
+
+
+async def test_deterministic_commands_and_libraries_cause_no_warning(one_node, caplog, monkeypatch):
+    logger = logging.getLogger("stamped")
+    monkeypatch.setattr(logger, "handlers", [StampedHandler()])
+    library = {"__name__": "metrics", "__file__": os.path.join("lib", "site-packages", "metrics.py")}
+    exec("import time, uuid\ndef count(): time.time(), uuid.uuid4()", library)
+    functions = [
+        lambda self: (self.entry.uuid(), self.entry.random.randint(1, 6), self.entry.random.random()),
+        lambda self: Order(datetime.fromtimestamp(self.entry.time, UTC)),
+        lambda self: time.strftime("%Y", time.gmtime(self.entry.time)),
+        lambda _: random.Random(7).choice("abc"),
+        lambda _: uuid.uuid5(uuid.NAMESPACE_DNS, "a"),
+        lambda _: logger.warning("sold"),
+        lambda _: library["count"](),
+    ]
+    shop = class_with(functions)
+    async with one_node(shop()) as node:
+        for number in range(len(functions)):
+            await node.propose(shop.run(number))
+    assert warnings_in(caplog) == []
+
+
+async def test_hooks_are_watched(one_node, caplog):
+    class Hooked(trio_raft.Replicated):
+        state_version = 2
+        due: float | None = None
+
+        @trio_raft.command
+        def arm(self) -> None:
+            self.due = self.entry.time
+
+        def next_expiry(self):
+            return self.due
+
+        def expire(self, time):
+            self.due = None
+            uuid.uuid4()
+
+        def switch_version(self, entry):
+            time.time()
+
+    async with one_node(Hooked()) as node:
+        await node.propose(Hooked.arm())
+        await node.propose(Hooked.arm())
+    assert [each.split()[0] for each in warnings_in(caplog)] == ["Hooked.switch_version", "Hooked.expire"]
+
+
+async def test_only_the_first_calls_are_watched(one_node):
+    shop = class_with([lambda _: sys.getprofile() is not None])
+    async with one_node(shop()) as node:
+        watched = [await node.propose(shop.run()) for _ in range(MOST_CALLS + 1)]
+    assert (watched[0], watched[-1], sys.getprofile()) == ("True", "False", None)
+
+
+async def test_a_recursion_fails_at_the_same_depth(one_node):
+    def depth(machine):
+        try:
+            return 1 + depth(machine)
+        except RecursionError:
+            return 0
+
+    shop = class_with([depth])
+    async with one_node(shop()) as node:
+        assert len({await node.propose(shop.run()) for _ in range(MOST_CALLS + 2)}) == 1
+
+
+async def test_a_dropped_cursor_does_not_lock_its_table(one_node, tmp_path):
+    def drop(self):
+        self.db.execute("create table t as values (1), (2), (3)")
+        cursor = self.db.execute("select * from t")
+        time.time()
+        del cursor
+        self.db.execute("drop table t")
+        return "dropped"
+
+    shop = class_with([drop], trio_raft.ReplicatedSQLite)
+    async with one_node(shop(tmp_path / "db")) as node:
+        assert await node.propose(shop.run()) == "dropped"
+
+
+async def test_a_failing_log_filter_changes_no_outcome(one_node, monkeypatch):
+    shop = class_with([lambda _: time.time() > 0])
+    monkeypatch.setattr(logging.getLogger("trio_raft"), "filters", [lambda record: 1 / (" takes " not in record.msg)])
+    async with one_node(shop()) as node:
+        assert await node.propose(shop.run()) == "True"
+
+
+async def test_a_profiler_sees_every_call(one_node):
+    def profiled(_):
+        return 1
+
+    shop = class_with([profiled])
+    async with one_node(shop()) as node:
+        with cProfile.Profile() as profile:
+            for _ in range(3):
+                await node.propose(shop.run())
+    assert pstats.Stats(profile).get_stats_profile().func_profiles["profiled"].ncalls == "3"
+
+
+async def test_a_tracer_sees_every_line(one_node, caplog):
+    """Debuggers and coverage use this hook."""
+    events = []
+
+    def traced(_):
+        return time.time()
+
+    def trace(frame, event, _):
+        if frame.f_code is not traced.__code__:
+            return None
+        events.append(event)
+        return trace
+
+    shop = class_with([traced])
+    async with one_node(shop()) as node:
+        earlier = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            await node.propose(shop.run())
+            await node.propose(shop.run())
+        finally:
+            sys.settrace(earlier)
+    assert events == ["call", "line", "return"] * 2
+    assert len(warnings_in(caplog)) == 1

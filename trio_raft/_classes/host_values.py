@@ -1,0 +1,161 @@
+"""Warns of a method that takes the time, an id or a random number from its host, so that replicas would differ.
+
+A lone node would notice that only after a crash.  So Python's profiling hook watches the first calls of each method.
+
+House rules:
+
+* Watching changes no outcome.  It raises nothing, adds no frame below the method, and ends in deep calls.
+* The program's variables are not read.  Before Python 3.13, that would keep their values alive.
+"""
+
+import logging
+import os
+import random
+import sys
+import time
+import traceback
+from contextlib import AbstractContextManager, nullcontext, suppress
+from datetime import date, datetime
+from types import FrameType
+from typing import NamedTuple
+
+from trio_raft._runtime.topics import is_run_by_node
+from trio_raft._state.modules import is_of_program
+
+MOST_CALLS = 100
+MOST_EVENTS = 100_000
+"""In all watched calls of one method.  Each costs up to a microsecond."""
+
+SLOW_SECONDS = 0.1
+"""A call with more CPU time is the last that is watched, because a hook also slows a loop that has no events."""
+
+DEEPEST = 60
+"""The hook needs frames too, so it must be gone before a recursion meets Python's limit."""
+
+# Under a hook, Python 3.11 counts calls of built-in functions towards that limit which it otherwise optimises away.
+_DEPTH_CHANGES = {"call": 1, "return": -1, "c_call": 15, "c_return": -15, "c_exception": -15}
+
+
+class _Source(NamedTuple):
+    """Says what a function takes from the host, and what a method uses in its place."""
+
+    value: str
+    replacement: str
+
+
+_NOW = "datetime.fromtimestamp(self.entry.time, timezone.utc)"
+_SECONDS = _Source("the time", "self.entry.time")
+_NANOSECONDS = _Source("the time", "int(self.entry.time * 1e9)")
+_DATETIME = _Source("the time", f"{_NOW}, with .replace(tzinfo=None) if it was naive")
+_NUMBER = _Source("a random number", "self.entry.random in place of the module random")
+_ID = _Source("an id", "self.entry.uuid(), or for a secret an argument that the caller fills")
+
+_BUILT_IN_SOURCES: dict[object, _Source] = {
+    **dict.fromkeys((time.time, time.monotonic, time.perf_counter), _SECONDS),
+    **dict.fromkeys((time.time_ns, time.monotonic_ns, time.perf_counter_ns), _NANOSECONDS),
+    **dict.fromkeys((datetime.now, datetime.utcnow, datetime.today), _DATETIME),
+    **dict.fromkeys((random.random, random.getrandbits), _NUMBER),
+    date.today: _Source("the date", f"{_NOW}.date()"),
+    os.urandom: _Source("a secret", "an argument that the caller fills, because self.entry.random is no secret"),
+}
+_ID_FUNCTIONS = ("uuid1", "uuid4", "uuid6", "uuid7", "uuid8")
+_SEED = random.Random.seed.__code__
+
+_ON_BEHALF = ("random", "secrets", "pydantic")
+"""These packages take a value for their caller.  Others do so for themselves, as for a log or a metric."""
+
+_WARNING = (
+    "%s takes %s from this host, at %s. If that reaches the state or a result, replicas will differ. Use %s. A helper "
+    "or a record with a default_factory takes that value as an argument. This changes the command, which needs a new "
+    "version once it is deployed. If the value is only logged, drop this warning with a filter on the logger trio_raft"
+)
+
+
+class HostValueWatch:
+    """Counts the watched calls of one method, and warns once of each line.  The nodes of a process share it."""
+
+    def __init__(self, title: str, cls: type) -> None:
+        self.calls_left = MOST_CALLS
+        self.events_left = MOST_EVENTS
+        self._title = title
+        self._own_packages = {each.__module__.partition(".")[0] for each in cls.__mro__}
+        self._logged: set[tuple[str, _Source]] = set()
+
+    def watching(self, machine: object) -> AbstractContextManager[None]:
+        """The block calls the method.  A profiler keeps its hook."""
+        if self.calls_left <= 0 or not is_run_by_node(machine):
+            return nullcontext()
+        self.calls_left -= 1
+        return _WatchedCall(self) if sys.getprofile() is None else nullcontext()
+
+    def line_behind(self, frame: FrameType) -> str:
+        """The program's line for which this frame takes a value.  Empty if it does so for a library."""
+        stack = [each for each, _ in traceback.walk_stack(frame)]
+        if any(_package_of(each) == "logging" for each in stack):  # The program's own formatter, for example.
+            return ""
+        caller = next(each for each in stack if not _acts_for_caller(each))
+        package = _package_of(caller)
+        is_installed = f"-packages{os.sep}" in str(caller.f_globals.get("__file__"))
+        if not is_of_program(package) or (is_installed and package not in self._own_packages):
+            return ""
+        return f"{caller.f_code.co_filename}:{caller.f_lineno}"
+
+    def warn(self, line: str, source: _Source) -> None:
+        if (line, source) not in self._logged:
+            self._logged.add((line, source))
+            logging.getLogger("trio_raft").warning(_WARNING, self._title, source.value, line, source.replacement)
+
+
+class _WatchedCall:
+    """Holds the profiling hook of its thread during one call."""
+
+    def __init__(self, watch: HostValueWatch) -> None:
+        self._watch = watch
+        self._depth = 0
+        self._found: list[tuple[str, _Source]] = []
+        self._began_at = time.thread_time()
+
+    def __enter__(self) -> None:
+        with suppress(Exception):  # An audit hook may refuse it.
+            sys.setprofile(self)
+
+    def __exit__(self, *_: object) -> None:
+        self._stop()
+        if self._watch.events_left <= 0 or time.thread_time() - self._began_at > SLOW_SECONDS:
+            self._watch.calls_left = 0
+        with suppress(Exception):  # A filter or a handler may raise.
+            for line, source in self._found:
+                self._watch.warn(line, source)
+
+    def __call__(self, frame: FrameType, event: str, function: object) -> None:
+        self._watch.events_left -= 1
+        self._depth += _DEPTH_CHANGES[event]
+        try:
+            if self._watch.events_left <= 0 or self._depth > DEEPEST:
+                self._stop()
+            elif event == "c_call" and function in _BUILT_IN_SOURCES:
+                self._note(frame, _BUILT_IN_SOURCES[function])
+            elif event == "call" and frame.f_code.co_name in _ID_FUNCTIONS and _package_of(frame) == "uuid":
+                self._note(frame.f_back or frame, _ID)
+            elif event == "call" and frame.f_code is _SEED and frame.f_locals["a"] is None:
+                self._note(frame, _NUMBER)
+        except RecursionError:  # A recursion in C has no events.
+            self._depth = sys.maxsize
+
+    def _note(self, frame: FrameType, source: _Source) -> None:
+        self._watch.events_left -= DEEPEST  # Walking the stack costs about as much.
+        if line := self._watch.line_behind(frame):
+            self._found.append((line, source))
+
+    def _stop(self) -> None:
+        if sys.getprofile() is self:  # The method may have started a profiler.
+            sys.setprofile(None)
+
+
+def _acts_for_caller(frame: FrameType) -> bool:
+    is_generated_constructor = frame.f_code.co_name == "__init__" and frame.f_code.co_filename.startswith("<")
+    return is_generated_constructor or _package_of(frame) in _ON_BEHALF
+
+
+def _package_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]

@@ -1,0 +1,89 @@
+"""Decides what an instance may keep beside its state, and says what to do with everything else.
+
+A logger and a lock hold no data.  But a database keeps no lock: its commands run in a thread, so a quick query would
+wait for that lock on the event loop.
+"""
+
+import logging
+import sys
+import threading
+from collections.abc import Callable
+from pathlib import PurePath
+from typing import Any
+
+from trio_raft._values.classes import type_of
+
+_LOCKS: dict[type, Callable[[], object]] = {type(make()): make for make in (threading.Lock, threading.RLock)}
+
+_MAKE_IT_STATE = "Add it to the class statement, with its type and a default"
+_REMOVE_LOCK = "Remove the lock and each use of it: commands run one at a time, and no query sees half of one"
+_USE_DB = (
+    "Remove it, and pass the path only to super().__init__(path). In each method, use self.db in place of your own "
+    "connection or sqlite3.connect(), take a cursor from self.db.cursor(), and remove close(). Move the creation of "
+    "tables to migrations, and a row_factory to connection_opened(self, db)"
+)
+
+
+def is_logger(value: object) -> bool:
+    return issubclass(type_of(value), logging.Logger | logging.LoggerAdapter)
+
+
+def is_lock(value: object) -> bool:
+    return type_of(value) in _LOCKS
+
+
+def with_new_locks(attributes: dict[str, Any]) -> dict[str, Any]:
+    """A copy that runs in a thread must not hold the lock for which a query on the event loop waits."""
+    return {name: _LOCKS[type_of(each)]() if is_lock(each) else each for name, each in attributes.items()}
+
+
+def require_permitted(cls: Any, name: str, value: object, *, is_in_use: bool) -> None:
+    """For an assignment to a name that is no state.  A property may be set, and a test may replace a method."""
+    if name == "state_version":
+        raise AttributeError(
+            f"only a node sets the state_version of a {cls.__name__}. Put it into the class statement; in a unit test, "
+            f"assign an entry with another version"
+        )
+    is_database = cls.__raft_is_database__
+    member = getattr(cls, name, None)
+    if is_database and name == "db" and not is_in_use and isinstance(member, property) and member.fset is None:
+        raise AttributeError(f"{cls.__name__}.db is the node's connection, so this assignment is refused. {_USE_DB}")
+    if callable(member) or isinstance(member, property) or name == "__orig_class__":
+        return
+    if is_in_use:
+        advice = _MAKE_IT_STATE  # A command's error is a part of its outcome, which all releases must share.
+    elif is_logger(value) or (is_lock(value) and not is_database):
+        return
+    else:
+        advice = advice_for_database(value) if is_database else _advice_for_class(value)
+    raise AttributeError(f"{cls.__name__}.{name} is not annotated as state, so it would not be replicated. {advice}")
+
+
+def advice_for_database(value: object) -> str:
+    """For a value in ``__init__`` or in the class statement."""
+    if _synchronises(value):
+        return _REMOVE_LOCK
+    if _is_of_sqlite(value):
+        return _USE_DB
+    if is_logger(value):
+        return "Assign the logger only in __init__"
+    return f"Keep it in a table, or in the module if it is constant. Is it a path, a connection or a cursor? {_USE_DB}"
+
+
+def _advice_for_class(value: object) -> str:
+    if _synchronises(value):
+        return _REMOVE_LOCK
+    if _is_of_sqlite(value):
+        return f"Derive the class from trio_raft.ReplicatedSQLite, which needs no such attribute. {_USE_DB}"
+    if isinstance(value, PurePath):
+        return "Remove it, and the code that loads or saves that file: the node stores the state"
+    return f"{_MAKE_IT_STATE}, and remove this assignment. If it is no state, such as a path, keep it in the module instead"
+
+
+def _synchronises(value: object) -> bool:
+    return is_lock(value) or isinstance(value, threading.Condition | threading.Semaphore)
+
+
+def _is_of_sqlite(value: object) -> bool:
+    sqlite3 = sys.modules.get("sqlite3")  # Python may be built without it.
+    return sqlite3 is not None and isinstance(value, (sqlite3.Connection, sqlite3.Cursor))
