@@ -75,7 +75,7 @@ async def test_the_trial_of_a_switch_has_its_own_lock(raft_cluster):
     async with raft_cluster(later, size=1) as cluster:
         node = await cluster.wait_leader()
         await trio.sleep(5)
-        assert "migration_failed" in [each.kind for each in (await node.status()).problems]
+        assert "migration_failed" in [each.code for each in (await node.status()).problems]
         assert (node.machine.state_version, node.machine.lock.locked()) == (1, False)
 
 

@@ -77,7 +77,7 @@ def _advice_for_class(value: object) -> str:
         return f"Derive the class from trio_raft.ReplicatedSQLite, which needs no such attribute. {_USE_DB}"
     if isinstance(value, PurePath):
         return "Remove it, and the code that loads or saves that file: the node stores the state"
-    return f"{_MAKE_IT_STATE}, and remove this assignment. If it is no state, such as a path, keep it in the module instead"
+    return f"{_MAKE_IT_STATE}, and remove this assignment. If it is no state, such as a path, keep it in the module"
 
 
 def _synchronises(value: object) -> bool:
