@@ -83,13 +83,18 @@ def declared_fields(kind: Any) -> list[Field]:
 @functools.lru_cache(1024)
 def field_names(kind: Any) -> frozenset[str]:
     """The names of the fields of a record.  They need no annotations."""
+    return frozenset(field_order(kind))
+
+
+def field_order(kind: Any) -> tuple[str, ...]:
+    """``field_names``, in their order."""
     if hasattr(kind, "__attrs_attrs__"):
-        return frozenset(field.name for field in attrs.fields(kind))
+        return tuple(field.name for field in attrs.fields(kind))
     if is_model(kind):
-        return frozenset(kind.model_fields)
+        return tuple(kind.model_fields)
     if is_named_tuple(kind):
-        return frozenset(kind._fields)
-    return frozenset(field.name for field in dataclasses.fields(kind))
+        return tuple(kind._fields)
+    return tuple(field.name for field in dataclasses.fields(kind))
 
 
 def is_frozen(kind: Any) -> bool:
@@ -312,14 +317,19 @@ def find_class(module: str, name: str, base: type = object) -> Any:
     found: Any = _classes.get((module, name))
     if found is not None and issubclass(found, base):
         return found
+    known = {kind.__module__: kind for kind in classes_named(name, base)}
+    # The program that runs as a script elsewhere may be a module here.
+    return known.get(module) or (next(iter(known.values())) if len(known) == 1 else None)
+
+
+def classes_named(name: str, base: type = object) -> list[type]:
+    """The loaded subclasses of ``base`` with this name, in any module."""
     classes, seen = [base], set[int]()
     for kind in classes:
         children = [child for child in cast("Any", type).__subclasses__(kind) if id(child) not in seen]
         seen.update(map(id, children))
         classes += children
-    known = {kind.__module__: kind for kind in classes if kind.__qualname__ == name}
-    # The program that runs as a script elsewhere may be a module here.
-    return known.get(module) or (next(iter(known.values())) if len(known) == 1 else None)
+    return [kind for kind in classes if kind.__qualname__ == name]
 
 
 def find_class_once(module: str, name: str) -> Any:

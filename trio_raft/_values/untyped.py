@@ -27,6 +27,7 @@ from trio_raft._values.classes import (
     type_of,
 )
 from trio_raft._values.library import LIBRARY, STORED_AS, library_shape
+from trio_raft._values.namesakes import Find, Layout, adds_fields, class_with, take_apart
 from trio_raft._values.plain import JSON_DEPTH, PRIMITIVES, SCALARS, Budget, Encode, Shape, check_fold
 from trio_raft._values.strict import Structure, require
 
@@ -34,6 +35,10 @@ _COLLECTIONS: dict[str, Any] = {"list": list, "tuple": tuple, "set": set, "froze
 _SHAPES = SCALARS | LIBRARY
 _SCALARS = {kind.__name__: shape for kind, shape in _SHAPES.items()}
 _FACTORIES: dict[Any, Any] = {None: None, "int": int, "float": float, "str": str, **_COLLECTIONS}
+
+_ROW = "cols"
+"""Stands for "dict" before the state of a named tuple from a factory.  Release 0.10.0 does not read that word.  It has
+the same length, so that the limits of answers and sessions are reached at the same point in both releases."""
 
 
 def _defaultdict_parts(value: Any) -> tuple[Any, ...]:
@@ -55,8 +60,10 @@ _COMPOSED: dict[Any, tuple[Callable[[Any], tuple[Any, ...]], Callable[[Any], Any
 _COMPOSERS = {kind.__name__: compose for kind, (_, compose) in _COMPOSED.items()}
 
 
-Find = Callable[[str, str], Any]
 Restorer = Callable[[Any], Callable[[dict[str, Any]], Any]]
+ClassOf = Callable[[str, str, Any], Any]
+"""Like ``Find``, but it also gets the encoded content; or None, to go by the name alone."""
+TaggedState = Callable[[Any], tuple[str, dict[str, Any]]]
 
 
 class ClassNotLoaded(ValueError):
@@ -64,14 +71,28 @@ class ClassNotLoaded(ValueError):
 
 
 def untyped_shape(find: Find, *, is_lenient: bool = False, restorer: Restorer = restorer) -> Shape:
-    """``find`` returns the class for a module and a name; None if that is not permitted.
+    """For what a caller gets, which may have any loaded class.  ``find`` returns one for a module and a name, or None.
 
     ``is_lenient``: for results.  A record ignores what a newer version has added to its class.
     """
-    return Shape(_encoder(find), _decoder(find, restorer, is_lenient=is_lenient), weigh=weigh_untyped)
+
+    def class_of(module: str, name: str, content: Any) -> Any:
+        if content.__class__ is not list or content[0] not in ("dict", _ROW):
+            return find(module, name)
+        tag, pairs = content
+        columns = tuple([column for _, (column, _) in pairs])
+        return class_with(Layout(module, name, columns, tag == _ROW), find)
+
+    def tagged_state(record: Any) -> tuple[str, dict[str, Any]]:
+        layout, state = take_apart(record)
+        return _ROW if layout.is_row else "dict", state
+
+    # The encoder does not ask ``find``, whose answer a query in another thread may change.
+    encode = _encoder(_is_named, tagged_state)
+    return Shape(encode, _decoder(class_of, restorer, is_lenient=is_lenient), weigh=weigh_untyped)
 
 
-def _encoder(find: Find) -> Encode:
+def _encoder(is_permitted: Callable[[type], bool], tagged_state: TaggedState) -> Encode:
     def encode(value: Any, budget: Budget, depth: int = 0) -> Any:
         kind = type_of(value)
         _check_depth(depth)
@@ -95,22 +116,26 @@ def _encoder(find: Find) -> Encode:
             budget.spend(len(value), 2 * len(value) + 4)
             items = [encode(item, budget, depth + 1) for item in (value.items() if kind is dict else value)]
             return [kind.__name__, sorted(items, key=msgpack.Packer().pack) if kind in (set, frozenset) else items]
-        if _is_named(kind) and find(*class_name(kind)) is kind:
+        if is_permitted(kind):
             budget.spend(0, 30)
-            return [":".join(class_name(kind)), _content_of(value, budget, depth + 1, encode)]
+            return [":".join(class_name(kind)), _content_of(value, budget, depth + 1, encode, tagged_state)]
         raise TypeError(f"{kind.__name__} cannot be encoded without a declared type")
 
     return encode
 
 
-def _content_of(value: Any, budget: Budget, depth: int, encode: Callable[[Any, Budget, int], Any]) -> Any:
+def _content_of(
+    value: Any, budget: Budget, depth: int, encode: Callable[[Any, Budget, int], Any], tagged_state: TaggedState
+) -> Any:
     kind = type_of(value)
     if shape := library_shape(kind):
         return shape.encode(value, budget)
     if _is_error(kind):
         return encode((value.args, fields_of(value)), budget, depth)
     if not isinstance(value, enum.Enum):
-        return encode(state_of(value), budget, depth)
+        tag, state = tagged_state(value)
+        _, pairs = encode(state, budget, depth)
+        return [tag, pairs]
     if kind.__members__.get(value._name_) is value:
         return {"name": value._name_}  # Its value may be anything.
     return encode(value.value, budget, depth)
@@ -126,7 +151,7 @@ def _is_named(kind: Any) -> bool:
     return is_whole_record or issubclass(kind, enum.Enum) or _is_error(kind) or library_shape(kind) is not None
 
 
-def _decoder(find: Find, restorer: Restorer, *, is_lenient: bool) -> Structure:
+def _decoder(class_of: ClassOf, restorer: Restorer, *, is_lenient: bool) -> Structure:
     def structure(value: Any, _: Any, depth: int = 0) -> Any:
         _check_depth(depth)
         if type(value) in PRIMITIVES:
@@ -143,10 +168,7 @@ def _decoder(find: Find, restorer: Restorer, *, is_lenient: bool) -> Structure:
         if name in _COLLECTIONS:
             require(content, list)
             return _COLLECTIONS[name]([structure(item, None, depth + 1) for item in content])
-        kind: Any = find(*name.split(":", 1))
-        if not (isinstance(kind, type) and _is_named(kind)):
-            raise ClassNotLoaded(f"the class {name!r} is not known here")
-        return instance_of(kind, content, depth + 1)
+        return _named(name, content, depth + 1, class_of, instance_of)
 
     def instance_of(kind: Any, content: Any, depth: int) -> Any:
         if shape := library_shape(kind):
@@ -159,6 +181,21 @@ def _decoder(find: Find, restorer: Restorer, *, is_lenient: bool) -> Structure:
         return kind[content["name"]] if content.__class__ is dict else kind(structure(content, None, depth))
 
     return structure
+
+
+def _named(name: str, content: Any, depth: int, class_of: ClassOf, instance_of: Callable[[Any, Any, int], Any]) -> Any:
+    module, qualified_name = name.split(":", 1)
+    kind = class_of(module, qualified_name, content)
+    if not (isinstance(kind, type) and _is_named(kind)):
+        raise ClassNotLoaded(f"the class {name!r} is not known here")
+    try:
+        return instance_of(kind, content, depth)
+    except ClassNotLoaded:
+        # The writer has newer code, and the unknown class may be in a field that it has added.
+        older = class_of(module, qualified_name, None)
+        if not adds_fields(kind, to=older):
+            raise
+    return instance_of(older, content, depth)
 
 
 def _known_state(kind: Any, content: Any, structure: Callable[[Any, Any, int], Any], depth: int) -> dict[str, Any]:
@@ -198,9 +235,13 @@ def _check_depth(depth: int) -> None:
 def attribute_shape(owner: type, *, is_lenient: bool) -> Shape:
     """For a command's attributes.  It permits only classes that the owner's module names: all servers have those."""
 
-    def find(_module: str, name: str) -> Any:
+    def find(_module: str, name: str, _content: object = None) -> Any:
         module = sys.modules.get(owner.__module__)
         # For a ``lazy import``, the dict has only a placeholder.
         return getattr(module, name) if name in getattr(module, "__dict__", {}) else None
 
-    return untyped_shape(find, is_lenient=is_lenient)
+    def is_permitted(kind: type) -> bool:
+        return _is_named(kind) and find(*class_name(kind)) is kind
+
+    encode = _encoder(is_permitted, lambda record: ("dict", state_of(record)))
+    return Shape(encode, _decoder(find, restorer, is_lenient=is_lenient), weigh=weigh_untyped)

@@ -1,0 +1,115 @@
+"""Which class a record without a declared type has, if several classes have its name.
+
+A row factory makes a class for each statement, or even for each row, and gives them all one name.  So a record is
+known by its name and its columns.  A reader that lacks the class of a named-tuple row makes one.
+
+House rule: what this process has seen, perhaps in a query, affects only reading.  Writing decides outcomes.
+"""
+
+import functools
+import sys
+from collections import namedtuple
+from collections.abc import Callable
+from typing import Any, NamedTuple, cast
+
+from trio_raft._values.classes import classes_named, field_order, is_named_tuple, is_record, state_of, type_of
+
+Find = Callable[[str, str], Any]
+
+
+class Layout(NamedTuple):
+    """What an encoded record says about its class."""
+
+    module: str
+    name: str
+    columns: tuple[str, ...]
+    is_row: bool
+    """Is it a named tuple from a factory?  Release 0.10.0 never says so."""
+
+
+def take_apart(record: Any) -> tuple[Layout, dict[str, Any]]:
+    """The layout and the state of a record.  Notes its class for readers in this process."""
+    kind, state = type_of(record), state_of(record)
+    if _is_from_factory(kind):  # Slots are in alphabetical order.
+        state = {name: state[name] for name in field_order(kind) if name in state} | state
+    layout = Layout(kind.__module__, kind.__qualname__, tuple(state), _is_row(kind))
+    _noted_class(layout)[:] = [kind]
+    return layout, state
+
+
+def class_with(layout: Layout, find: Find) -> Any:
+    """The class of such a record, or None.  Raises ValueError if it could be one of several."""
+    noted = _noted_class(layout)
+    if not noted and (kind := _search(layout, find)) is not None:
+        noted[:] = [kind]
+    return noted[0] if noted else None
+
+
+def adds_fields(kind: Any, *, to: Any) -> bool:
+    """Are both records, and has the first the fields of the other, followed by more?"""
+    if not (is_record(kind) and is_record(to)):
+        return False
+    new, old = field_order(kind), field_order(to)
+    return new != old and new[: len(old)] == old
+
+
+@functools.lru_cache(1024)
+def _noted_class(_layout: Layout) -> list[type]:
+    """A place for one class.  It keeps that alive, because the writer's rows are gone before the caller reads them."""
+    return []
+
+
+def _search(layout: Layout, find: Find) -> Any:
+    found = find(layout.module, layout.name)
+    if not is_record(found):
+        return _new_row_class(layout) if layout.is_row else found
+    if _fits(found, layout):
+        return found
+    namesakes = [kind for kind in classes_named(layout.name) if kind.__module__ == found.__module__ and is_record(kind)]
+    declared = [kind for kind in namesakes if _is_declared(kind)]
+    for kind in declared + namesakes:
+        if _fits(kind, layout):
+            return kind
+    if layout.is_row or all(map(_is_row, namesakes)):
+        return _new_row_class(layout)
+    # With one candidate, the writer has another version of that class (``results.py``).
+    candidates = declared or namesakes
+    if len(set(map(field_order, candidates))) > 1:
+        raise ValueError(
+            f"several classes here have the name {layout.name!r}, but none has the fields {layout.columns}. "
+            f"Return named tuples or dicts"
+        )
+    return candidates[-1]
+
+
+def _fits(kind: Any, layout: Layout) -> bool:
+    fields = tuple(name for name in layout.columns if not name.startswith("__pydantic"))
+    return field_order(kind) == fields and (is_named_tuple(kind) or not layout.is_row)
+
+
+def _new_row_class(layout: Layout) -> Any:
+    kind = cast("Any", namedtuple)(layout.name, layout.columns, rename=True)  # The writer may have fields such as _1.
+    kind.__qualname__ = f"<row>.{layout.name}"  # No search may take it for a class of the program.
+    return kind
+
+
+def _is_row(kind: type) -> bool:
+    return _is_from_factory(kind) and is_named_tuple(kind)
+
+
+def _is_from_factory(kind: type) -> bool:
+    """A class statement in a function has a dotted name."""
+    return "." not in kind.__qualname__ and not _is_declared(kind)
+
+
+@functools.lru_cache(1024)
+def _is_declared(kind: type) -> bool:
+    """Does its module, or a class there, hold it under any name?"""
+    values = _values_in(sys.modules.get(kind.__module__))
+    owners = [each for each in values if issubclass(type_of(each), type)]
+    return any(owner is kind or id(kind) in map(id, _values_in(owner)) for owner in owners)
+
+
+def _values_in(owner: object) -> list[Any]:
+    """A copy, because another thread may add one."""
+    return list(getattr(owner, "__dict__", {}).copy().values())
