@@ -113,6 +113,16 @@ async def test_deterministic_commands_and_libraries_cause_no_warning(one_node, c
     assert warnings_in(caplog) == []
 
 
+async def test_the_watch_outlasts_imports_and_many_draws(one_node, caplog, monkeypatch, tmp_path):
+    for number in range(5):
+        (tmp_path / f"lazy_{number}.py").write_text(f"import lazy_{number - 1}" if number else "")
+    monkeypatch.syspath_prepend(tmp_path)
+    shop = class_with([lambda _: (__import__("lazy_4"), [random.random() for _ in range(2000)], uuid.uuid4())])
+    async with one_node(shop()) as node:
+        await node.propose(shop.run())
+    assert "takes an id" in warnings_in(caplog)[-1]
+
+
 async def test_hooks_are_watched(one_node, caplog):
     class Hooked(trio_raft.Replicated):
         state_version = 2

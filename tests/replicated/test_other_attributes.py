@@ -93,6 +93,27 @@ async def test_a_method_keeps_none_and_its_error_is_that_of_every_release(one_no
             await node.query(Seats.keep_in_query())
 
 
+async def test_a_method_that_raises_frees_its_locks(one_node):
+    class Careless(Seats):
+        @trio_raft.query
+        def last(self) -> str:
+            self.lock.acquire()
+            self.reentrant.acquire()
+            return self.taken[-1]
+
+        @trio_raft.command
+        def free_last(self) -> None:
+            self.taken.remove(self.last())
+
+    async with one_node(Careless()) as node:
+        for send, call in (node.propose, Careless.free_last()), (node.query, Careless.last()):
+            with pytest.raises(trio_raft.MethodFailed, match="IndexError"):
+                await send(call)
+            assert not node.machine.lock.locked()
+            with pytest.raises(RuntimeError, match="un-acquired"):
+                node.machine.reentrant.release()
+
+
 async def test_the_queries_of_a_database_have_its_logger(one_node, tmp_path):
     async with one_node(Notes(tmp_path / "db")) as node:
         assert await node.query(Notes.logger_name()) == "notes"

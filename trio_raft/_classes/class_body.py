@@ -136,7 +136,10 @@ def _check_method(cls: type, name: str, method: Method) -> None:
 def _check_attribute(cls: type, name: str) -> None:
     default, title = _member(cls, name), f"{cls.__name__}.{name}"
     if default is attrs.NOTHING:
-        raise TypeError(f"{title} needs a default in the class statement: that is the state of a new cluster")
+        raise TypeError(
+            f"{title} needs a default in the class statement: that is the state of a new cluster. For a lock or a "
+            f"logger, remove the annotation instead"
+        )
     if isinstance(default, (dataclasses.Field, type_of(attrs.field()))) or hasattr(type_of(default), "__get__"):
         advice = "Each instance gets its own copy of it, so the class needs no decorator of attrs or dataclasses"
         raise TypeError(f"{title} needs a plain default, such as 0 or {{}}. {advice}")

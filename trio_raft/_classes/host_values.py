@@ -24,16 +24,16 @@ from trio_raft._state.modules import is_of_program
 
 MOST_CALLS = 100
 MOST_EVENTS = 100_000
-"""In all watched calls of one method.  Each costs up to a microsecond."""
+"""In all watched calls of one method.  Each costs about a microsecond."""
 
 SLOW_SECONDS = 0.1
 """A call with more CPU time is the last that is watched, because a hook also slows a loop that has no events."""
 
-DEEPEST = 60
+DEEPEST = 100
 """The hook needs frames too, so it must be gone before a recursion meets Python's limit."""
 
-# Under a hook, Python 3.11 counts calls of built-in functions towards that limit which it otherwise optimises away.
-_DEPTH_CHANGES = {"call": 1, "return": -1, "c_call": 15, "c_return": -15, "c_exception": -15}
+BUILT_IN_DEPTH = 25 if sys.version_info < (3, 12) else 1
+"""Under a hook, Python 3.11 counts calls of built-in functions towards that limit which it otherwise optimises away."""
 
 
 class _Source(NamedTuple):
@@ -44,10 +44,12 @@ class _Source(NamedTuple):
 
 
 _NOW = "datetime.fromtimestamp(self.entry.time, timezone.utc)"
-_SECONDS = _Source("the time", "self.entry.time")
-_NANOSECONDS = _Source("the time", "int(self.entry.time * 1e9)")
-_DATETIME = _Source("the time", f"{_NOW}, with .replace(tzinfo=None) if it was naive")
+_TIES = "Commands can share a time, so order and identify them by a counter"
+_SECONDS = _Source("the time", f"self.entry.time. {_TIES}")
+_NANOSECONDS = _Source("the time", f"int(self.entry.time * 1e9). {_TIES}")
+_DATETIME = _Source("the time", f"{_NOW}, with .replace(tzinfo=None) if it was naive. {_TIES}")
 _NUMBER = _Source("a random number", "self.entry.random in place of the module random")
+_GENERATOR = _Source("a random seed", "self.entry.random in place of random.Random()")
 _ID = _Source("an id", "self.entry.uuid(), or for a secret an argument that the caller fills")
 
 _BUILT_IN_SOURCES: dict[object, _Source] = {
@@ -60,6 +62,7 @@ _BUILT_IN_SOURCES: dict[object, _Source] = {
 }
 _ID_FUNCTIONS = ("uuid1", "uuid4", "uuid6", "uuid7", "uuid8")
 _SEED = random.Random.seed.__code__
+_GET_FRAME = sys._getframe  # noqa: SLF001
 
 _ON_BEHALF = ("random", "secrets", "pydantic")
 """These packages take a value for their caller.  Others do so for themselves, as for a log or a metric."""
@@ -90,10 +93,9 @@ class HostValueWatch:
 
     def line_behind(self, frame: FrameType) -> str:
         """The program's line for which this frame takes a value.  Empty if it does so for a library."""
-        stack = [each for each, _ in traceback.walk_stack(frame)]
-        if any(_package_of(each) == "logging" for each in stack):  # The program's own formatter, for example.
-            return ""
-        caller = next(each for each in stack if not _acts_for_caller(each))
+        caller = frame
+        while caller.f_back is not None and _acts_for_caller(caller):
+            caller = caller.f_back
         package = _package_of(caller)
         is_installed = f"-packages{os.sep}" in str(caller.f_globals.get("__file__"))
         if not is_of_program(package) or (is_installed and package not in self._own_packages):
@@ -112,7 +114,7 @@ class _WatchedCall:
     def __init__(self, watch: HostValueWatch) -> None:
         self._watch = watch
         self._depth = 0
-        self._found: list[tuple[str, _Source]] = []
+        self._found: dict[tuple[str, _Source], None] = {}
         self._began_at = time.thread_time()
 
     def __enter__(self) -> None:
@@ -129,8 +131,8 @@ class _WatchedCall:
 
     def __call__(self, frame: FrameType, event: str, function: object) -> None:
         self._watch.events_left -= 1
-        self._depth += _DEPTH_CHANGES[event]
         try:
+            self._depth += _change_of_depth(frame, event)
             if self._watch.events_left <= 0 or self._depth > DEEPEST:
                 self._stop()
             elif event == "c_call" and function in _BUILT_IN_SOURCES:
@@ -138,18 +140,35 @@ class _WatchedCall:
             elif event == "call" and frame.f_code.co_name in _ID_FUNCTIONS and _package_of(frame) == "uuid":
                 self._note(frame.f_back or frame, _ID)
             elif event == "call" and frame.f_code is _SEED and frame.f_locals["a"] is None:
-                self._note(frame, _NUMBER)
+                self._note(frame, _GENERATOR)
+            elif function is _GET_FRAME and self._may_read_variables(frame):
+                self._stop()
         except RecursionError:  # A recursion in C has no events.
             self._depth = sys.maxsize
 
     def _note(self, frame: FrameType, source: _Source) -> None:
-        self._watch.events_left -= DEEPEST  # Walking the stack costs about as much.
-        if line := self._watch.line_behind(frame):
-            self._found.append((line, source))
+        line = self._watch.line_behind(frame)
+        if line and (line, source) not in self._found and not _is_inside_logging(frame):
+            self._found[line, source] = None
+
+    def _may_read_variables(self, frame: FrameType) -> bool:
+        """Before Python 3.13, a hook rewrites an ``f_locals`` that the program holds."""
+        return _package_of(frame) == "inspect" or bool(self._watch.line_behind(frame))
 
     def _stop(self) -> None:
         if sys.getprofile() is self:  # The method may have started a profiler.
             sys.setprofile(None)
+
+
+def _change_of_depth(frame: FrameType, event: str) -> int:
+    """An import nests many built-in calls, as in the first ``strptime``, but is no recursion of the program."""
+    levels = BUILT_IN_DEPTH if event.startswith("c_") and _package_of(frame) != "importlib" else 1
+    return levels if event in ("call", "c_call") else -levels
+
+
+def _is_inside_logging(frame: FrameType) -> bool:
+    """Such as the program's own formatter."""
+    return any(_package_of(each) == "logging" for each, _ in traceback.walk_stack(frame))
 
 
 def _acts_for_caller(frame: FrameType) -> bool:

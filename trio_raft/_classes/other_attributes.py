@@ -7,7 +7,8 @@ wait for that lock on the event loop.
 import logging
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Container
+from contextlib import suppress
 from pathlib import PurePath
 from typing import Any
 
@@ -35,6 +36,18 @@ def is_lock(value: object) -> bool:
 def with_new_locks(attributes: dict[str, Any]) -> dict[str, Any]:
     """A copy that runs in a thread must not hold the lock for which a query on the event loop waits."""
     return {name: _LOCKS[type_of(each)]() if is_lock(each) else each for name, each in attributes.items()}
+
+
+def free_locks(attributes: dict[str, Any], *, state: Container[str]) -> None:
+    """After a method has raised.  If that has skipped a ``release``, the next call would hang on every member."""
+    locks = {name: each for name, each in list(attributes.items()) if name not in state and is_lock(each)}
+    for name, lock in locks.items():
+        if _LOCKS[type_of(lock)] is threading.RLock:
+            with suppress(RuntimeError):  # This thread no longer holds it.
+                while True:
+                    lock.release()
+        elif lock.locked():
+            attributes[name] = threading.Lock()  # It has no owner, so another thread may be about to release it.
 
 
 def require_permitted(cls: Any, name: str, value: object, *, is_in_use: bool) -> None:
@@ -67,7 +80,10 @@ def advice_for_database(value: object) -> str:
         return _USE_DB
     if is_logger(value):
         return "Assign the logger only in __init__"
-    return f"Keep it in a table, or in the module if it is constant. Is it a path, a connection or a cursor? {_USE_DB}"
+    return (
+        f"Keep it in a table, or in the module if it is constant, but remove a lock. Is it a path, a connection or a "
+        f"cursor? {_USE_DB}"
+    )
 
 
 def _advice_for_class(value: object) -> str:
@@ -77,7 +93,10 @@ def _advice_for_class(value: object) -> str:
         return f"Derive the class from trio_raft.ReplicatedSQLite, which needs no such attribute. {_USE_DB}"
     if isinstance(value, PurePath):
         return "Remove it, and the code that loads or saves that file: the node stores the state"
-    return f"{_MAKE_IT_STATE}, and remove this assignment. If it is no state, such as a path, keep it in the module"
+    return (
+        f"{_MAKE_IT_STATE} that is constant, and remove this assignment. A value from an argument, the clock or chance "
+        f"must be set by a command. If it is no state, such as a path, keep it in the module"
+    )
 
 
 def _synchronises(value: object) -> bool:

@@ -98,8 +98,8 @@ def _is_row(kind: type) -> bool:
 
 
 def _is_from_factory(kind: type) -> bool:
-    """A class statement in a function has a dotted name."""
-    return "." not in kind.__qualname__ and not _is_declared(kind)
+    """A class statement in a function has a dotted name, and pydantic's ``Box[int]`` has brackets."""
+    return kind.__qualname__.isidentifier() and not _is_declared(kind)
 
 
 @functools.lru_cache(1024)

@@ -166,7 +166,8 @@ def require_owner(db: Connection, label: Label, owner: Owner) -> None:
 
 
 _NOT_IN_INIT = (
-    "If __init__ uses self.db, that is the cause: set up the connection in connection_opened, and tables in migrations"
+    "If __init__ uses self.db, that is the cause: set up the connection in connection_opened, and tables in "
+    "migrations. Insert computed rows by a command"
 )
 
 _USE_ANOTHER = (
