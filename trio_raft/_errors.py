@@ -584,8 +584,8 @@ class ReplayDiffers(StateMachineError):
     def __init__(self, code: str, first: int, last: int, term: int, problem: str) -> None:
         super().__init__(index=last, term=term, problem=problem)
         ways = (
-            "Start the earlier code, with the earlier Python and libraries; before the next deploy, close it in order, "
-            f"or take a snapshot. Or set accept_replay={last} to accept the new result"
+            "Start the earlier code that ran these entries, with the earlier Python and libraries; before the next "
+            f"deploy, close it in order, or take a snapshot. Or set accept_replay={last} to accept the new result"
         )
         self.finding = (
             f"{code} would change what was acknowledged: in the replay of the entries {first} to {last}, {problem}. "

@@ -36,6 +36,7 @@ class ReplayCheck:
         self._record = record
         self._first = LogIndex(begins_after + 1)
         _forget_invalid(server, record)
+        record.earlier_states = record.kept_states()[:-1]  # The record stays in memory.
         state = record.state
         self._state = state if state is not None and state.position.index > begins_after else None
         self.last = max(record.last.index if record.changes else LogIndex(0), self._digest_index)
@@ -148,6 +149,7 @@ def _forget_invalid(server: Server, record: ReplayRecord) -> None:
     record.keep_only(server.host.checksum_scheme)
     if record.state is not None and not has_entry(server, record.state.position):
         record.state = None
+    record.earlier_states = [each for each in record.earlier_states if has_entry(server, each.position)]
     if not has_entry(server, record.last):
         del record.changes[:]
     if record.changes and record.last.index - len(record.changes) < accepted:

@@ -1,11 +1,15 @@
 """This module reads and encodes the record against which a replay is checked (V2).
 
-The record has checksums of the changes of entries, and the digest of one state.  ``applying/record.py`` writes it.
+The record has checksums of the changes of entries, and the digests of some states.  ``applying/record.py`` writes it.
+
+A start checks only the last digest in the notes.  The earlier ones are for ``recover --as-of``, which cuts the record
+at its entry (``_recovery/rewind.py``).
 """
 
 import logging
 import zlib
 from array import array
+from bisect import bisect_right
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
@@ -19,6 +23,9 @@ from trio_raft._types.entry import LOG_START, LogPosition
 from trio_raft._values.digest_parts import packed, unpacked
 
 MOST_ENTRIES = 1 << 21
+
+MOST_STATES = 16
+"""So many digests outlast a compaction of the notes."""
 
 FIRST_SCHEME = 1
 """See ``MachineHost.checksum_scheme``."""
@@ -50,6 +57,8 @@ class ReplayRecord:
     state: RecordedState | None = None
     scheme: int = FIRST_SCHEME
     """The scheme of the checksums."""
+    earlier_states: list[RecordedState] = attrs.field(factory=list[RecordedState])
+    """Those that were recorded before ``state``, in the order of the log."""
 
     @classmethod
     def read(cls, notes: Notes) -> "ReplayRecord":
@@ -65,6 +74,8 @@ class ReplayRecord:
     def add(self, kind: int, position: LogPosition, rest: list[Any]) -> None:
         if kind == _STATE:
             scheme, total, parts, code = rest
+            if self.state is not None:
+                self.earlier_states.append(self.state)
             self.state = RecordedState(position, Digest(scheme, total, unpacked(parts)), code)
             return
         scheme, data = (FIRST_SCHEME, rest[0]) if len(rest) == 1 else rest[1:]
@@ -94,12 +105,34 @@ class ReplayRecord:
         del self.changes[: max(len(self.changes) - kept, 0)]
         if self.state is not None and self.state.position.index <= index:
             self.state = None
+        del self.earlier_states[: bisect_right(self.earlier_states, index, key=lambda each: each.position.index)]
+
+    def kept_states(self) -> list[RecordedState]:
+        """At most ``MOST_STATES``, spread evenly over the entries.  The last is ``state``."""
+        if self.state is None:  # An earlier one would take its place in the next start's check.
+            return []
+        last = self.state.position.index
+        earlier = [each for each in self.earlier_states if each.position.index < last]
+        return _thinned([*earlier, self.state])
 
     def notes(self) -> Iterator[object]:
         if self.changes:
             yield note_of_changes(self.last, self.changes, self.scheme)
-        if self.state is not None:
-            yield self.state.note()
+        for state in self.kept_states():
+            yield state.note()
+
+
+def _thinned(states: list[RecordedState]) -> list[RecordedState]:
+    """Keeps both ends, and drops the states that leave the smallest gaps."""
+    kept = states[:MOST_STATES]
+
+    def gap_without(place: int) -> int:
+        return kept[place + 1].position.index - kept[place - 1].position.index
+
+    for state in states[MOST_STATES:]:
+        kept.append(state)
+        del kept[min(range(1, MOST_STATES), key=gap_without)]
+    return kept
 
 
 def note_of_changes(last: LogPosition, changes: "array[int]", scheme: int) -> object:
