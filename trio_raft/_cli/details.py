@@ -67,6 +67,19 @@ NOTES = {
         "The command exits with 0 if all migrations have run, so a deploy script can use it as a check.",
         "It exits with 1 if a migration fails, or a member is down or has other scripts.",
     ),
+    "pause": (
+        "The command returns once each member has a snapshot of all earlier commands. Reads go on.",
+        "The pause outlasts elections and restarts. Repeating the command during a pause changes nothing.",
+        (
+            "A new pause is refused if the cluster has the store, or if a member is down, fenced or too old, takes no "
+            "snapshots, or has later code."
+        ),
+        "After a timeout or Ctrl-C, the writes may be paused: see trio-raft status.",
+    ),
+    "resume": (
+        "The command is refused while a running member has later code. Without a pause, it does nothing.",
+        "First give all members the same code, also those that are down: it cannot see mixed code of one version.",
+    ),
     "snapshot restore": (_KILLED,),
     "reject": (
         (
@@ -141,6 +154,7 @@ JSON_FIELDS = {
     "transfer": "leader",
     "backup": "backup (path, size, cluster_id, index, digest and more)",
     "verify": "those of the class Verification",
+    "pause": "index, the log index at which the pause began",
     "sql": "see docs/operator-sql.md",
     "log inspect": "with --entries or --find also entries (index, term, kind, size, time in ISO 8601)",
     "snapshot save": "lacks_entries, which does not change the exit status, and more",

@@ -184,6 +184,7 @@ def _recovered_versions(machine: MachineInfo, snapshot: StoredSnapshot | None, s
     versions.note(switches)
     if snapshot is not None:
         versions.note([Switch(snapshot.position.index, snapshot.meta.version_in_force)])
+    versions.at_start = versions.newest
     machine.code.require_version(versions.newest)
     return versions
 

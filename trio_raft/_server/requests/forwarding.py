@@ -126,6 +126,8 @@ async def finish_before_closing(server: Server) -> None:
         if server.read_turns.has_line and not server.closed:
             await _finish_reads(server)
         while any(link.has_commands for link in server.links.open):
+            if server.is_paused and server.state.last_applied >= server.state.configuration.paused_at:
+                return  # The rest waits for the deploy of which this close is a part.
             await server.change_lot.park()
 
 

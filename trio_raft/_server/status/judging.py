@@ -40,7 +40,8 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
     members = [_row(each, answers, leader, led, _patience(server, each.id)) for each in answers.members.values()]
     problems = [problem for each in members for problem in _of_member(each, answers, timeouts.heartbeat_timeout)]
     problems += [problem for _, report in sorted(answers.reports.items()) for problem in report.problems]
-    problems += [*_of_cluster(answers), *_holding_back(answers), *diverged(answers)]
+    problems = [each for each in problems if each.code != "paused"]
+    problems += [*_pause(answers), *_of_cluster(answers), *_holding_back(answers), *diverged(answers)]
     problems = [_with_versions(each, answers) for each in problems]
     working = {each.id for each in members if each.role != "unreachable"}
     working -= {member for member, report in answers.reports.items() if not report.votes}
@@ -209,6 +210,18 @@ def _of_member(row: MemberStatus, answers: Answers, heartbeat_timeout: float) ->
 
 def _reports(report: StatusReply, code: str) -> bool:
     return any(each.code == code for each in report.problems)
+
+
+def _pause(answers: Answers) -> Iterator[Problem]:
+    """The newest state decides, because a member that lags may not know that a pause has ended."""
+    knowing = {member: each for member, each in sorted(answers.reports.items()) if each.knows_pauses}
+    newest = max(knowing.values(), key=lambda each: (each.last_applied, each.role == "leader"), default=None)
+    if newest is None or not _reports(newest, "paused"):
+        return
+    yield from (each for each in newest.problems if each.code == "paused")
+    for member in sorted(answers.reports.keys() - knowing.keys()):
+        text = "its version of trio_raft ignores the pause, so writes go on whenever it leads"
+        yield Problem("old_version", member, text, "Upgrade or remove it. Then resume, and pause again")
 
 
 def _of_cluster(answers: Answers) -> Iterator[Problem]:

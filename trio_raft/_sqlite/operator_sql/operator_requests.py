@@ -77,6 +77,11 @@ class OperatorRequests:
         if request.mode == "read":
             return await self._read(node, request)
         await node.barrier()
+        if request.mode == "write" and self._server.is_paused:
+            raise ValueError(
+                "the writes are paused, so nothing was changed. Finish the deploy, or give all members the earlier "
+                "code and run trio-raft resume"
+            )
         command = WRITE.call_class(request.statements)
         self._require_proposable(command)
         answer = await self._try(request)

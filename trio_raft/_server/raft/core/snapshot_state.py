@@ -152,7 +152,7 @@ class ServerSnapshots:
         """The log store may lack the entries up to this one, so it is not asked to remove them."""
         self._sizes = LogSizes()
         self._wanted = LogIndex(0)
-        """A follower, or a switch of the version, needs a snapshot that covers this entry."""
+        """A follower, a pause, or a switch of the version needs a snapshot that covers this entry."""
         self.compaction_pending = False
         """Must ``compact`` be called again, to remove more entries?"""
         self.snapshot_lot = trio.lowlevel.ParkingLot()

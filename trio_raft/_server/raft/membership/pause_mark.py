@@ -1,0 +1,74 @@
+"""The leader logs the start of a pause of the writes, or its end without a switch (``_server/pause.py``).
+
+The members stay as they are, so such a configuration needs none of the checks in ``change_guard``.
+
+House rule: the mark's entry and the closing of the gate are one step, so no command follows the mark.
+"""
+
+from collections.abc import Container, Iterable
+
+import attrs
+
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._types.entry import NO_TIME, LogIndex
+
+
+async def set_mark(server: Server, version: int) -> None:
+    """Return once a pause is committed.  The caller has found that all members run ``version``.
+
+    Raises ValueError if a deploy has begun since, StorageFull and NotLeader.
+    """
+    leadership = server.require_leadership()
+    await _wait_until_settled(server, leadership)
+    if server.is_paused:
+        return
+    if server.versions.code.announced > version:
+        raise ValueError(f"the writes are not paused, because {server.node_id} has got later code meanwhile")
+    server.proposals.admit_held(leadership)  # Their senders may have exited.
+    _append(server, leadership, version, LogIndex(server.state.log.last_index + 1))
+    for command in leadership.waiting.held:
+        command.held_at = NO_TIME  # Or log time would stand still during the pause.
+        command.is_checked = False
+    await _wait_until_settled(server, leadership)
+
+
+async def clear_mark(server: Server, silent: Container[str]) -> None:
+    """Return once the end of the pause is committed.  The caller could not ask the ``silent`` members for their code.
+
+    Raises ValueError if this server or one of those has later code, StorageFull and NotLeader.
+    """
+    leadership = server.require_leadership()
+    await _wait_until_settled(server, leadership)
+    if not server.is_paused:
+        return
+    heard = [(member, each.reply.state_version) for member, each in leadership.followers.items() if member in silent]
+    refuse_later_code(server, [(server.node_id, server.versions.code.announced), *heard])
+    _append(server, leadership, 0, LogIndex(0))
+    await _wait_until_settled(server, leadership)
+
+
+def refuse_later_code(server: Server, versions: Iterable[tuple[str, int]]) -> None:
+    """Raise ValueError if one of these members would apply commands with later code, before its switch."""
+    ahead = sorted(member for member, version in versions if version > server.state.configuration.paused_in)
+    if ahead:
+        names = ", ".join(ahead)
+        raise ValueError(
+            f"the writes stay paused, because the later code on {names} would run before its switch. Finish the "
+            f"deploy, or start {names} with the earlier code and resume again"
+        )
+
+
+def _append(server: Server, leadership: Leadership, version: int, index: LogIndex) -> None:
+    marked = attrs.evolve(server.state.configuration, paused_in=version, paused_at=index)
+    leadership.step_index = server.append_configuration(leadership, marked)
+
+
+async def _wait_until_settled(server: Server, leadership: Leadership) -> None:
+    """Wait until a configuration may be appended (M1), and every switch that is committed by now is applied."""
+    state = server.state
+    committed = max(state.commit_index, leadership.no_op_index)
+    while state.last_applied < max(committed, state.configuration.index) or leadership.transfer is not None:
+        await server.change_lot.park()
+        if server.leadership is not leadership:
+            raise server.not_leader()
