@@ -98,6 +98,7 @@ def steps_of(seed, *, short):
         "wrong-deploys": StoreSwarm(f"tests.simulation.wrong_deploys {swarm}"),
         "right-deploys": StoreSwarm(f"tests.simulation.right_deploys {swarm}"),
         "drawn-deploys": StoreSwarm(f"tests.deploys {swarm}"),
+        "pauses": StoreSwarm(f"tests.simulation.pauses {swarm}"),
         "doubts": StoreSwarm(f"tests.simulation.doubts {swarm}"),
         "poison": StoreSwarm(f"tests.simulation.poison {swarm}"),
         "replicated": StoreSwarm(f"tests.replicated.faults {swarm}"),

@@ -102,7 +102,8 @@ async def repair_and_check(cluster: AnyCluster) -> None:
     await _check_stable_term(cluster)
     # Meanwhile a session may have expired.  The leader appends an entry to tell the others.
     await _converge(cluster)
-    await _wait_for_outcomes(cluster)
+    if not cluster.invariants.truth.committed[-1].is_paused:
+        await _wait_for_outcomes(cluster)
     check_disks(cluster, required_members(cluster))
     if not _may_differ(cluster):
         _check_rows(cluster)
@@ -334,10 +335,15 @@ def check_disks(cluster: AnyCluster, ids: Sequence[str]) -> None:
     for node_id, each in contents.items():
         _check_base(cluster, node_id, each)
         _check_acknowledged(cluster, node_id, each)
-    # After an orderly close, new code does not run the old commands, so it need not reach the same state.
-    has_kept_past = cluster._has_deployed_in_order and _guards_state(cluster)  # noqa: SLF001
-    if not has_kept_past and not _may_differ(cluster):
+    if not _has_kept_past(cluster) and not _may_differ(cluster):
         _check_states(cluster, contents)
+
+
+def _has_kept_past(cluster: AnyCluster) -> bool:
+    """After a pause or an orderly close, new code does not run the old commands.  It need not reach the same state."""
+    if cluster._has_deployed_in_pause:  # noqa: SLF001
+        return True
+    return cluster._has_deployed_in_order and _guards_state(cluster)  # noqa: SLF001
 
 
 def _read_disk(cluster: AnyCluster, member: AnyMember) -> DiskContents | None:

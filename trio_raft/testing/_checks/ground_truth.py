@@ -78,6 +78,11 @@ class Slot:
         return self.previous is not None and self.version > self.previous.version
 
     @property
+    def is_paused(self) -> bool:
+        """Whether the writes are paused after this entry."""
+        return self.configuration is not None and self.configuration.paused_in >= self.version
+
+    @property
     def configuration_index(self) -> int:
         """Index of the last configuration entry up to this one; 0 if there is none."""
         return self.configuration.index if self.configuration is not None else 0

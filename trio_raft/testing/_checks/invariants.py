@@ -386,9 +386,9 @@ class Invariants:
             )
 
     def finish(self) -> None:
-        """The run has ended and was idle, so no proposal may still wait.  Raises InvariantViolation."""
+        """The run has ended and was idle, so proposals may wait only in a pause.  Raises InvariantViolation."""
         for node_id, observed in self._shared.servers.items():
-            if observed.life is not None:
+            if observed.life is not None and not self.truth.committed[-1].is_paused:
                 self._violations.guard(node_id, observed.life.check_tickets)
         self.sweep()
         self.raise_if_violated()
