@@ -14,6 +14,8 @@ from trio_raft import open_client
 from trio_raft._client import crowd, link, members
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._types.messages import CLIENT
+from trio_raft.store import StoreMachine, use_store
+from trio_raft.testing import ClusterSettings
 from trio_raft.testing._cluster import CLUSTER_ID
 from trio_raft.testing._world.environment import test_environment
 
@@ -171,28 +173,97 @@ async def test_crowd_at_a_member_that_is_cut_off_takes_only_one_turn(autojump_cl
             cluster.heal()
 
 
+async def freeze(cluster):
+    for name in cluster.ids:
+        cluster.network.pause(name)
+
+
+async def restart_and_hang(cluster):
+    """So quickly that no dial is refused."""
+    await cluster.kill("n1")
+    await cluster.start("n1")
+    await freeze(cluster)
+
+
+async def reboot_and_hang(cluster):
+    """The clients have given up their connections before the process ends."""
+    await freeze(cluster)
+    await trio.sleep(3)
+    await cluster.kill("n1")
+    await trio.sleep(3)
+    await cluster.start("n1")
+    await freeze(cluster)
+
+
+async def restart_and_freeze_later(cluster):
+    await cluster.kill("n1")
+    await trio.sleep(2)
+    await cluster.start("n1")
+    await trio.sleep(4)
+    await freeze(cluster)
+
+
+async def cut_off(cluster):
+    cluster.partition(cluster.ids, cluster.client_names)
+
+
 @pytest.mark.parametrize(
-    ("fault", "few", "backs_off"), [("frozen", CLIENTS - 1, True), ("frozen", CLIENTS, False), ("cut off", 0, False)]
+    ("size", "fault", "few", "backs_off"),
+    [
+        (1, restart_and_hang, CLIENTS - 1, True),
+        (1, restart_and_hang, CLIENTS, False),
+        (1, reboot_and_hang, 0, True),
+        (1, restart_and_freeze_later, 0, False),
+        (2, freeze, 0, True),
+        (2, cut_off, 0, False),
+    ],
 )
-async def test_only_a_crowd_backs_off_and_only_if_accepted(autojump_clock, dials, monkeypatch, fault, few, backs_off):
-    """A few clients cannot keep a member slow, and a dial that is lost costs it nothing."""
+async def test_when_clients_back_off(autojump_clock, dials, monkeypatch, size, fault, few, backs_off):
+    """A few clients cannot keep a member slow, a lost dial costs it nothing, and a silent lone node may thaw."""
     monkeypatch.setattr(crowd, "FEW", few)
-    async with running_stores(1, max_clients=40 * CLIENTS) as cluster:
+    monkeypatch.setattr("trio_raft.testing._world.network.BACKLOG", 1000)
+    async with running_stores(size, max_clients=40 * CLIENTS) as cluster:
         await cluster.elected()
         async with crowd_of(cluster) as clients:
             await trio.sleep(2)
-            if fault == "frozen":
-                cluster.network.pause("n1")
-            else:
-                cluster.partition(["n1"], cluster.client_names)
+            await fault(cluster)
             dials.clear()
             await trio.sleep(16)
-            assert (len(dials) <= 4 * CLIENTS) == backs_off
-            cluster.network.resume("n1")
+            assert (len(dials) <= 4 * size * CLIENTS) == backs_off
+            for name in cluster.ids:
+                cluster.network.resume(name)
             cluster.heal()
             await trio.sleep(30 if backs_off else 1.2)
-            assert cluster.nodes["n1"].statistics().clients == CLIENTS
+            assert sum(node.statistics().clients for node in cluster.nodes.values()) == CLIENTS
             await all_served(clients)
+
+
+async def test_crowd_is_back_within_30_seconds_of_a_long_hang(autojump_clock, dials, monkeypatch):
+    monkeypatch.setattr("trio_raft.testing._world.network.BACKLOG", 1000)
+    async with running_stores(1, max_clients=40 * CLIENTS) as cluster:
+        await cluster.elected()
+        async with crowd_of(cluster):
+            await trio.sleep(2)
+            await restart_and_hang(cluster)
+            await trio.sleep(80)
+            cluster.network.resume("n1")
+            await trio.sleep(30)
+            assert cluster.nodes["n1"].statistics().clients == CLIENTS
+
+
+async def test_short_freeze_of_a_lone_node_costs_no_lock(raft_cluster, dials, monkeypatch):
+    monkeypatch.setattr(crowd, "PLAIN_SHARE", 0.003)  # The spread of sixty clients.
+    settings = ClusterSettings(size=1, max_clients=40 * CLIENTS)
+    async with raft_cluster(StoreMachine, settings) as cluster, AsyncExitStack() as stack:
+        await cluster.wait_leader()
+        for number, client in enumerate(await stack.enter_async_context(crowd_of(cluster))):
+            store = await stack.enter_async_context(use_store(client))
+            await stack.enter_async_context(store.lock(f"shard-{number}"))
+        await trio.sleep(3)  # The renewals are almost due.
+        cluster.pause("n1")
+        await trio.sleep(4)
+        cluster.resume("n1")
+        await trio.sleep(5)  # A lost lock raises LeaseLost.
 
 
 async def test_frozen_member_does_not_keep_a_crowd_from_the_others(autojump_clock, dials):

@@ -6,6 +6,9 @@ So members say how many clients they have, and a client of a crowd waits for a r
 A dial that times out at a slow member has cost it CPU time for nothing, and a crowd that repeats such dials keeps it
 slow.  So a crowd backs off further from that member.  Dials that are refused or lost cost nothing, and go on as usual.
 
+A lone node that has only gone silent is not avoided.  If it was frozen, its leases run out soon after it thaws, and no
+other member can renew them.  A closed connection or a refused dial shows that it restarts instead.
+
 An idle crowd costs its cluster two things: the work for each connection, and a round of replication for each renewal of
 a lease.  So its clients stay with the members that they first reached, and renew at the same moments.
 """
@@ -63,6 +66,8 @@ class Crowd:
         self._greeted_at = 0.0
         self._avoided_until: dict[str, float] = {}
         """By address."""
+        self._awaits_thaw = False
+        """Has a lone node gone silent, with no sign of a restart?"""
 
     def note(self, clients: int) -> None:
         """A member has so many.  A smaller number counts only later: the others may still be on their way to it."""
@@ -70,9 +75,15 @@ class Crowd:
         if clients >= self._size or now > self._counted_at + self._timeouts.replication_stall_timeout:
             self._size, self._counted_at = clients, now
 
+    def note_lost_member(self, *, is_lone: bool, went_silent: bool) -> None:
+        self._awaits_thaw = is_lone and went_silent
+
+    def note_refused_dial(self) -> None:
+        self._awaits_thaw = False
+
     def note_slow_dial(self, address: str, *, may_be_balancer: bool) -> None:
         """The member has accepted a connection, but has not answered in time."""
-        if self._size <= FEW:
+        if self._size <= FEW or self._awaits_thaw:
             return
         now = self._environment.clock.now()
         self._counted_at = now  # The others cannot get through either, so the members count too few.

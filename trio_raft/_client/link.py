@@ -31,7 +31,7 @@ from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Clock, sleep_until_due
 from trio_raft._settings.config import Timeouts
 from trio_raft._transport.calls import CallTasks
-from trio_raft._transport.channel import Channel, unanswered
+from trio_raft._transport.channel import Channel, PeerSilent, unanswered
 from trio_raft._transport.frames import BATCH_ITEM_BYTES, CLIENT_BATCH_BYTES, MAX_CLIENT_BATCH, Frame, encode_frame
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.lineage import Lineage
@@ -124,6 +124,8 @@ class Link:
         """How many clients this member has, as it says."""
         self.problem = ""
         """Why this member gets no more calls; empty if it does."""
+        self.went_silent = False
+        """Has the connection ended because this member stopped answering?"""
         self.old_member = None if channel.peer_features & Feature.EXACT_VALUES else channel.peer
         """The member, if it cannot read the exact form."""
         self.knows_spares = bool(channel.peer_features & Feature.SPARES)
@@ -274,6 +276,7 @@ class Link:
     async def run(self) -> str:
         """Make the calls until the connection ends, or the member cannot serve any more.  Returns why."""
         failure = await self._tasks.run(self._watch_calls)
+        self.went_silent = isinstance(failure, PeerSilent)
         return self.problem if failure is None else failure.reason
 
     def end(self, reason: str) -> None:
