@@ -66,10 +66,10 @@ def killed(folder, opener, kind="Class", size=1, source="app", limit=1):
         members = {f"n{number}": f"127.0.0.1:{each.getsockname()[1]}" for number, each in enumerate(probes)}
     (folder / "state.py").write_text(STATE.format(source=source))
 
-    def start(step=1, at_import="", pause=0):
+    def start(step=1, at_import="", pause=0, import_seconds=0):
         app = APP.format(opener=opener, kind=kind, members=members, limit=limit, step=step, at_import=at_import)
         (folder / "app.py").write_text(app)
-        (folder / "settings.py").write_text(f"STEP = {step}")
+        (folder / "settings.py").write_text(f"import time; time.sleep({import_seconds}); STEP = {step}")
         command = [sys.executable, "-uc", MAIN.format(kind=kind, pause=pause)]
         return subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=30, check=False)
 
@@ -90,7 +90,8 @@ def test_starts_with_its_data(tmp_path, opener, kind, size):
 
 @pytest.mark.parametrize("opener", extent(OPENERS[1:2], OPENERS))
 def test_refusal_within_the_limit_raises_at_the_open(tmp_path, opener):
-    done = killed(tmp_path, opener, source="settings", limit=5)(step=2)
+    """Also if the replay holds the event loop for a part of that time."""
+    done = killed(tmp_path, opener, source="settings", limit=5)(step=2, import_seconds=1.5)
     assert not done.stdout
     assert "ReplayDiffers: Class would change" in done.stderr
 

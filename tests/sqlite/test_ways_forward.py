@@ -10,7 +10,7 @@ import trio
 import trio_raft
 from tests.replicated.deploys import DEARER, OLD, hotel
 from tests.replicated.doubts import WITH_LOG, differ, income, lead, left_in_doubt, pay, problems
-from tests.sqlite.test_guards import Old, Unguarded
+from tests.sqlite.test_guards import Guarded, Old, Unguarded
 from trio_raft import ConfigurationError, IncompatibleVersion, StateMachineError
 
 pytestmark = pytest.mark.slow
@@ -220,6 +220,36 @@ async def test_members_that_have_all_halted_reject_the_entry(raft_cluster):
         assert await cluster.client().query(Old.titles()) == ["first", "before", "after"]
 
 
+class HalfGuarded(Unguarded):
+    @trio_raft.command
+    def add(self, title: str) -> None:
+        if title == "guarded":
+            super(Unguarded, self).add(title)
+        else:
+            super().add(title)
+
+
+async def test_an_entry_that_a_halted_member_has_applied_is_not_to_be_rejected(raft_cluster):
+    async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
+        cluster.expect_divergence()
+        await cluster.client().propose(Old.add("before"))
+        await trio.sleep(1)
+        await cluster.kill("n3")  # This holds the switch back.
+        await cluster.deploy(Unguarded)
+        await cluster.deploy(HalfGuarded, "n3")
+        leader = await cluster.wait_leader()
+        for title in "guarded", "unguarded":
+            await leader.submit(Unguarded.add(title))
+        await trio.sleep(3)
+        await cluster.start("n3")
+        await trio.sleep(10)
+        assert cluster.nodes["n3"].statistics().last_applied > cluster.nodes["n1"].statistics().last_applied
+        fenced = await problems(cluster.nodes["n1"], "fenced")
+        assert all(fenced[name].remedy.startswith("Add the guard") for name in cluster.ids)
+        assert "reject" not in (await problems(cluster.nodes["n1"], "no_leader"))[""].remedy
+        await cluster.deploy(Guarded)
+
+
 class ByHand(trio_raft.abc.StateMachine[int, None]):
     """Unlike a class, it takes no snapshot for a new member."""
 
@@ -248,6 +278,26 @@ async def test_a_cluster_that_has_grown_since_its_snapshot_keeps_its_data(raft_c
         await cluster.deploy(ByHand, "n1")
         assert "thrown away" not in str(cluster.failures["n1"])
         await cluster.deploy(Raised, "n1")
+        await cluster.start()
+
+
+async def test_a_newcomer_whose_data_names_only_the_founder_keeps_it(raft_cluster):
+    settings = attrs.evolve(WITH_LOG, snapshots=trio_raft.Snapshots(trailing_entries=0, pinned_entries=0), size=1)
+    async with raft_cluster(Raised, settings) as cluster:
+        leader = await cluster.wait_leader()
+        await trio.sleep(5)  # For the switch.
+        await leader.propose(1)
+        await leader.snapshot()
+        await cluster.start_new()
+        cluster.network.set_delay("n1", "n2", 0.1)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(leader.add_member, "n2", "n2:1")
+            await cluster.until(lambda: cluster.nodes["n2"].statistics().last_applied > 0, "n2 has the snapshot")
+            cluster.expect_failure("n2", IncompatibleVersion)
+            await cluster.deploy(ByHand, "n2")  # It has the snapshot, but not the entry that adds it.
+            nursery.cancel_scope.cancel()
+        assert "thrown away" not in str(cluster.failures["n2"])
+        await cluster.deploy(Raised, "n2")
         await cluster.start()
 
 

@@ -226,6 +226,26 @@ async def test_lasting_flood_from_several_hosts_starves_nobody() -> None:
     assert set(order[before : before + 10 * STEPS_PER_TURN]) == set(strangers)
 
 
+async def test_flood_does_not_overtake_quiet_hosts_that_wait() -> None:
+    """They are too many for one turn, and the flood's next connections are newer than theirs (A2)."""
+    order: list[str] = []
+    quiet = [f"10.0.0.{number}" for number in range(4 * STEPS_PER_TURN)]
+
+    async def step(host: str) -> None:
+        await wait_for_turn(host)
+        order.append(host)
+
+    async with trio.open_nursery() as nursery:
+        for number in range(40 * STEPS_PER_TURN):
+            nursery.start_soon(step, f"10.0.1.{number % 4}")
+        for _ in range(10):
+            await trio.lowlevel.checkpoint()
+        for host in quiet:
+            nursery.start_soon(step, host)
+    places = [order.index(host) for host in quiet]
+    assert max(places) - min(places) < len(quiet) + STEPS_PER_TURN
+
+
 @pytest.mark.parametrize("hosts", [1, 20])
 async def test_handshake_that_has_begun_overtakes_new_ones(hosts: int) -> None:
     """Behind a crowd it would time out, and so would each of the others in its turn."""
