@@ -46,7 +46,7 @@ from trio_raft._server.snapshots.restarts import continue_interval
 from trio_raft._server.stores import Opened, Stores
 from trio_raft._settings.config import Config
 from trio_raft._transport.handshake import Handshake
-from trio_raft._types.configuration import Configuration, decode_configuration
+from trio_raft._types.configuration import Configuration, decode_configuration, has_first_members
 from trio_raft._types.entry import NO_TIME, BadRecord, EntryKind, LogIndex, LogTime, make_entry
 from trio_raft._types.lost_indexes import PLACEHOLDERS, lost_around
 from trio_raft._types.messages import Incarnation, ServerId
@@ -301,7 +301,7 @@ def _publish_findings(
     """Publish events about a torn write that was cut, members that differ, and snapshots that were ignored."""
     if recovered.cut_bytes:
         events.publish_finding(TornTailCut(recovered.cut_path, recovered.cut_bytes))
-    if config.members and not stored.index and set(stored.members) != set(config.members):
+    if config.members and has_first_members(stored) and set(stored.members) != set(config.members):
         events.publish_finding(MembersDiffer(stored.members, tuple(sorted(config.members))))
     for damage in found.damaged:
         events.publish_finding(SnapshotIgnored(str(damage.path), damage.problem))
@@ -442,7 +442,7 @@ def _check_no_new_members(config: Config, bootstrap: Bootstrap, stored: Configur
     lead a cluster of its own, and acknowledge writes that no other has.
     """
     new = sorted(set(config.members) - set(stored.members))
-    if new and bootstrap.done and not stored.index:
+    if new and bootstrap.done and has_first_members(stored):
         own = ", ".join(sorted(stored.members))
         raise ConfigurationError(
             "members",

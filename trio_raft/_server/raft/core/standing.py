@@ -29,7 +29,7 @@ from trio_raft._runtime.event_hub import EventHub
 from trio_raft._server.raft.core.change_lot import ChangeLot
 from trio_raft._server.raft.core.journal import Journal
 from trio_raft._settings.config import Config, same_address
-from trio_raft._types.configuration import Configuration
+from trio_raft._types.configuration import Configuration, has_first_members
 from trio_raft._types.entry import LogIndex, LogPosition, Term
 from trio_raft._types.messages import AppendEntriesReply, LossNotice, LossNoticeReply, Rejection, ServerId
 from trio_raft.events import BootstrapDone, CannotReturn, DataLost, DataRegained, Quarantined
@@ -139,7 +139,7 @@ class Standing:
         """Is this server the only member that its cluster ever had?"""
         state = self._server.state
         configuration = state.configuration
-        return self.ready and state.is_member and not configuration.index and len(configuration.members) == 1
+        return self.ready and state.is_member and has_first_members(configuration) and len(configuration.members) == 1
 
     @property
     def is_new_founder(self) -> bool:

@@ -44,7 +44,7 @@ async def clear_mark(server: Server, silent: Container[str]) -> None:
         return
     heard = [(member, each.reply.state_version) for member, each in leadership.followers.items() if member in silent]
     refuse_later_code(server, [(server.node_id, server.versions.code.announced), *heard])
-    _append(server, leadership, 0, LogIndex(0))
+    _append(server, leadership, 0, server.state.configuration.paused_at)
     await _wait_until_settled(server, leadership)
 
 

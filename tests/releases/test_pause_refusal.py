@@ -1,0 +1,23 @@
+"""Release 0.10.0 would ignore a pause of the writes."""
+
+import pytest
+
+from tests.releases.test_class_upgrade import check_equal, start_founders
+from tests.releases.test_rolling_upgrade import NEW, cluster, ports
+
+__all__ = ["cluster", "ports"]
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.mark.parametrize("old", ["ef32991e"])
+async def test_a_pause_is_refused_beside_an_old_follower_or_leader(cluster, old):
+    await start_founders(cluster, "Class", old)
+    await cluster.restart("n1", NEW)
+    await cluster.restart("n2", NEW)
+    for leader in "n2", "n3":
+        await cluster.call(leader, "lead")
+        refusal = await cluster.call("n1", "refusal_of_pause")
+        assert "not paused, because n3 has a version of trio_raft that is too old" in refusal
+        await cluster.wait_writes()
+    await check_equal(cluster, compares_all=True)

@@ -1,0 +1,328 @@
+"""``pause_writes`` keeps all commands out of the log until a switch of the version, or ``resume_writes``."""
+
+import pytest
+import trio
+
+import trio_raft
+from tests.sqlite.test_failed_migrations import DUPLICATE, NEW, OLD, REPAIR
+from tests.support.scenario import SavedJournal, running_scenario
+from trio_raft.testing import ClusterSettings, Latency
+
+
+def points(version):
+    """Each version gives other points for the same command, and has no branch for the earlier one."""
+
+    class Points(trio_raft.Replicated):
+        state_version = version
+        total: int = 0
+
+        @trio_raft.command
+        def earn(self) -> int:
+            self.total += 10 ** (version - 1)
+            return self.total
+
+        @trio_raft.query
+        def balance(self) -> int:
+            return self.total
+
+        if version == 1:
+
+            @trio_raft.command
+            def retired(self) -> None:
+                self.total = -1
+
+    return Points
+
+
+First = points(1)
+Second = points(2)
+
+
+async def problems(node):
+    return {each.code: each for each in (await node.status()).problems}
+
+
+async def a_follower(cluster):
+    leader = await cluster.wait_leader()
+    return next(node for node in cluster.nodes.values() if node not in (None, leader))
+
+
+async def check_paused(cluster):
+    leader = await cluster.wait_leader()
+    with trio.move_on_after(1) as waiting:
+        await leader.submit(type(leader.machine).earn())
+    assert waiting.cancelled_caught
+    assert leader.writes_paused
+    assert "trio-raft resume" in (await problems(leader))["paused"].remedy
+
+
+async def earn_and_pause(cluster):
+    cluster.expect_divergence()
+    leader = await cluster.wait_leader()
+    await leader.propose(First.earn())
+    return await leader.pause_writes()
+
+
+async def test_every_kind_of_write_waits_and_reads_go_on(raft_cluster):
+    async with raft_cluster(First, ClusterSettings(max_clients=4)) as cluster:
+        follower = await a_follower(cluster)
+        await follower.pause_writes()
+        async with cluster.open_client() as client, trio.open_nursery() as nursery:
+            nursery.start_soon(client.propose, First.earn())
+            for node in cluster.nodes.values():
+                await node.barrier()
+                nursery.start_soon(node.propose, First.earn())
+            await trio.sleep(15)
+            assert await client.query(First.balance()) == 0
+            await follower.transfer_leadership(follower.node_id)
+            assert await follower.query(First.balance()) == 0
+            assert [*await problems(follower)] == ["paused"]
+            assert (await follower.status()).health == "healthy"
+            await follower.resume_writes()
+            assert not follower.writes_paused
+        assert await follower.query(First.balance()) == 4
+
+
+@pytest.mark.parametrize("size", [1, 3])
+async def test_only_the_switch_ends_it_and_it_does_not_return(raft_cluster, size):
+    never = trio_raft.Snapshots(threshold_entries=0, threshold_bytes=0, interval=0)
+    async with raft_cluster(First, ClusterSettings(size=size, snapshots=never)) as cluster:
+        await earn_and_pause(cluster)
+        await cluster.restart(*cluster.ids)
+        await check_paused(cluster)
+        await cluster.deploy(Second)
+        assert await cluster.nodes["n1"].propose(Second.earn()) == 11
+        await cluster.restart(*cluster.ids)
+        assert not any(node.writes_paused for node in cluster.nodes.values())
+        await (await cluster.wait_leader()).pause_writes()
+        await check_paused(cluster)
+        await cluster.nodes["n1"].resume_writes()
+
+
+async def test_changes_of_members_keep_it_and_a_repeat_changes_nothing(raft_cluster):
+    async with raft_cluster(First) as cluster:
+        index = await earn_and_pause(cluster)
+        node = cluster.nodes["n1"]
+        name = await cluster.start_new()
+        await node.add_member(name, f"{name}:1", voter=False)
+        await cluster.deploy(Second, "n2")
+        committed = (await cluster.wait_leader()).commit_index
+        assert await node.pause_writes() == index
+        assert node.commit_index == committed
+        with pytest.raises(ValueError, match="stay paused, because the later code on n2"):
+            await node.resume_writes()
+
+        await cluster.kill("n3")
+        await cluster.deploy(Second, "n3", name, "n1")
+        await check_paused(cluster)
+        node = cluster.nodes["n1"]
+        with pytest.raises(ValueError, match="writes are paused, but n3 does not answer"):
+            await node.pause_writes()
+        await node.remove_member("n3")
+        assert await node.propose(Second.earn()) == 11
+
+
+@pytest.mark.parametrize("is_wiped", [False, True])
+async def test_an_empty_member_with_new_code_gets_the_true_state(raft_cluster, is_wiped):
+    async with raft_cluster(First, ClusterSettings(snapshots=trio_raft.Snapshots())) as cluster:
+        await earn_and_pause(cluster)
+        await cluster.deploy(Second, "n3")
+        if is_wiped:
+            await cluster.restart("n3", disk="wiped")
+        else:
+            name = await cluster.start_new()
+            await cluster.nodes["n1"].add_member(name, f"{name}:1")
+        await trio.sleep(5)
+        await check_paused(cluster)
+        await cluster.deploy(Second, "n1", "n2")
+        await cluster.nodes["n1"].propose(Second.earn())
+        assert {await node.query(Second.balance()) for node in cluster.nodes.values()} == {11}
+        assert "fenced" not in await problems(cluster.nodes["n1"])
+
+
+async def test_a_refusal_changes_nothing(raft_cluster):
+    async def check_refused(why):
+        leader = await cluster.wait_leader()
+        with pytest.raises(ValueError, match=f"not paused, because n3 {why}"):
+            await leader.pause_writes()
+        await leader.resume_writes()
+        assert leader.statistics().configuration_index == 0
+
+    async with raft_cluster(First) as cluster:
+        await cluster.wait_leader()
+        await cluster.deploy(Second, "n3")
+        await check_refused("has later code")
+        await cluster.deploy(First, "n3")
+        await cluster.kill("n3")
+        await check_refused("does not answer")
+
+
+async def test_a_machine_without_snapshots_is_refused():
+    async with running_scenario(1) as cluster:
+        with pytest.raises(ValueError, match="not paused, because n1 takes no snapshots"):
+            await (await cluster.elected()).pause_writes()
+
+
+async def test_a_failed_snapshot_says_that_the_writes_are_paused():
+    class Failing(SavedJournal):
+        fails = True
+
+        def snapshot(self):
+            if self.fails:
+                raise OSError("no room")
+            return super().snapshot()
+
+    async with running_scenario(1, machine=Failing) as cluster:
+        node = await cluster.elected()
+        with pytest.raises(ValueError, match="writes are paused, but n1 has the problem snapshot_failed"):
+            await node.pause_writes()
+        Failing.fails = False
+        await trio.sleep(3)
+        await node.pause_writes()
+        await node.resume_writes()
+
+
+async def test_the_wait_for_a_silent_member_is_bounded(raft_cluster):
+    async with raft_cluster(First) as cluster:
+        await earn_and_pause(cluster)
+        cluster.pause((await a_follower(cluster)).node_id)
+        with trio.fail_after(15), pytest.raises(ValueError, match=r"writes are paused, but n. does not answer"):
+            await cluster.leader().pause_writes()
+        await cluster.leader().resume_writes()
+
+
+async def test_a_mark_that_is_truncated_leaves_no_pause(raft_cluster):
+    async with raft_cluster(First, ClusterSettings(link=Latency(0.01))) as cluster:
+        old = await cluster.wait_leader()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(old.pause_writes)
+            while not old.writes_paused:  # noqa: ASYNC110
+                await trio.sleep(0.001)
+            nursery.cancel_scope.cancel()
+            cluster.partition([old.node_id])  # The mark is still on its way.
+        await cluster.until(lambda: cluster.leader() not in (None, old), "another member leads")
+        assert old.writes_paused
+        cluster.heal()
+        await cluster.until(lambda: not old.writes_paused, "the mark is gone")
+        await old.transfer_leadership(old.node_id)
+        assert await old.propose(First.earn()) == 1
+
+
+async def test_a_waiting_command_that_the_new_class_lacks_is_refused(raft_cluster):
+    async with raft_cluster(First, ClusterSettings(max_clients=4)) as cluster:
+        async with cluster.open_client() as client, trio.open_nursery() as nursery:
+            await client.propose(First.earn())
+            await earn_and_pause(cluster)
+            nursery.start_soon(client.propose, First.earn())
+            nursery.start_soon(cluster.deploy, Second)
+            with pytest.raises((ValueError, trio_raft.OutcomeUnknown)):
+                await client.propose(First.retired())
+        assert await cluster.nodes["n1"].query(Second.balance()) == 12
+
+
+async def test_closing_does_not_wait_for_the_end_of_the_pause(raft_cluster):
+    async with raft_cluster(First, ClusterSettings(max_clients=4)) as cluster:
+        follower = await a_follower(cluster)
+        leader = cluster.leader()
+        async with cluster.open_client() as client, follower.session() as session:
+            await client.propose(First.earn())
+            await session.propose(First.earn())
+            await follower.pause_writes()
+            began = trio.current_time()
+        assert trio.current_time() - began < 2
+        for node in follower, leader:
+            node.submit_nowait(First.earn())
+            await trio.sleep(0.1)
+            began = trio.current_time()
+            await cluster.deploy(First, node.node_id, orderly=True)
+            assert trio.current_time() - began < 1
+        await cluster.nodes["n1"].resume_writes()
+
+
+async def test_the_way_out_of_a_failed_migration_is_the_earlier_code(raft_cluster):
+    async with raft_cluster(OLD) as cluster:
+        leader = await cluster.wait_leader()
+        await leader.propose(DUPLICATE)
+        await leader.pause_writes()
+        await cluster.deploy(NEW)
+        found = await problems(cluster.nodes["n1"])
+        assert {*found} == {"paused", "migration_failed"}
+        assert "trio-raft resume" in found["migration_failed"].remedy
+        await cluster.deploy(OLD)
+        await cluster.nodes["n1"].resume_writes()
+        await cluster.nodes["n1"].propose(REPAIR)
+        await cluster.nodes["n1"].pause_writes()
+        await cluster.deploy(NEW)
+        assert await problems(cluster.nodes["n1"]) == {}
+
+
+async def test_a_lone_node_that_was_paused_still_refuses_a_longer_list_of_members():
+    async with running_scenario(2, machine=SavedJournal, start=False) as cluster:
+        await cluster.start("n1", members=["n1"])
+        node = await cluster.elected()
+        await node.pause_writes()
+        await node.resume_writes()
+        await cluster.kill("n1")
+        cluster.expect_failure("n1", trio_raft.ConfigurationError)
+        await cluster.start("n1", members=["n1", "n2"])
+        assert "belongs to a cluster of n1" in str(await cluster.stopped("n1"))
+        await cluster.start("n1", members=["n1"])
+
+
+async def test_a_fenced_member_is_refused(raft_cluster):
+    async with raft_cluster(First) as cluster:
+        cluster.expect_divergence()
+        follower = await a_follower(cluster)
+        await follower.propose(First.earn())
+        vars(follower.machine)["total"] = 7
+        await follower.verify()
+        await trio.sleep(3)
+        with pytest.raises(ValueError, match=r"not paused, because n. has the problem fenced"):
+            await cluster.leader().pause_writes()
+        await cluster.restart(follower.node_id, disk="wiped")
+
+
+async def test_a_waiting_command_is_checked_in_the_new_version():
+    class Later(SavedJournal):
+        state_version = 2
+        has_switched = False
+
+        def switch_version(self, entry):
+            self.has_switched = True
+
+        def check(self, command):
+            if command == b"old" and self.has_switched:
+                raise trio_raft.Rejected("too late")
+
+    async with running_scenario(machine=SavedJournal) as cluster:
+        await (await cluster.elected()).pause_writes()
+        await cluster.deploy(Later, "n1", "n2")
+        if await cluster.elected() is cluster.nodes["n3"]:
+            await cluster.nodes["n3"].transfer_leadership("n1")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cluster.deploy, Later, "n3")
+            with pytest.raises(trio_raft.Rejected, match="too late"):
+                await cluster.nodes["n1"].propose(b"old")
+
+
+async def test_a_followers_write_outlasts_the_orderly_restart_of_the_leader(raft_cluster):
+    async with raft_cluster(First) as cluster:
+        await earn_and_pause(cluster)
+        follower = await a_follower(cluster)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(follower.propose, First.earn())
+            await trio.sleep(1)
+            await cluster.deploy(First, follower.leader, orderly=True)
+            await follower.resume_writes()
+        assert await follower.query(First.balance()) == 2
+
+
+async def test_a_ticket_of_submit_nowait_waits_too(raft_cluster):
+    async with raft_cluster(First) as cluster:
+        follower = await a_follower(cluster)
+        await follower.pause_writes()
+        tickets = [node.submit_nowait(First.earn()) for node in (cluster.leader(), follower)]
+        await trio.sleep(12)
+        assert await follower.query(First.balance()) == 0
+        await follower.resume_writes()
+        assert [await ticket.wait() for ticket in tickets] == [1, 2]
