@@ -246,6 +246,21 @@ def test_check_machine_finds_a_missing_column_however_the_row_is_read(body, scri
         check_machine(kind, [kind.add("a")])
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("body", "in_folder"), [(lambda db: db.execute(INSERT), False), (key_of_row, True)])
+def test_check_machine_passes_the_subclass_that_it_advises_for_a_pause(body, in_folder, tmp_path):
+    (tmp_path / "1_table.sql").write_text(TABLE)
+    (tmp_path / "2_slug.sql").write_text(SLUG)
+    kind = new_class(body, tmp_path if in_folder else [TABLE, SLUG])
+    with pytest.raises(MachineCheckFailed, match="trio-raft pause") as failure:
+        check_machine(kind, [kind.add("a")])
+    advice = str(failure.value)
+    names = {"__name__": __name__, "New": kind}
+    exec(advice[advice.index("class Paused") :], names)
+    with pytest.warns(UserWarning, match="did not check other hash seeds"):
+        check_machine(names["Paused"], [kind.add("a")])
+
+
 class Careful(Old):
     migrations = [TABLE, SEEDED]
 

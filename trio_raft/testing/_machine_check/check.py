@@ -26,7 +26,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec
@@ -53,6 +53,9 @@ from trio_raft.testing._machine_check.watchdog import Interrupted, Watchdog
 from trio_raft.testing._world.errors import without_libraries
 from trio_raft.testing._world.own_storage import MakeMachine
 from trio_raft.testing._world.surroundings import replaced_clocks
+
+if TYPE_CHECKING:
+    from trio_raft._sqlite.migrations.guards import MissingGuard
 
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -84,6 +87,10 @@ OLDER_STATE = "A member that is behind restores a snapshot into the state that i
 LIVE_RESULT = "Probably apply() returns a part of the live state. Return a copy: callers look at it later."
 OLD_TABLES = "In a deploy, new code runs on the old tables. A member would stop applying entries at this command."
 OLD_ROWS = "In a deploy, new code runs on the old tables. A member would reject what the earlier class accepts."
+IF_PAUSED = (
+    "If you deploy with trio-raft pause, commands need no guard. Then check this subclass, at the top level of a "
+    'module: class Paused({name}): migrations = [*{name}.migrations, ""]'
+)
 IF_ACCEPTED = "That is harmless if the earlier class fails there too, or lacks the command. Otherwise:"
 PROCESS = (
     "Probably apply() uses the order of a set, or hash(), which differ between processes. Use sorted(...), or a dict "
@@ -149,7 +156,8 @@ def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_t
     runs stay in version 1 for half of the commands, and for all.  They leave out those that raise an exception there.
     For a ``ReplicatedSQLite``, pass the class.  Its further runs begin with all migrations but the last.  There a
     command must not fail for lack of a table or a column, however it reads its rows.  If the migration cures another
-    exception, a warning says so.
+    exception, a warning says so.  If you deploy with a pause, pass a subclass that appends ``""`` to the migrations.
+    Then neither ``expire`` nor your last migration is tried on old rows.
 
     Up to ten exceptions that would stop a node are reported together, each with its command and its line.  So is a
     command that uses up a database's ``max_command_steps``.  The check ends at the first call of a command or a hook
@@ -368,23 +376,23 @@ class _Check:
             raise Stopped(outcome.stop)
         if missing := outcome.missing_guard:
             problem = f"it needs version {missing.version} ({missing.problem})"
-            raise self._fail(index, problem, OLD_TABLES, f"{missing.advice(type(command).__qualname__)}.")
+            raise self._fail(index, problem, OLD_TABLES, *_ways_to_pass(missing, command, plain))
         if isinstance(plain.machine, ReplicatedSQLite):
-            self._check_old_tables(index, command, outcome)
+            self._check_old_tables(index, command, outcome, plain)
         return outcome
 
-    def _check_old_tables(self, index: int, command: object, outcome: ApplyOutcome) -> None:
+    def _check_old_tables(self, index: int, command: object, outcome: ApplyOutcome, plain: Replica) -> None:
         from trio_raft.testing._machine_check.old_tables import suspicion_of  # noqa: PLC0415  # It needs sqlite3.
 
         suspicion = suspicion_of(self.replicas, index, command, outcome)
         if suspicion is None:
             return
         missing = suspicion.missing
-        advice = f"{missing.advice(type(command).__qualname__)}."
+        advice = _ways_to_pass(missing, command, plain)
         if suspicion.is_certain:
-            raise self._fail(index, f"it needs version {missing.version} ({missing.problem})", OLD_ROWS, advice)
+            raise self._fail(index, f"it needs version {missing.version} ({missing.problem})", OLD_ROWS, *advice)
         problem = f"it has this failure only before version {missing.version} ({missing.problem})"
-        self.doubt = self.doubt or str(self._fail(index, problem, IF_ACCEPTED, advice))
+        self.doubt = self.doubt or str(self._fail(index, problem, IF_ACCEPTED, *advice))
 
     def _check_saveable(self, index: int, replica: Replica, class_hosts: list[MachineHost]) -> None:
         """Before the comparisons, which such a value may disturb.  The snapshot of a class changes nothing."""
@@ -603,6 +611,11 @@ class _Check:
             return compare(one.state, other.state, names=names)
         first, second = (self._restore(Pieces([each.snapshot], each.state_version), index) for each in (one, other))
         return first.difference(second, names)
+
+
+def _ways_to_pass(missing: "MissingGuard", command: object, replica: Replica) -> list[str]:
+    guard = missing.advice(type(command).__qualname__)
+    return [f"{guard}.", IF_PAUSED.format(name=type(replica.machine).__name__)]
 
 
 def report_commands(make_machine: MakeMachine, timeline: Timeline, watchdog: Watchdog) -> Iterator[Report]:
