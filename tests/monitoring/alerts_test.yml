@@ -285,3 +285,31 @@ tests:
         exp_alerts:
           - exp_labels: {cluster_id: c, node_id: n1, code: disk_low, degrades: "false", severity: warning}
             exp_annotations: {summary: "n1 reports disk_low. Run trio-raft status there for the remedy."}
+  - interval: 1m
+    input_series:
+      - series: 'trio_raft_problem{cluster_id="forgotten", node_id="n1", code="paused", degrades="false"}'
+        values: 1 1 1 stale
+      - series: 'trio_raft_problem{cluster_id="forgotten", node_id="n2", code="paused", degrades="false"}'
+        values: _x4 1x8 stale
+      - series: 'trio_raft_problem{cluster_id="deployed", node_id="n1", code="paused", degrades="false"}'
+        values: 1 1 stale
+      - series: 'trio_raft_problem{cluster_id="deployed", node_id="cut_off", code="paused", degrades="false"}'
+        values: 1x16
+      - series: 'trio_raft_is_leader{cluster_id="forgotten", node_id="n1"}'
+        values: 1 1 1 stale
+      - series: 'trio_raft_is_leader{cluster_id="forgotten", node_id="n2"}'
+        values: _x4 1x12
+      - series: 'trio_raft_is_leader{cluster_id="deployed", node_id="n1"}'
+        values: 1x16
+      - series: 'trio_raft_is_leader{cluster_id="deployed", node_id="cut_off"}'
+        values: 0x16
+    alert_rule_test:
+      - {alertname: TrioRaftWritesPaused, eval_time: 4m}
+      - alertname: TrioRaftWritesPaused
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {cluster_id: forgotten, severity: critical}
+            exp_annotations:
+              summary: "The writes of forgotten are still paused. Finish the deploy, or run trio-raft status for the way out."
+      - {alertname: TrioRaftNotice, eval_time: 11m}
+      - {alertname: TrioRaftWritesPaused, eval_time: 16m}

@@ -133,6 +133,18 @@ async def test_a_problem_is_a_series_while_it_lasts(raft_cluster):
         assert samples_of(generate_latest(registry).decode(), "trio_raft_problem") == []
 
 
+async def test_a_pause_is_a_series_across_a_failover(raft_cluster):
+    async with raft_cluster(OLD) as cluster:
+        first = await cluster.wait_leader()
+        await first.pause_writes()
+        assert value_of(registry_of(first), "problem", first, code="paused", degrades="false") == 1
+        await first.transfer_leadership()
+        second = await cluster.wait_leader()
+        assert value_of(registry_of(second), "problem", second, code="paused", degrades="false") == 1
+        await second.resume_writes()
+        assert value_of(registry_of(second), "problem", second, code="paused", degrades="false") is None
+
+
 async def test_a_low_disk_shows_although_nobody_asks_for_the_status(tmp_path, monkeypatch):
     monkeypatch.setattr(OsFiles, "free_bytes", lambda *_: 100 << 20)
     config = with_asyncio.config_of(tmp_path, None, members={"n1": "127.0.0.1:1"}, listen="127.0.0.1:0")

@@ -263,6 +263,18 @@ def test_markup_stays_text(tab):
     tab.check(tab.URL)
 
 
+def test_a_pause_shows_in_the_headline_with_its_way_out(tab):
+    paused = problem("", "all writes wait", "Run trio-raft resume") | {"code": "paused", "degrades": False}
+    tab.load(NARROW)
+    tab.poll(status(problems=[paused]))
+    expect(tab["#health"]).to_have_text("Healthy, writes paused")
+    expect(tab["#summary"]).to_have_attribute("data-tone", "warning")
+    expect(tab[".remedy"]).to_have_text("Run trio-raft resume")
+    tab.check(tab.URL)
+    tab.poll(status())
+    expect(tab["#health"]).to_have_text("Healthy")
+
+
 @pytest.mark.parametrize("width", WIDTHS)
 def test_figures_fit_and_stay_text(tab, width):
     def figure(name, value, limit=None, **fields):

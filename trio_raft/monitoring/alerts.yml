@@ -116,9 +116,23 @@ groups:
         annotations:
           summary: "{{ $labels.node_id }} reports {{ $labels.code }}. Run trio-raft status there for the remedy."
 
+      # Only the leader counts, because a member that is cut off misses the end of a pause.
+      # The range bridges the restarts of a deploy, so any pause of over three minutes fires.
+      - alert: TrioRaftWritesPaused
+        expr: >-
+          last_over_time((max by (cluster_id) (
+            trio_raft_problem{code="paused"} and on (cluster_id, node_id) trio_raft_is_leader == 1
+          ))[2m:10s])
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The writes of {{ $labels.cluster_id }} are still paused.
+            Finish the deploy, or run trio-raft status for the way out.
+
       # A notice that lasts, such as disk_low, needs an operator, but not at once.
       - alert: TrioRaftNotice
-        expr: trio_raft_problem{degrades="false"}
+        expr: trio_raft_problem{degrades="false", code!="paused"}
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -98,8 +98,15 @@ function tolerance({ health, tolerates }) {
   return `Tolerates ${tolerates} more ${tolerates === 1 ? "failure" : "failures"}.`;
 }
 
+/** A pause does not degrade the cluster, but a forgotten one must not look well. */
+function headline({ health, problems }) {
+  const [text, tone] = HEALTH[health];
+  const isPaused = health !== "unavailable" && problems.some(({ code }) => code === "paused");
+  return isPaused ? [`${text}, writes paused`, "warning"] : [text, tone];
+}
+
 function showSummary(age) {
-  const [health, tone] = failure ? ["This node is unreachable", "error"] : HEALTH[status.health];
+  const [health, tone] = failure ? ["This node is unreachable", "error"] : headline(status);
   const advice = "The cluster may still work: open the page of another member.";
   document.title = `${health} · ${status?.cluster_id ?? "trio_raft"}`;
   document.body.classList.toggle("stale", Boolean(failure));
