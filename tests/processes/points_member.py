@@ -1,15 +1,21 @@
 """A member that runs a class of docs/deploying-versions.md.
 
-Its arguments are the file of the class, its id, the port of n1, and a key of ``SNAPSHOTS``.
+Its arguments are the file of the class, its id, the port of n1, a key of ``SNAPSHOTS``, and its role:
+"idle", "writer", or "store" for an idle class beside the store.
 """
 
+import logging
 import runpy
+import secrets
 import signal
 import sys
+from contextlib import suppress
+from pathlib import Path
 
 import trio
 
 import trio_raft
+from trio_raft.store import StoreMachine
 
 NODES = ("n1", "n2", "n3")
 
@@ -28,9 +34,32 @@ def load(path):
     return runpy.run_path(str(path), {"trio_raft": trio_raft})["Points"]
 
 
-async def serve(path, name, port, snapshots):
+async def write(node, points, writer):
+    """Each amount identifies its write, also across restarts."""
+    while True:
+        await trio.sleep(0.05)
+        euros = secrets.randbits(44)
+        await node.propose(points.earn(euros))
+        note_acknowledged(writer, euros)
+
+
+def note_acknowledged(writer, euros):
+    with Path(f"{writer}.acknowledged").open("a") as file:
+        file.write(f"{euros}\n")
+
+
+async def write_through_outages(node, points, writer):
+    while True:
+        with suppress(trio_raft.RaftError):
+            await write(node, points, writer)
+
+
+async def serve(path, name, port, snapshots, role):
+    logging.basicConfig(handlers=[logging.StreamHandler(), logging.FileHandler(f"{name}.log")])
     points = load(path)
     machine = points(f"{name}.db") if issubclass(points, trio_raft.ReplicatedSQLite) else points()
+    if role == "store":
+        machine = StoreMachine(machine)
     config = trio_raft.Config(
         node_id=name,
         cluster_id="points",
@@ -40,9 +69,13 @@ async def serve(path, name, port, snapshots):
         max_clients=10,
     )
     with trio.open_signal_receiver(signal.SIGTERM) as signals:
-        async with trio_raft.open_node(config, machine):
+        async with trio_raft.open_node(config, machine) as node, trio.open_nursery() as nursery:
+            if role == "writer":
+                nursery.start_soon(write_through_outages, node, points, name)
+                nursery.start_soon(node.run_while_leading, lambda _: write(node, points, "job"))
             print("started", flush=True)  # noqa: T201
             await anext(signals)
+            nursery.cancel_scope.cancel()
 
 
 if __name__ == "__main__":

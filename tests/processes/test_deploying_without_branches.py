@@ -9,21 +9,25 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import NamedTuple
 
+import flask
 import pytest
 import trio
 
 import trio_raft
+import trio_raft.sync
 from tests.processes import points_member
 from tests.processes.deployed import until
 from tests.processes.points_member import NODES
 from tests.processes.programs import COMMAND_POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment, start_program
 from tests.support.manual import blocks
 from tests.support.ports import held_ports
+from trio_raft.store import connect_store
 
 PAGE = "deploying-versions"
+WRITERS = (*NODES, "job", "client")
 
 FIRST_CLASS = (ROOT / "examples" / "points_v1.py").read_text(encoding="utf-8")
-[PAUSED_CLASS] = blocks(PAGE, "With a pause")
+PAUSED_CLASS, HANDLER = blocks(PAGE, "With a pause")
 [BRANCHED_CLASS] = blocks(PAGE, "Without a pause")
 UNBRANCHED_CLASS = BRANCHED_CLASS.replace("1 if self.entry.version < 2 else 10", "10")
 
@@ -39,6 +43,20 @@ DATABASE_TOTAL = TOTAL.format('self.db.execute("select sum(euros * rate) from sa
 FIRST_DATABASE = re.sub(r' +"alter table.*\n', "", GUARDED_DATABASE)
 UNGUARDED_DATABASE = re.sub(r" +if self.state_version.*?return\n", "", GUARDED_DATABASE, flags=re.DOTALL)
 
+SOLD = """
+    @trio_raft.query
+    def sold(self) -> list[int]:
+        return {}
+"""
+DATABASE_SOLD = SOLD.format('[euros for (euros,) in self.db.execute("select euros from sales order by rowid")]')
+
+
+def with_sales(source):
+    """The class also lists its sales, as the database does."""
+    source = source.replace("    points: int = 0\n", "    points: int = 0\n    sales: list[int] = []\n")
+    source = source.replace("        self.points +=", "        self.sales.append(euros)\n        self.points +=")
+    return source + SOLD.format("self.sales")
+
 
 class Answer(NamedTuple):
     status: int
@@ -52,6 +70,7 @@ class Cluster:
         self.directory = directory
         self.stack = stack
         self.snapshots = "automatic"
+        self.role = "idle"
         self.port = stack.enter_context(held_ports(3))[0]
         self.code = directory / "app.py"
         self.running = {}
@@ -59,7 +78,7 @@ class Cluster:
     async def start(self, source, names=NODES):
         self.code.write_text(source, encoding="utf-8")
         for name in names:
-            arguments = str(self.code), name, str(self.port), self.snapshots
+            arguments = str(self.code), name, str(self.port), self.snapshots, self.role
             program = start_program(Path(points_member.__file__), *arguments, directory=self.directory)
             self.running[name] = await self.stack.enter_async_context(program)
         for name in names:
@@ -92,7 +111,10 @@ class Cluster:
         await until(says_so, COMMAND_POLL_SECONDS)
 
     def open_client(self, points):
-        return trio_raft.open_client(points_member.members(self.port), "points", points)
+        members = points_member.members(self.port)
+        if self.role == "store":
+            return connect_store(members, "points", machine=points)
+        return trio_raft.open_client(members, "points", points)
 
     async def earn(self, euros):
         points = points_member.load(self.code)
@@ -107,12 +129,28 @@ class Cluster:
         for path in self.directory.glob("n3.db*"):
             path.unlink()
         await self.start(source)
+        await self.check_health()
+        return await self.query("total")
+
+    async def check_health(self):
         await self.repeat("trio-raft status -d DIR", until_it_says="is healthy")
         assert "3 members have the same state" in (await self.run("trio-raft verify -d DIR")).output
+
+    async def query(self, name):
         points = points_member.load(self.code)
         with trio.fail_after(TIMEOUT_SECONDS):
             async with self.open_client(points) as client:
-                return await client.query(points.total())
+                return await client.query(getattr(points, name)())
+
+    def acknowledged(self, writer):
+        path = self.directory / f"{writer}.acknowledged"
+        return {int(line) for line in path.read_text().split()} if path.exists() else set()
+
+    async def wait_for_each_writer(self, besides=()):
+        async def all_have_written():
+            return all(self.acknowledged(writer).difference(besides) for writer in WRITERS)
+
+        await until(all_have_written, COMMAND_POLL_SECONDS)
 
 
 @pytest.fixture
@@ -121,33 +159,109 @@ async def cluster(tmp_path, warm_starts):
         yield Cluster(tmp_path, stack)
 
 
-def commands(title):
-    return [line for block in blocks(PAGE, title, "sh") for line in block.strip().splitlines()]
+def commands(title, page=PAGE):
+    return [line for block in blocks(page, title, "sh") for line in block.strip().splitlines()]
 
 
+async def in_turn(cluster, source):
+    for name in NODES:
+        await cluster.stop([name])
+        await cluster.start(source, [name])
+        await cluster.repeat("trio-raft status -d DIR", name, until_it_says="is healthy")
+
+
+async def together(cluster, source):
+    await cluster.stop()
+    await cluster.start(source)
+
+
+async def by_a_kill(cluster, source):
+    """No orderly close takes a snapshot, and the new code leads before it can switch."""
+    await cluster.stop(number=signal.SIGKILL)
+    await cluster.start(source, ["n1", "n2"])
+    await cluster.repeat("trio-raft migrate -d DIR", until_it_says="n3: the cluster stays at", status=1)
+    await cluster.start(source, ["n3"])
+
+
+@pytest.mark.parametrize("restart", [in_turn, together, by_a_kill])
 @pytest.mark.parametrize(
     ("old", "new", "version"),
     [
-        pytest.param(FIRST_CLASS, PAUSED_CLASS + CLASS_TOTAL, 2, id="class"),
-        pytest.param(FIRST_DATABASE, UNGUARDED_DATABASE + DATABASE_TOTAL, 3, id="database"),
+        pytest.param(with_sales(FIRST_CLASS), with_sales(PAUSED_CLASS) + CLASS_TOTAL, 2, id="class"),
+        pytest.param(
+            FIRST_DATABASE + DATABASE_SOLD, UNGUARDED_DATABASE + DATABASE_SOLD + DATABASE_TOTAL, 3, id="database"
+        ),
     ],
 )
-async def test_a_pause_needs_no_branch(cluster, old, new, version):
+async def test_a_pause_needs_no_branch(cluster, old, new, version, restart):
+    """The members, a leader job and a client keep writing, and know nothing of the pause (C9)."""
     assert "version <" not in new
-    backup, status, migrate = commands("With a pause")
+    pause, migrate = commands("With a pause")
+    cluster.role = "writer"
     await cluster.start(old)
-    await cluster.earn(5)
-    for name in NODES:
-        await cluster.repeat(status, name, until_it_says="COMMIT")
-        answer = await cluster.run(backup, name)
-        assert (answer.status, "log index" in answer.output) == (0, True)
+    points = points_member.load(cluster.code)
+    async with cluster.open_client(points) as client, trio.open_nursery() as nursery:
+        nursery.start_soon(points_member.write_through_outages, client, points, cluster.directory / "client")
+        await cluster.wait_for_each_writer()
+        assert (await cluster.run(pause)).status == 0
+        before = await cluster.query("sold")
+        await restart(cluster, new)
+        await cluster.repeat(migrate, until_it_says=f"State version {version} is in force.")
+        await cluster.wait_for_each_writer(besides=before)
+        await cluster.check_health()
+        nursery.cancel_scope.cancel()
 
-    # An orderly close would take a snapshot too, and hide a backup that took none.
-    await cluster.stop(number=signal.SIGKILL)
-    await cluster.start(new, ["n1", "n2"])
-    await cluster.repeat(migrate, until_it_says="n3: the cluster stays at", status=1)
-    await cluster.start(new, ["n3"])
-    await cluster.repeat(migrate, until_it_says=f"State version {version} is in force.")
+    cluster.role = "idle"
+    total = await cluster.total_after_a_disaster(new)
+    sold = await cluster.query("sold")
+    assert len(sold) == len(set(sold))
+    assert all(cluster.acknowledged(writer) <= set(sold) for writer in WRITERS)
+    assert total == sum(before) + 10 * sum(sold[len(before) :])
+    for name in NODES:
+        assert not re.findall(
+            ".*(?:fenced|halted|refuses its replay).*", (cluster.directory / f"{name}.log").read_text()
+        )
+
+
+def test_the_handler_refuses_only_writes_in_a_pause(tmp_path):
+    points = points_member.load(ROOT / "examples" / "points_v1.py")
+    config = trio_raft.Config(
+        node_id="n1", cluster_id="points", members={"n1": "127.0.0.1:1"}, listen="127.0.0.1:0", data_directory=tmp_path
+    )
+    app = flask.Flask(__name__)
+    with trio_raft.sync.open_node(config, points()) as node:
+        exec(HANDLER, {"app": app, "node": node, "request": flask.request})
+
+        @app.post("/")
+        def earn():
+            return str(node.propose(points.earn(1), timeout=TIMEOUT_SECONDS))
+
+        @app.get("/")
+        def show():
+            return str(node.read(lambda machine: machine.points, timeout=TIMEOUT_SECONDS))
+
+        browser = app.test_client()
+        assert browser.post("/").text == "1"
+        node.pause_writes(timeout=TIMEOUT_SECONDS)
+        assert browser.post("/").status_code == 503
+        assert browser.get("/").text == "1"
+        node.resume_writes(timeout=TIMEOUT_SECONDS)
+        assert browser.post("/").text == "2"
+
+
+async def test_beside_the_store_snapshots_replace_the_pause(cluster):
+    new = PAUSED_CLASS + CLASS_TOTAL
+    backup, migrate = commands("Beside the store", "class-guarantees")
+    cluster.role = "store"
+    await cluster.start(FIRST_CLASS)
+    await cluster.earn(5)
+    assert "Beside the store" in (await cluster.run("trio-raft pause -d DIR")).output
+    for name in NODES:
+        await cluster.repeat("trio-raft status -d DIR", name, until_it_says="is healthy")
+        assert (await cluster.run(backup, name)).status == 0
+    await cluster.stop(number=signal.SIGKILL)  # An orderly close would hide a backup that took no snapshot.
+    await cluster.start(new)
+    await cluster.repeat(migrate, until_it_says="State version 2 is in force.")
     await cluster.earn(2)
     assert await cluster.total_after_a_disaster(new) == 25
 
