@@ -24,6 +24,8 @@ from trio_raft._types.configuration import (
     Configuration,
     configuration_from_plain,
     configuration_to_plain,
+    with_pause_mark,
+    without_pause_mark,
 )
 from trio_raft._types.entry import Entry, EntryKind, LogIndex, LogPosition
 from trio_raft._types.messages import Incarnation, ServerId
@@ -220,7 +222,7 @@ def begin_snapshot(store: SnapshotStore, meta: SnapshotMeta) -> SnapshotWriter:
     if meta.machine_format > 1:
         number = Incarnation(str(meta.machine_format))
         meta = _with_incarnations(meta, {**meta.configuration.incarnations, FORMAT_MARK: number})
-    return store.begin(meta)
+    return store.begin(attrs.evolve(meta, configuration=with_pause_mark(meta.configuration)))
 
 
 def _with_incarnations(meta: SnapshotMeta, incarnations: Mapping[ServerId, Incarnation]) -> SnapshotMeta:
@@ -241,6 +243,8 @@ def _accept_packed_meta(cls: Any) -> None:
 
     @functools.wraps(initialize)
     def unpacking(self: object, meta: SnapshotMeta, *args: Any, **fields: Any) -> None:
+        if (unmarked := without_pause_mark(meta.configuration)) is not meta.configuration:
+            meta = attrs.evolve(meta, configuration=unmarked)
         incarnations = dict(meta.configuration.incarnations)
         if number := incarnations.pop(FORMAT_MARK, None):
             meta = _with_incarnations(meta, incarnations)

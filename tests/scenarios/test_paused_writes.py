@@ -1,11 +1,13 @@
 """``pause_writes`` keeps all commands out of the log until a switch of the version, or ``resume_writes``."""
 
+import attrs
 import pytest
 import trio
 
 import trio_raft
 from tests.sqlite.test_failed_migrations import DUPLICATE, NEW, OLD, REPAIR
 from tests.support.scenario import SavedJournal, running_scenario
+from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft.testing import ClusterSettings, Latency
 
 
@@ -326,3 +328,17 @@ async def test_a_ticket_of_submit_nowait_waits_too(raft_cluster):
         assert await follower.query(First.balance()) == 0
         await follower.resume_writes()
         assert [await ticket.wait() for ticket in tickets] == [1, 2]
+
+
+async def test_a_snapshot_store_that_knows_no_pauses_keeps_one(raft_cluster, monkeypatch):
+    def begin_without_fields(store, meta):
+        configuration = attrs.evolve(meta.configuration, paused_in=0, paused_at=0)
+        return begin(store, attrs.evolve(meta, configuration=configuration))
+
+    begin = FileSnapshotStore.begin
+    monkeypatch.setattr(FileSnapshotStore, "begin", begin_without_fields)
+    async with raft_cluster(First, ClusterSettings(size=1)) as cluster:
+        await earn_and_pause(cluster)
+        await cluster.restart("n1")
+        await check_paused(cluster)
+        await cluster.nodes["n1"].resume_writes()
