@@ -99,13 +99,15 @@ class Member(member.Member):
         """Only on 0.10.0 and later."""
         await member.until(lambda: self.node._server.versions.format == number)
 
-    async def refusal_of_pause(self):
-        """Only after 0.10.0."""
+    async def try_call(self, method):
+        """The text of its refusal, or None."""
         try:
-            return await self.node.pause_writes()
+            await getattr(self.node, method)()
         except ValueError as error:
-            await self.node.resume_writes()
             return str(error)
+
+    async def problem_codes(self):
+        return [each.code for each in (await self.node.status()).problems]
 
     async def guard_events(self):
         """What would show that this member was ever taken for a diverged one."""

@@ -17,7 +17,25 @@ async def test_a_pause_is_refused_beside_an_old_follower_or_leader(cluster, old)
     await cluster.restart("n2", NEW)
     for leader in "n2", "n3":
         await cluster.call(leader, "lead")
-        refusal = await cluster.call("n1", "refusal_of_pause")
+        refusal = await cluster.call("n1", "try_call", "pause_writes")
         assert "not paused, because n3 has a version of trio_raft that is too old" in refusal
+        assert await cluster.call("n1", "try_call", "resume_writes") is None
         await cluster.wait_writes()
+    await check_equal(cluster, compares_all=True)
+
+
+@pytest.mark.parametrize("old", ["ef32991e"])
+async def test_an_old_member_that_comes_in_a_pause_is_shown_and_is_no_dead_end(cluster, old):
+    await start_founders(cluster, "Class", NEW)
+    await cluster.call("n1", "lead")
+    assert await cluster.call("n1", "try_call", "pause_writes") is None
+    await cluster.kill("n3")
+    await cluster.start("n3", old)
+    await cluster.call("n3", "lines")
+    assert {"paused", "old_version"} <= {*await cluster.call("n1", "problem_codes")}
+    await cluster.call("n3", "lead")
+    assert "trio-raft transfer n1" in await cluster.call("n1", "try_call", "resume_writes")
+    await cluster.call("n1", "lead")
+    assert await cluster.call("n1", "try_call", "resume_writes") is None
+    await cluster.wait_writes()
     await check_equal(cluster, compares_all=True)
