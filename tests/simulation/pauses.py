@@ -124,6 +124,8 @@ class PauseRun(HotelRun):
                 await nemesis.wait(seconds)
                 nemesis.stop()
             self.cluster.repair()
+            if nemesis.dead:  # A pause and a switch need all members.
+                await self.cluster.start(*nemesis.dead)
 
     # ------------------------------------------------------------------------------------ the operator
 
@@ -188,8 +190,9 @@ class PauseRun(HotelRun):
         self.nursery.start_soon(self.call_from_outside)
 
     async def call_from_outside(self):
-        async with self.cluster.open_client() as client:
-            await self.keep_calling("client", client.propose, rate=2)
+        with trio.CancelScope() as self.client_scope:
+            async with self.cluster.open_client() as client:
+                await self.keep_calling("client", client.propose, rate=2)
 
     async def write(self, node):
         async def submit(command):
@@ -236,6 +239,10 @@ class PauseRun(HotelRun):
 
     async def check_writers_go_on(self):
         last = self.calls
+        if not set(self.plan.settings.ids) & set(self.cluster.configuration.members):
+            # The client may know none of the present members.
+            self.client_scope.cancel()
+            self.nursery.start_soon(self.call_from_outside)
 
         def have_all_written():
             return {writer for number, writer in self.acknowledged.items() if number > last} == WRITERS
