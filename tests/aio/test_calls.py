@@ -208,3 +208,17 @@ async def test_trio_functions_name_this_module(tmp_path):
                 pass
     with pytest.raises(RuntimeError, match=r"use trio_raft\.aio\.open_node"):
         await trio_raft.serve_node(config, Board())
+
+
+@on_asyncio
+async def test_a_write_waits_in_a_pause(tmp_path):
+    async with cluster(tmp_path) as [node]:
+        index = await node.pause_writes()
+        assert node.writes_paused
+        write = asyncio.create_task(node.propose("a"))
+        assert await node.pause_writes() == index
+        assert await commands_of(node) == []
+        assert not write.done()
+        await node.resume_writes()
+        assert not node.writes_paused
+        assert await write == 1

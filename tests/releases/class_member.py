@@ -74,6 +74,10 @@ class Class(Replicated):
         return [(line.text, line.time) for line in self.lines]
 
 
+class SecondClass(Class):
+    state_version = 2
+
+
 class Member(member.Member):
     def command_for(self, text):
         return type(self.node.machine).write(text)
@@ -106,6 +110,9 @@ class Member(member.Member):
         except ValueError as error:
             return str(error)
 
+    async def writes_paused(self):
+        return self.node.writes_paused
+
     async def problem_codes(self):
         return [each.code for each in (await self.node.status()).problems]
 
@@ -126,4 +133,4 @@ class Member(member.Member):
 
 
 if __name__ == "__main__":
-    member.run(Member, {"Database": Database, "LaterDatabase": LaterDatabase, "Class": Class})
+    member.run(Member, {each.__name__: each for each in (Database, LaterDatabase, Class, SecondClass)})

@@ -10,7 +10,7 @@ import trio.testing
 
 import trio_raft
 from tests.support.extent import extent
-from tests.support.scenario import Journal, limits_with, running_scenario
+from tests.support.scenario import Journal, SavedJournal, limits_with, running_scenario
 from trio_raft._calls import tickets as tickets_module
 from trio_raft._server.raft.core import proposals
 from trio_raft._server.raft.core.backlog import Backlog
@@ -88,9 +88,9 @@ class Busy(Journal):
 
 
 @asynccontextmanager
-async def busy_cluster(size=3, first_cost=COST, **settings):
+async def busy_cluster(size=3, first_cost=COST, machine=Busy, **settings):
     """Yields the cluster, its leader, which has applied one command, and a nursery."""
-    async with running_scenario(size, machine=Busy, **settings) as cluster:
+    async with running_scenario(size, machine=machine, **settings) as cluster:
         leader = await cluster.elected()
         for node in cluster.running():
             thread = node._server.machine_thread
@@ -740,3 +740,26 @@ async def test_a_session_that_ends_while_the_log_is_full_is_closed(autojump_cloc
             await burst(nursery, leader, 20)
         await leader.propose(work())
         assert len(leader._server.sessions) == 0
+
+
+# ------------------------------------------------------------------------------------------------ paused writes
+
+
+class SavedBusy(Busy, SavedJournal):
+    """A pause needs snapshots."""
+
+
+@pytest.mark.parametrize("have_room", [True, False])
+async def test_held_commands_precede_a_pause_or_wait_for_its_end(autojump_clock, have_room):
+    settings = {} if have_room else {"limits": limits_with(pending_bytes=1000)}
+    async with busy_cluster(machine=SavedBusy, **settings) as (cluster, leader, nursery):
+        await burst(nursery, leader, 40)
+        await burst(nursery, follower_of(cluster, leader), 40)
+        assert backlog_of(leader) < 10
+        mark = await leader.pause_writes()
+        await trio.sleep(3)
+        applied = leader.machine.applied
+        assert max(index for index, _, _ in applied) < mark
+        assert (len(applied) == 81) == have_room
+        await leader.resume_writes()
+    assert sum(command == work() for _, _, command in applied) == 80

@@ -1,12 +1,16 @@
 """``pause_writes`` keeps all commands out of the log until a switch of the version, or ``resume_writes``."""
 
+from contextlib import ExitStack
+
 import attrs
 import pytest
 import trio
 
 import trio_raft
 from tests.sqlite.test_failed_migrations import DUPLICATE, NEW, OLD, REPAIR
+from tests.support.formats import held_at
 from tests.support.scenario import SavedJournal, running_scenario
+from trio_raft._calls.versions import LATEST_FORMAT
 from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft.testing import ClusterSettings, Latency
 
@@ -63,6 +67,18 @@ async def earn_and_pause(cluster):
     leader = await cluster.wait_leader()
     await leader.propose(First.earn())
     return await leader.pause_writes()
+
+
+async def deploy_all_but_n3(cluster):
+    """In a pause.  Returns n1, which leads."""
+    await earn_and_pause(cluster)
+    await cluster.deploy(Second, "n1", "n2")
+    leader = cluster.nodes["n1"]
+    if await cluster.wait_leader() is not leader:
+        await leader.transfer_leadership("n1")
+    for node in cluster.nodes.values():
+        await node.barrier()
+    return leader
 
 
 async def test_every_kind_of_write_waits_and_reads_go_on(raft_cluster):
@@ -342,3 +358,125 @@ async def test_a_snapshot_store_that_knows_no_pauses_keeps_one(raft_cluster, mon
         await cluster.restart("n1")
         await check_paused(cluster)
         await cluster.nodes["n1"].resume_writes()
+
+
+@pytest.mark.parametrize("version", [1, 2])
+async def test_a_switch_of_the_format_does_not_end_it(raft_cluster, version):
+    def formats():
+        return {node._server.versions.format for node in cluster.nodes.values()}
+
+    machine = points(version)
+    with ExitStack() as earlier_release:
+        earlier_release.enter_context(held_at(LATEST_FORMAT - 1))
+        async with raft_cluster(machine) as cluster:
+            leader = await cluster.wait_leader()
+            total = await leader.propose(machine.earn())
+            index = await leader.pause_writes()
+            assert formats() == {LATEST_FORMAT - 1}
+            earlier_release.close()
+            await cluster.until(lambda: formats() == {LATEST_FORMAT}, "the format has switched")
+            await check_paused(cluster)
+            await cluster.restart(*cluster.ids)
+            await check_paused(cluster)
+            assert await cluster.nodes["n1"].pause_writes() == index
+            cluster.expect_divergence()
+            later = points(version + 1)
+            await cluster.deploy(later)
+            assert await cluster.nodes["n1"].propose(later.earn()) == 11 * total
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_switch_that_is_truncated_does_not_end_it(raft_cluster, restarts):
+    async with raft_cluster(First, ClusterSettings(link=Latency(0.01))) as cluster:
+        old = await deploy_all_but_n3(cluster)
+        await cluster.kill("n3")
+        await cluster.deploy(Second, "n3")
+        switch_index = old.statistics().last_index + 1
+        old.submit_nowait(Second.earn())
+        await cluster.restart("n3")
+        while old.statistics().last_index < switch_index:  # noqa: ASYNC110
+            await trio.sleep(0.005)
+        cluster.partition(["n1"])  # The switch is still on its way.
+        await cluster.deploy(First, "n3")
+        assert old.statistics().last_index == switch_index
+        if restarts:
+            await cluster.restart("n1")
+        node = cluster.nodes["n1"]
+        assert node.writes_paused
+        cluster.heal()
+        await trio.sleep(2)
+        assert node.last_applied >= switch_index
+        await node.transfer_leadership("n1")
+        await check_paused(cluster)
+        assert (await node.status()).state_version == 1
+        assert await node.query(Second.balance()) == 1
+        await cluster.deploy(First, "n1", "n2")
+        await cluster.nodes["n1"].resume_writes()
+        assert await cluster.nodes["n1"].propose(First.earn()) == 2
+
+
+async def test_a_retired_command_does_not_follow_the_leadership_to_new_code(raft_cluster):
+    async with raft_cluster(First) as cluster:
+        await earn_and_pause(cluster)
+        await cluster.deploy(Second, "n1")
+        await cluster.nodes["n2"].transfer_leadership("n2")
+        node = cluster.nodes["n3"]
+        await node.barrier()
+        ticket = node.submit_nowait(First.retired())
+        await trio.sleep(0.5)
+        await node.transfer_leadership("n1")
+        with trio.fail_after(5), pytest.raises(ValueError, match="retired"):
+            await ticket.wait()
+        await cluster.deploy(Second, "n2", "n3")
+        assert await cluster.nodes["n1"].propose(Second.earn()) == 11
+
+
+async def test_the_leader_refuses_a_retired_command_of_a_member_that_has_vanished(raft_cluster):
+    """Its connection stays open, so its commands still wait when no member has their class any more."""
+    async with raft_cluster(First) as cluster, cluster.nodes["n3"].session() as session:
+        await session.propose(First.earn())
+        leader = await deploy_all_but_n3(cluster)
+        async with trio.open_nursery() as nursery:
+            for command in First.retired(), First.earn():
+                nursery.start_soon(session.propose, command)
+                await trio.sleep(0.1)
+            cluster.pause("n3")
+            await leader.remove_member("n3")
+            assert await leader.propose(Second.earn()) == 22  # The session's next command is applied.
+            nursery.cancel_scope.cancel()
+        await cluster.kill("n3")
+
+
+async def test_a_session_of_a_client_goes_on_after_a_refusal_in_a_pause(raft_cluster):
+    async def finish_deploy():
+        await trio.sleep(0.5)
+        nursery.start_soon(client.propose, First.earn())
+        await cluster.deploy(Second, "n3")
+
+    async with raft_cluster(First, ClusterSettings(max_clients=4)) as cluster, cluster.open_client() as client:
+        await client.propose(First.earn())
+        await deploy_all_but_n3(cluster)
+        assert await client.query(First.balance()) == 2
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(finish_deploy)
+            with pytest.raises(ValueError, match="retired"):
+                await client.propose(First.retired())
+        assert await client.propose(First.earn()) == 22
+
+
+@pytest.mark.parametrize("way_out", ["kill", "remove"])
+async def test_resume_is_refused_beside_a_silent_member_with_later_code(raft_cluster, way_out):
+    async with raft_cluster(First) as cluster:
+        await earn_and_pause(cluster)
+        name = (await a_follower(cluster)).node_id
+        await cluster.deploy(Second, name)
+        await trio.sleep(1)
+        leader = cluster.leader()
+        cluster.pause(name)
+        with pytest.raises(ValueError, match=f"stay paused, because the later code on {name}"):
+            await leader.resume_writes()
+        await check_paused(cluster)
+        await (cluster.kill(name) if way_out == "kill" else leader.remove_member(name))
+        await leader.resume_writes()
+        assert await leader.propose(First.earn()) == 2
+        await cluster.deploy(First, name)

@@ -254,3 +254,16 @@ def test_trio_program_is_refused_but_its_threads_are_not(node, tmp_path):
         return await trio.to_thread.run_sync(node.propose, "a")
 
     assert trio.run(main) == 1
+
+
+def test_a_write_waits_in_a_pause(node):
+    index = node.pause_writes(timeout=PATIENCE)
+    assert node.writes_paused
+    write = in_thread(node.propose, "a")
+    with pytest.raises(TimeoutError):
+        node.propose("given up", timeout=0.05)
+    assert node.pause_writes(timeout=PATIENCE) == index
+    assert commands_of(node) == []
+    node.resume_writes(timeout=PATIENCE)
+    assert not node.writes_paused
+    assert write.result(PATIENCE) == 1

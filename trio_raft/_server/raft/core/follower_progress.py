@@ -161,6 +161,8 @@ class Follower:
     """When that round began; seconds on the leader's clock."""
     reply: HeartbeatReply = _NO_REPLY
     """Its last reply to a heartbeat.  ``state_version`` is 0 until the present connection has brought one."""
+    last_state_version: int = 0
+    """The last one that it has announced.  It outlasts the connection, because a silent process may still run."""
     asks_to_return_since: float = NEVER
     """Since when a server with its id and another data directory asks for its place; seconds on the leader's clock."""
     process: str = ""

@@ -42,7 +42,7 @@ async def clear_mark(server: Server, silent: Container[str]) -> None:
     await _wait_until_settled(server, leadership)
     if not server.is_paused:
         return
-    heard = [(member, each.reply.state_version) for member, each in leadership.followers.items() if member in silent]
+    heard = [(member, each.last_state_version) for member, each in leadership.followers.items() if member in silent]
     refuse_later_code(server, [(server.node_id, server.versions.code.announced), *heard])
     _append(server, leadership, 0, server.state.configuration.paused_at)
     await _wait_until_settled(server, leadership)
@@ -55,7 +55,7 @@ def refuse_later_code(server: Server, versions: Iterable[tuple[str, int]]) -> No
         names = ", ".join(ahead)
         raise ValueError(
             f"the writes stay paused, because the later code on {names} would run before its switch. Finish the "
-            f"deploy, or start {names} with the earlier code and resume again"
+            f"deploy, or start {names} with the earlier code and resume again. Remove a member that will not return"
         )
 
 

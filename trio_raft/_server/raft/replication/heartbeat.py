@@ -163,6 +163,7 @@ class HeartbeatTask:
             server.adopt_term(reply.term, self._follower.id)
             return False
         self._follower.reply = reply
+        self._follower.last_state_version = reply.state_version
         self._compare_outcomes(reply)
         note_request(server, self._follower, reply.asks_for_snapshot)
         can_confirm = reply.ready and link.can_confirm and self._is_member()
