@@ -69,13 +69,18 @@ async def earn_and_pause(cluster):
     return await leader.pause_writes()
 
 
+async def let_lead(cluster, name):
+    node = cluster.nodes[name]
+    if await cluster.wait_leader() is not node:
+        await node.transfer_leadership(name)
+    return node
+
+
 async def deploy_all_but_n3(cluster):
     """In a pause.  Returns n1, which leads."""
     await earn_and_pause(cluster)
     await cluster.deploy(Second, "n1", "n2")
-    leader = cluster.nodes["n1"]
-    if await cluster.wait_leader() is not leader:
-        await leader.transfer_leadership("n1")
+    leader = await let_lead(cluster, "n1")
     for node in cluster.nodes.values():
         await node.barrier()
     return leader
@@ -419,7 +424,7 @@ async def test_a_retired_command_does_not_follow_the_leadership_to_new_code(raft
     async with raft_cluster(First) as cluster:
         await earn_and_pause(cluster)
         await cluster.deploy(Second, "n1")
-        await cluster.nodes["n2"].transfer_leadership("n2")
+        await let_lead(cluster, "n2")
         node = cluster.nodes["n3"]
         await node.barrier()
         ticket = node.submit_nowait(First.retired())
@@ -452,10 +457,12 @@ async def test_a_session_of_a_client_goes_on_after_a_refusal_in_a_pause(raft_clu
         await trio.sleep(0.5)
         nursery.start_soon(client.propose, First.earn())
         await cluster.deploy(Second, "n3")
+        await cluster.restart("n3")
 
     async with raft_cluster(First, ClusterSettings(max_clients=4)) as cluster, cluster.open_client() as client:
         await client.propose(First.earn())
         await deploy_all_but_n3(cluster)
+        await cluster.kill("n3")  # Now, because a connection that ends later leaves the outcome unknown.
         assert await client.query(First.balance()) == 2
         async with trio.open_nursery() as nursery:
             nursery.start_soon(finish_deploy)
