@@ -55,6 +55,7 @@ def add_old_names(*, ticket: Any) -> None:
     _accept_no_configurations(Recovered)
     _accept_packed_meta(StoredSnapshot)
     _accept_fewer_fields(SnapshotMeta)
+    _accept_fewer_fields(Configuration)
     export("trio_raft.abc", SnapshotPoint=LogPosition, SnapshotConfiguration=SnapshotConfiguration)
 
 
@@ -231,9 +232,10 @@ def _with_incarnations(meta: SnapshotMeta, incarnations: Mapping[ServerId, Incar
 
 def _accept_fewer_fields(cls: Any) -> None:
     """A program's own store may have serialised the object itself under an earlier release."""
+    computed = {field.name for field in attrs.fields(cls) if not field.init}
 
     def set_state(self: object, state: Mapping[str, object]) -> None:
-        cls.__init__(self, **state)
+        cls.__init__(self, **{name: value for name, value in state.items() if name not in computed})
 
     cls.__setstate__ = set_state
 

@@ -12,6 +12,7 @@ from tests.support.formats import held_at
 from tests.support.scenario import SavedJournal, running_scenario
 from trio_raft._calls.versions import LATEST_FORMAT
 from trio_raft._storage.snapshot_store import FileSnapshotStore
+from trio_raft.abc import Configuration
 from trio_raft.testing import ClusterSettings, Latency
 
 
@@ -42,6 +43,8 @@ def points(version):
 
 First = points(1)
 Second = points(2)
+
+NEVER = trio_raft.Snapshots(threshold_entries=0, threshold_bytes=0, interval=0)
 
 
 async def problems(node):
@@ -108,8 +111,7 @@ async def test_every_kind_of_write_waits_and_reads_go_on(raft_cluster):
 
 @pytest.mark.parametrize("size", [1, 3])
 async def test_only_the_switch_ends_it_and_it_does_not_return(raft_cluster, size):
-    never = trio_raft.Snapshots(threshold_entries=0, threshold_bytes=0, interval=0)
-    async with raft_cluster(First, ClusterSettings(size=size, snapshots=never)) as cluster:
+    async with raft_cluster(First, ClusterSettings(size=size, snapshots=NEVER)) as cluster:
         await earn_and_pause(cluster)
         await cluster.restart(*cluster.ids)
         await check_paused(cluster)
@@ -146,8 +148,9 @@ async def test_changes_of_members_keep_it_and_a_repeat_changes_nothing(raft_clus
 
 
 @pytest.mark.parametrize("is_wiped", [False, True])
-async def test_an_empty_member_with_new_code_gets_the_true_state(raft_cluster, is_wiped):
-    async with raft_cluster(First, ClusterSettings(snapshots=trio_raft.Snapshots())) as cluster:
+@pytest.mark.parametrize("snapshots", [trio_raft.Snapshots(), NEVER], ids=["automatic", "never"])
+async def test_an_empty_member_with_new_code_gets_the_true_state(raft_cluster, is_wiped, snapshots):
+    async with raft_cluster(First, ClusterSettings(snapshots=snapshots)) as cluster:
         await earn_and_pause(cluster)
         await cluster.deploy(Second, "n3")
         if is_wiped:
@@ -161,6 +164,15 @@ async def test_an_empty_member_with_new_code_gets_the_true_state(raft_cluster, i
         await cluster.nodes["n1"].propose(Second.earn())
         assert {await node.query(Second.balance()) for node in cluster.nodes.values()} == {11}
         assert "fenced" not in await problems(cluster.nodes["n1"])
+
+
+async def test_migrate_confirms_no_deploy_while_the_writes_stay_paused(raft_cluster):
+    async with raft_cluster(First) as cluster:
+        await deploy_all_but_n3(cluster)
+        with pytest.raises(ValueError, match="still paused, and n3 has no later state version"):
+            await cluster.nodes["n3"].migrate()
+        await cluster.deploy(Second, "n3")
+        assert await cluster.nodes["n3"].migrate() == 2
 
 
 async def test_a_refusal_changes_nothing(raft_cluster):
@@ -487,3 +499,11 @@ async def test_resume_is_refused_beside_a_silent_member_with_later_code(raft_clu
         await leader.resume_writes()
         assert await leader.propose(First.earn()) == 2
         await cluster.deploy(First, name)
+
+
+def test_a_configuration_that_a_programs_store_serialised_earlier_has_no_pause():
+    configuration = Configuration(("n1",))
+    state = {name: value for name, value in configuration.__getstate__().items() if not name.startswith("paused")}
+    loaded = Configuration.__new__(Configuration)
+    loaded.__setstate__(state)
+    assert (loaded, loaded.paused_in, loaded.voter_sets) == (configuration, 0, (("n1",),))

@@ -65,7 +65,7 @@ NOTES = {
     "verify": ("The command exits with 1 if it could not compare some members.",),
     "migrate": (
         "The command exits with 0 if all migrations have run, so a deploy script can use it as a check.",
-        "It exits with 1 if a migration fails, or a member is down or has other scripts.",
+        "It exits with 1 if a migration fails, a member is down or has other scripts, or the writes stay paused.",
     ),
     "pause": (
         "The command returns once each member has a snapshot of all earlier commands. Reads go on.",

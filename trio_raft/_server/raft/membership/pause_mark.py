@@ -5,6 +5,7 @@ The members stay as they are, so such a configuration needs none of the checks i
 House rule: the mark's entry and the closing of the gate are one step, so no command follows the mark.
 """
 
+import logging
 from collections.abc import Container, Iterable
 
 import attrs
@@ -27,6 +28,7 @@ async def set_mark(server: Server, version: int) -> None:
         raise ValueError(f"the writes are not paused, because {server.node_id} has got later code meanwhile")
     server.proposals.admit_held(leadership)  # Their senders may have exited.
     _append(server, leadership, version, LogIndex(server.state.log.last_index + 1))
+    logging.getLogger("trio_raft").info("%s: pauses the writes in state version %d", server.node_id, version)
     for command in leadership.waiting.held:
         command.held_at = NO_TIME  # Or log time would stand still during the pause.
         command.is_checked = False

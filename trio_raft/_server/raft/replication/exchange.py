@@ -42,11 +42,16 @@ class Exchange:
         server = self._server
         if index <= server.state.log.base_index or self._follower.asks_for_snapshot:
             return True
-        if index == 1 and self.prefers_fresh_snapshot:
+        if index == 1 and (self.prefers_fresh_snapshot or self._has_snapshot_of_pause()):
             return True
         if index <= server.rejected.last_used and self.spares_rejected_entry():
             return True
         return index <= self.oversized and server.snapshots.covers(self.oversized)
+
+    def _has_snapshot_of_pause(self) -> bool:
+        """The code may have changed in a pause, so an empty follower must not run the commands before it."""
+        paused_at = self._server.committed_configuration.paused_at
+        return paused_at > 0 and self._server.snapshots.covers(paused_at) and not self._follower.refusals
 
     def spares_rejected_entry(self) -> bool:
         """Does the follower lack an entry that the operator has rejected, and can a snapshot take its place?"""
