@@ -5,8 +5,10 @@ histories are always linearizable.
 """
 
 import itertools
+import json
 import math
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -30,6 +32,7 @@ from trio_raft.testing._linearizability.models import (
     Write,
 )
 from trio_raft.testing._linearizability.search import Verdict, check_linearizable
+from trio_raft.testing._swarm.seed_run import SEARCH_STEPS
 
 AnyModel = Model[Any, Any]
 REGISTER, KEY_VALUE, LIST = Register(), KeyValue(), AppendList()
@@ -498,6 +501,67 @@ def test_what_lists_show_keeps_lost_appends_in_bounds() -> None:
     assert check_linearizable([*lost, *known, op(200, 201, Read(), shown)], LIST, max_steps=2000)
     verdict = check_linearizable([*lost, *known, op(200, 201, Read(), bad)], LIST, max_steps=2000)
     assert verdict.outcome == "not_linearizable"
+
+
+# ---------------------------------------------------------------------------- values that are written once
+
+
+def busy_key() -> list[Operation]:
+    """The key "k0" of seed 1711003 in release 0.10.0: 639 operations, 110 of them unknown."""
+    actions = {action.__name__: action for action in (Get, Put, Delete, CompareAndSwap)}
+    rows = json.loads(Path(__file__).with_name("busy_key.json").read_text())
+    return [op(invoked, returned, actions[name](*values), result) for invoked, returned, result, name, *values in rows]
+
+
+def test_busy_key_is_decided() -> None:
+    """A search that overwrites values before their reads uses up all the steps that a seed has."""
+    assert check_linearizable(busy_key(), KEY_VALUE, seconds=math.inf, max_steps=SEARCH_STEPS // 30)
+
+
+@pytest.mark.parametrize("model", [REGISTER, Register(0), KEY_VALUE], ids=["register", "initial value", "key-value"])
+def test_unique_and_repeated_values_agree_with_brute_force(model: AnyModel, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The verdict is the same, and no correct history needs a doomed configuration."""
+    values = (None, 0, 1, 2, 3, True)
+
+    def draw_action(random: Random) -> Hashable:
+        value = random.choice(values)
+        swap = CompareAndSwap(random.choice(values), value)
+        if model is KEY_VALUE:
+            return random.choice([Get(), Get(), Put(value), Put(value), swap, swap, Delete()])
+        return random.choice([Read(), Write(value), swap])
+
+    push = search._Search._push
+    verdicts = {True: 0, False: 0}
+    for seed in range(extent(400, 10_000)):
+        random = Random(seed)
+        objects = Objects(random, model, draw_action, unknown_share=random.choice([0.0, 0.3]))
+        operations = mutated(random, objects.history(clients=3, keys=1, operations=8), values)
+        expected = some_order_explains(operations, model)
+        verdicts[expected] += 1
+        assert bool(check_linearizable(operations, model)) is expected, f"seed {seed}"
+        with monkeypatch.context() as patch:
+            patch.setattr(search._Search, "_push", lambda self, place: place.is_doomed or push(self, place))
+            assert bool(check_linearizable(operations, model)) is expected, f"seed {seed}"
+    assert min(verdicts.values()) > 80
+
+
+def test_subclass_may_return_to_a_value_that_was_written_once() -> None:
+    """Its actions mean what its ``step`` says."""
+
+    class Sum(Register):
+        def step(self, state: Any, action: Any, result: Any) -> Any:
+            return (state[0] + action.value,) if isinstance(action, Write) else super().step(state, action, result)
+
+    writes = [op(1, 2, Write(1)), op(3, 4, Write(2)), op(5, 6, Write(-2))]
+    assert check_linearizable([*writes, op(7, 8, Read(), 1)], Sum(0))
+    assert check_linearizable([*writes, op(7, 8, Read(), -2)], Sum(0)).outcome == "not_linearizable"
+
+
+def test_result_need_not_be_hashable() -> None:
+    """It is only compared with the value."""
+    write = op(1, 2, Write(b"a"))
+    assert check_linearizable([write, op(3, 4, Read(), bytearray(b"a"))], REGISTER)
+    assert check_linearizable([write, op(3, 4, Read(), [])], REGISTER).outcome == "not_linearizable"
 
 
 # --------------------------------------------------------------------------------------- keys and verdicts

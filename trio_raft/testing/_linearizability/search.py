@@ -30,6 +30,10 @@ The search continues with the best configuration: many chosen operations, with a
 first tries other orders, then assumes one lost write, then two.  This needs a heap of configurations; the linked list
 of Wing & Gong can only go back from its end.  There is no recursion.
 
+A configuration is *doomed* if it has overwritten a value that is written only once, before all operations that saw this
+value were chosen.  Doomed configurations come last.  They are not dropped, because in a history that is not
+linearizable, one of them may explain the most.
+
 With ``seconds=math.inf`` only ``max_steps`` bounds the search, so the result is the same on every machine.
 """
 
@@ -44,6 +48,7 @@ import attrs
 from trio_raft._runtime.environment import TrioClock
 from trio_raft.testing._linearizability.history import UNKNOWN, Operation, shortened
 from trio_raft.testing._linearizability.models import Model
+from trio_raft.testing._linearizability.unique_values import readers_by_state
 
 _STOPWATCH = TrioClock().stopwatch
 
@@ -146,6 +151,7 @@ class _Configuration:
     operation: Operation | None
     """The operation that was chosen last."""
     previous: "_Configuration | None"
+    is_doomed: bool = False
 
     @property
     def score(self) -> int:
@@ -180,10 +186,11 @@ class _Search:
         self._observed = [model.observed(operation.action, operation.result) for operation in self._known]
         self._next_observed = _next_places(self._observed)
         self._only_read = [model.only_read(operation.action, operation.result) for operation in self._known]
+        self._readers = readers_by_state(model, known=self._known, unknown=self._unknown)
         self._reached: dict[tuple[int, int, Any], list[int]] = {}
         """Chosen known operations and state → the sets of unknown operations with which this was reached."""
-        self._heap: list[tuple[int, int, bool, _Configuration]] = []
-        """The best score comes first, then the newest configuration.  The flag: try its unknown operations now."""
+        self._heap: list[tuple[bool, int, int, bool, _Configuration]] = []
+        """The best score comes first, then the newest; doomed ones last.  Second flag: try unknown operations now."""
         self._serial = itertools.count()
 
     def run(
@@ -196,7 +203,7 @@ class _Search:
         while self._heap:
             if self.steps > last_step or stopwatch() >= deadline:
                 return "unknown"
-            _, _, known_are_done, here = heapq.heappop(self._heap)
+            _, _, _, known_are_done, here = heapq.heappop(self._heap)
             candidates, first_return = self._candidates(here)
             if not candidates:
                 return "linearizable"
@@ -264,14 +271,23 @@ class _Search:
             return None
         low, ahead = here.low, here.ahead | 1 << (number - here.low)
         ones = (ahead ^ (ahead + 1)).bit_length() - 1  # number of ones at the low end
-        return _Configuration(low + ones, ahead >> ones, here.used, state, operation, here)
+        is_doomed = self._is_doomed(here, state, ahead)
+        return _Configuration(low + ones, ahead >> ones, here.used, state, operation, here, is_doomed)
 
     def _after_unknown(self, here: _Configuration, number: int) -> _Configuration | None:
         operation = self._unknown[number]
         state = self._step(here.state, operation, UNKNOWN)
         if state is None:
             return None
-        return _Configuration(here.low, here.ahead, here.used | 1 << number, state, operation, here)
+        is_doomed = self._is_doomed(here, state, here.ahead)
+        return _Configuration(here.low, here.ahead, here.used | 1 << number, state, operation, here, is_doomed)
+
+    def _is_doomed(self, here: _Configuration, state: Any, ahead: int) -> bool:
+        """Whether a follower of ``here`` is doomed.  Its bitset ``ahead`` still starts at ``here.low``."""
+        if here.is_doomed or not self._readers or state == here.state:
+            return here.is_doomed
+        readers = reversed(self._readers.get(here.state, []))
+        return any(number >= here.low and not ahead >> (number - here.low) & 1 for number in readers)
 
     def _step(self, state: Any, operation: Operation, result: Any) -> Any:
         try:
@@ -294,7 +310,7 @@ class _Search:
         self._enqueue(place, score=place.score, known_are_done=False)
 
     def _enqueue(self, place: _Configuration, *, score: int, known_are_done: bool) -> None:
-        heapq.heappush(self._heap, (-score, -next(self._serial), known_are_done, place))
+        heapq.heappush(self._heap, (place.is_doomed, -score, -next(self._serial), known_are_done, place))
 
     def _out_of_reach(self, place: _Configuration) -> Operation | None:
         """The next operation that observed a state, if this state cannot be reached any more; otherwise None."""
