@@ -10,6 +10,7 @@ must do the same everywhere.
 * ``results.py``: checks that a result fits its annotation.  ``result_codec.py`` encodes it.
 * ``switching.py``: a switch of the version, its trial, and the check of new scripts at a start.
 * ``probes.py``: keeps ``next_expiry`` and ``status_figures`` from making members differ.
+* ``slow_methods.py``: names slow commands and queries in the log.
 * ``snapshots.py``: a pinned state as bytes.
 * ``digest.py``: a pinned state as a hash.
 

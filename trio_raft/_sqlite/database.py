@@ -27,6 +27,7 @@ from trio_raft._sqlite.file.owned_file import OwnedFile, keeping_wal
 from trio_raft._sqlite.migrations import guards, migrations
 from trio_raft._sqlite.queries.quick import QuickConnection, QuickReaders
 from trio_raft._sqlite.queries.readers import LastingPin, Pin, QueryRun, ReadConnection, Readers
+from trio_raft._sqlite.slow_methods import SLOW_SECONDS
 from trio_raft._sqlite.switching import Hook, Switch, check_scripts
 from trio_raft._sqlite.writer import Writer, reporting_faults
 from trio_raft._types.entry import LogIndex
@@ -294,9 +295,15 @@ class Database:
     @contextmanager
     def hook(self, entry: Committed[None]) -> Iterator[None]:
         """For ``expire``."""
+        slow_methods = self.writer.slow_methods
         with self.writer.method(entry, "expiry"):
             self.writer.db.allow_transactions("expire")
-            yield
+            began = slow_methods.stopwatch()
+            try:
+                yield
+            finally:
+                if (seconds := slow_methods.stopwatch() - began) > SLOW_SECONDS:
+                    slow_methods.warn(f"{self._definition.name}.expire", seconds)
         self.writer.commit()  # The block cannot be repeated.
 
     def switch(self, entry: Committed[None], hook: Hook | None) -> None:

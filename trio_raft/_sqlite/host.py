@@ -22,6 +22,7 @@ from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import HostReport
+from trio_raft._sqlite.slow_methods import SlowMethods
 from trio_raft._sqlite.storage import MIGRATIONS, DatabaseStorage, hashes_after_replay, migration_hash
 from trio_raft._types.entry import LogIndex, Term, no_op_data_in
 from trio_raft._types.messages import Feature
@@ -117,8 +118,10 @@ class DatabaseHost(ClassHost):
                 raise unfit(error_of(self._refusal))
             server.trust.refuse(self._refusal)
         database = self._machine._raft_open()
-        self._on_loop = LoopReads(server, self._declaration, database.quick_readers(), self._machine._raft_view)
-        self._reads = DatabaseReads(server, self._machine._raft_read, self._on_loop)
+        slow = SlowMethods(server.environment.clock.stopwatch)
+        database.writer.slow_methods = slow
+        self._on_loop = LoopReads(server, self._declaration, database.quick_readers(), self._machine._raft_view, slow)
+        self._reads = DatabaseReads(server, self._machine._raft_read, self._on_loop, slow)
         self.reads = ReadsBesideCommands(server, self._reads, self._close_caller_reads)
         super().attach(server)
         if self.guards_state:

@@ -54,6 +54,7 @@ from trio_raft._sqlite.file.erasing import Erasing
 from trio_raft._sqlite.file.integrity import passes
 from trio_raft._sqlite.file.owned_file import OwnedFile
 from trio_raft._sqlite.migrations import migrations
+from trio_raft._sqlite.slow_methods import SLOW_SECONDS, SlowMethods
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Committed
 
@@ -111,6 +112,7 @@ class Writer:
         """Are some of them rolled back, and not yet repeated?"""
         self.note_change: Callable[[int, int], object] | None = None
         """A node's.  It gets the index and the checksum of each command, which is rolled back if it raises."""
+        self.slow_methods = SlowMethods()
         self._erasing = Erasing(db)
         db.run("pragma synchronous = normal")
         migrations.enforce_stored_setting(db)
@@ -226,10 +228,14 @@ class Writer:
         self.db.allow_transactions(type(entry.command).__name__)
         if is_bounded:
             self.db.bound_method()
+        stopwatch = self.slow_methods.stopwatch
+        began = stopwatch()
         try:
             try:
                 result = call()
             finally:
+                if (seconds := stopwatch() - began) > SLOW_SECONDS:
+                    self.slow_methods.warn(type(entry.command).__qualname__, seconds)
                 self._finish_method()
             self._note_change(entry.index)
             self._returned = entry.index, result

@@ -179,7 +179,7 @@ def name_of_reader(function: Any) -> str:
     """Empty for this package's functions, which make queries.  Never a ``repr``, which may show keys and values."""
     while isinstance(function, partial):
         function = cast("Any", function).func
-    named: Any = function if inspect.isroutine(function) else function.__class__
+    named: Any = function if inspect.isroutine(function) and hasattr(function, "__qualname__") else function.__class__
     return "" if str(getattr(named, "__module__", "")).startswith("trio_raft.") else named.__qualname__
 
 

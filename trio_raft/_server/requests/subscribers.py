@@ -31,6 +31,17 @@ SUBSCRIBER_WEIGHT = 32
 The others get more messages at once when their turn comes."""
 
 
+@attrs.define(eq=False)
+class StateRead:
+    """The function that reads a subscriber's cursor and state.  The machine's host can tell its query."""
+
+    _server: Server
+    ask: Asking
+
+    def __call__(self, machine: object) -> tuple[Cursor, Any]:
+        return self._server.messages.cursor_of(machine), self.ask(machine)
+
+
 class NodeSource:
     """Gives one subscriber in the node's own program its states and messages."""
 
@@ -42,14 +53,11 @@ class NodeSource:
         self.stopwatch: Callable[[], float] = server.environment.clock.stopwatch
         self._server = server
         self._read = read
-        self._ask = Asking(copy_of(question))
+        self._state_read = StateRead(server, Asking(copy_of(question)))
 
     async def read_state(self, topics: tuple[str, ...]) -> tuple[Cursor, Any]:  # noqa: ARG002
-        state: tuple[Cursor, Any] = await self._read(self._subscribers_query)
+        state: tuple[Cursor, Any] = await self._read(self._state_read)
         return state
-
-    def _subscribers_query(self, machine: object) -> tuple[Cursor, Any]:
-        return self._server.messages.cursor_of(machine), self._ask(machine)
 
     async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> MessageBatch:
         server = self._server

@@ -4,7 +4,7 @@
 * ``concurrent_reads.py``: what the engine sees of them.
 * ``reads.py``: runs a read in a thread, or on the event loop.
 * ``client_queries.py``: queues and answers the queries of a client.
-* ``running_reads.py``: names the reads that keep all others waiting.
+* ``running_reads.py``: names slow reads, and those that keep all others waiting.
 * ``loop_reads.py``: bounds the time that quick queries take from the event loop.
 * ``quick.py``: their connection, which bounds each one.
 * ``caller_reads.py``: reads that a plain thread of the program makes itself.

@@ -25,6 +25,7 @@ from trio_raft._classes.declaration import Declaration
 from trio_raft._server.raft.core.server import Server
 from trio_raft._sqlite.queries.quick import NeedsThread, QuickReaders
 from trio_raft._sqlite.queries.readers import Pin
+from trio_raft._sqlite.slow_methods import SLOW_SECONDS, SlowMethods
 from trio_raft.events import LoopBlocked
 
 T = TypeVar("T")
@@ -50,12 +51,18 @@ class LoopReads:
     """Runs one server's quick queries on the event loop, and leaves them to threads when they take too long."""
 
     def __init__(
-        self, server: Server, declaration: Declaration, readers: QuickReaders, view: Callable[[Pin], object]
+        self,
+        server: Server,
+        declaration: Declaration,
+        readers: QuickReaders,
+        view: Callable[[Pin], object],
+        slow_methods: SlowMethods,
     ) -> None:
         """``view`` makes the read-only machine."""
         self._server = server
         self._readers = readers
         self._view = view
+        self._slow_methods = slow_methods
         self._stopwatch = server.environment.clock.stopwatch
         self._threshold = server.config.timeouts.loop_blocked_threshold
         queries = [each.method for each in declaration.queries.values()]
@@ -94,6 +101,8 @@ class LoopReads:
             if not self._spent:
                 self._spent_lot.unpark_all()
             self._spent += max(seconds, _LEAST_SECONDS)
+            if seconds > SLOW_SECONDS:
+                self._slow_methods.warn(method.title, seconds)
             if seconds > self._threshold:
                 self._note_blocked(method, seconds)
 

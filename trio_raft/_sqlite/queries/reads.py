@@ -22,6 +22,7 @@ from trio_raft._sqlite.queries.loop_reads import LoopReads
 from trio_raft._sqlite.queries.quick import NeedsThread
 from trio_raft._sqlite.queries.readers import QueryRun
 from trio_raft._sqlite.queries.running_reads import RunningReads
+from trio_raft._sqlite.slow_methods import SlowMethods
 
 T = TypeVar("T")
 
@@ -36,13 +37,15 @@ NOT_FORMED = "The cluster has not formed yet: its first migration needs a leader
 class DatabaseReads:
     """Chooses where each read of one server runs, repeats it when it must, and ends it when the node closes."""
 
-    def __init__(self, server: Server, begin: Callable[[float], QueryRun], on_loop: LoopReads) -> None:
+    def __init__(
+        self, server: Server, begin: Callable[[float], QueryRun], on_loop: LoopReads, slow_methods: SlowMethods
+    ) -> None:
         """``begin`` makes a read at this log time."""
         self._server = server
         self._begin = begin
         self._on_loop = on_loop
         self.has_quick_methods = bool(on_loop.methods)
-        self.running = RunningReads(server)
+        self.running = RunningReads(server, slow_methods)
         self._state = server.state
         self._waiters = server.waiters
         self._turns = server.read_turns

@@ -1,4 +1,4 @@
-"""This module tracks the reads that have a place (``_runtime/query_places.py``), so that the status can name slow ones.
+"""This module tracks the reads that have a place (``_runtime/query_places.py``), and names the slow ones.
 
 A read counts until its function returns, also if its caller has given up.  Only reads that are each slow make a
 problem, so a member that is busy with many short ones has none.
@@ -15,6 +15,8 @@ from trio_raft._calls.machine_types import Asking
 from trio_raft._runtime.environment import QUERIES_AT_ONCE
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.in_caller import name_of_reader
+from trio_raft._server.requests.subscribers import StateRead
+from trio_raft._sqlite.slow_methods import SLOW_SECONDS, SlowMethods
 from trio_raft._types.messages import Problem
 from trio_raft._values.method_calls import Query
 
@@ -29,7 +31,8 @@ _REMEDY = (
 class RunningReads:
     """Records the running reads of one server, and reports when slow ones hold every place.  Any thread may use it."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, slow_methods: SlowMethods) -> None:
+        self._slow_methods = slow_methods
         self._member = server.node_id
         self._stopwatch = server.environment.clock.stopwatch
         self._patience = server.config.timeouts.replication_stall_timeout
@@ -39,11 +42,14 @@ class RunningReads:
     def call(self, subject: object, run: Callable[[Callable[[Any], T]], T], function: Callable[[Any], T]) -> T:
         """Call ``run`` with the function, in a thread that has a place.  ``subject``: the query or the function."""
         thread = threading.get_ident()
+        read = self._stopwatch(), subject
         try:
-            self._reads[thread] = self._stopwatch(), subject
+            self._reads[thread] = read
             return run(function)
         finally:
-            self._reads.pop(thread, None)
+            began, subject = self._reads.pop(thread, read)
+            if (seconds := self._stopwatch() - began) > SLOW_SECONDS:
+                self._slow_methods.warn(_name_of(subject), seconds)
 
     def note_query(self, question: object) -> None:
         """This thread's read has decoded its query."""
@@ -66,6 +72,8 @@ class RunningReads:
 
 
 def _name_of(subject: object) -> str:
+    if isinstance(subject, StateRead):
+        subject = subject.ask
     if isinstance(subject, Asking):
         subject = subject.question
     kind = type(subject)
