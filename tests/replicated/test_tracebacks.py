@@ -1,0 +1,160 @@
+"""A node's session shows the line at which a command has failed, and keeps none of its locals."""
+
+import asyncio
+import gc
+import traceback
+import weakref
+from contextlib import AsyncExitStack, ExitStack
+
+import pytest
+import trio
+
+import trio_raft.aio
+import trio_raft.sync
+from tests.support.ports import held_ports
+from trio_raft import MethodFailed, command
+
+BASKETS = weakref.WeakSet()
+GENERATORS = []
+
+
+class Basket:
+    def __init__(self):
+        BASKETS.add(self)
+
+
+def price_of(name):
+    _basket = Basket()
+    return {}[name]
+
+
+def problems():
+    try:
+        price_of("rum")
+    except KeyError as error:
+        yield error
+    yield "goes on"
+
+
+class Shop(trio_raft.Replicated):
+    @command
+    def buy(self, name: str) -> int:
+        return price_of(name)
+
+    @command
+    def order(self, name: str) -> int:
+        try:
+            return sum(price_of(name) for _ in [Basket()])
+        except KeyError as error:
+            raise ValueError(name) from error
+
+    @command
+    def audit(self) -> None:
+        GENERATORS.append(problems())
+        raise next(GENERATORS[-1])
+
+    @command
+    def refuse(self, name: str) -> None:
+        try:
+            price_of(name)
+        except KeyError:
+            raise trio_raft.Rejected(name) from None
+
+
+class Database(trio_raft.ReplicatedSQLite):
+    migrations = ("create table prices (name text)",)
+
+    @command
+    def buy(self, name: str) -> int:
+        return price_of(name)
+
+
+def shows_the_line(error):
+    return "return {}[name]" in "".join(traceback.format_exception(error))
+
+
+async def failure_of(caller, call, **options):
+    with pytest.raises(trio_raft.Rejected) as caught:
+        await caller.propose(call, **options)
+    return caught.value
+
+
+@pytest.mark.parametrize("at_once", [1, 20])
+@pytest.mark.parametrize("method", [Shop.buy, Shop.order, Shop.refuse])
+async def test_each_members_session_has_the_line_without_the_locals(raft_cluster, method, at_once):
+    errors = {}
+
+    async def fail(session, name):
+        errors[name] = await failure_of(session, method(name))
+
+    BASKETS.clear()
+    async with raft_cluster(Shop) as cluster:
+        await cluster.wait_leader()
+        for member in cluster.ids:
+            async with cluster.nodes[member].session() as session, trio.open_nursery() as nursery:
+                for number in range(at_once):
+                    nursery.start_soon(fail, session, f"{member} {number}")
+    gc.collect()
+    assert len(BASKETS) == 0
+    if method is not Shop.refuse:
+        assert all(shows_the_line(error) and error.__cause__.args == (name,) for name, error in errors.items())
+
+
+async def test_the_table_of_sessions_keeps_only_the_outcome(one_node):
+    async with one_node(Shop()) as node, node.session() as session:
+        key = await session.new_key()
+        first = await failure_of(session, Shop.buy("rum"), key=key)
+        again = await failure_of(session, Shop.buy("rum"), key=key)
+    assert (str(again), again.__cause__) == (str(first), None)
+
+
+async def test_a_command_without_a_session_keeps_its_locals(one_node):
+    async with one_node(Shop()) as node:
+        error = await failure_of(node, Shop.buy("rum"))
+    *_, (frame, _) = traceback.walk_tb(error.__cause__.__traceback__)
+    assert frame.f_locals["name"] == "rum"
+
+
+async def test_a_suspended_generator_in_the_traceback_goes_on(one_node):
+    async with one_node(Shop()) as node, node.session() as session:
+        assert shows_the_line(await failure_of(session, Shop.audit()))
+    assert list(GENERATORS.pop()) == ["goes on"]
+
+
+async def test_a_database_shows_the_line(one_node, tmp_path):
+    async with one_node(Database(tmp_path / "shop.db")) as node, node.session() as session:
+        assert shows_the_line(await failure_of(session, Database.buy("rum")))
+
+
+@pytest.fixture
+def configs(tmp_path):
+    with held_ports(2) as ports:
+        members = {f"n{port}": f"127.0.0.1:{port}" for port in ports}
+        yield [
+            trio_raft.Config(node_id=name, cluster_id="shop", members=members, data_directory=tmp_path / name)
+            for name in members
+        ]
+
+
+@pytest.mark.slow
+def test_plain_python_shows_the_line_on_leader_and_follower(configs):
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(trio_raft.sync.open_node(config, Shop())) for config in configs]
+        for node in nodes:
+            node.wait_leader()
+            with node.session() as session, pytest.raises(MethodFailed) as caught:
+                session.propose(Shop.buy("rum"))
+            assert shows_the_line(caught.value)
+
+
+@pytest.mark.slow
+def test_asyncio_shows_the_line_on_leader_and_follower(configs):
+    async def main():
+        async with AsyncExitStack() as stack:
+            nodes = [await stack.enter_async_context(trio_raft.aio.open_node(config, Shop())) for config in configs]
+            for node in nodes:
+                await node.wait_leader()
+                async with node.session() as session:
+                    assert shows_the_line(await failure_of(session, Shop.buy("rum")))
+
+    asyncio.run(main())
