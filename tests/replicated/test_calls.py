@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import logging
+import pydoc
 from functools import partial, wraps
 from itertools import product
 from types import SimpleNamespace
@@ -326,3 +327,13 @@ async def test_only_commands_change_the_object_of_a_node(raft_cluster):
         with pytest.raises(RuntimeError, match=r"only a command may set Faulty\.calls"):
             node.machine.calls = 5
         assert node.machine.calls == 0
+
+
+@pytest.mark.parametrize("decorator", [trio_raft.command, trio_raft.query])
+def test_help_shows_the_parameters_of_the_method(decorator):
+    class Kiosk(trio_raft.Replicated):
+        @decorator
+        def buy(self, name: str, note=None, *, amount: int = 1) -> int:
+            return amount
+
+    assert "buy(name: str, note=None, *, amount: int = 1)" in pydoc.plain(pydoc.render_doc(Kiosk.buy))
