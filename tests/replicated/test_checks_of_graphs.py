@@ -330,3 +330,29 @@ async def plan_under_faults(seed):
 @pytest.mark.parametrize("seed", seeds(1, 10))
 def test_a_graph_survives_faults_wiped_members_and_a_deploy(seed):
     assert run(plan_under_faults, seed, seed=seed) > 10
+
+
+def test_a_result_whose_class_has_a_registry_that_raises_for_unknown_names():
+    """As the registry of an ORM does.  The rest of such an object is still compared."""
+
+    class Registry:
+        __slots__ = ("name", "unset")
+
+        def __init__(self, name):
+            self.name = name
+
+        def __getattr__(self, name):
+            raise NameError(name)
+
+    @dataclasses.dataclass
+    class Ticket:
+        number: int
+        registry = Registry("tables")
+
+    class Desk(Replicated):
+        @command
+        def draw(self) -> Ticket:
+            return Ticket(1)
+
+    check_machine(Desk, [Desk.draw(), Desk.draw()])
+    assert parts(Registry("a")) == parts(Registry("a")) != parts(Registry("b"))

@@ -8,6 +8,7 @@ import math
 import sys
 from collections import OrderedDict, UserList, defaultdict, deque
 from collections.abc import Hashable, Iterator, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from hashlib import blake2b
 from types import BuiltinFunctionType, FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
@@ -28,7 +29,7 @@ LONGEST_KEY = 300
 ORDER = " (order)"
 """The name of the part of an ``OrderedDict`` that lists its keys."""
 
-LIBRARIES = sys.stdlib_module_names | {"trio", "trio_raft"}
+LIBRARIES = sys.stdlib_module_names | {"sqlalchemy", "sqlmodel", "trio", "trio_raft"}
 """Their classes have no attributes that belong to a user's state."""
 
 PLAIN = (str, bytes, int, float, complex, type(None), enum.Enum)
@@ -201,8 +202,13 @@ def plain_text(value: object) -> str:
 
 def fields(value: Any) -> dict[str, Any]:
     """The attributes of an object that hold data.  Those of its class count, too: they may be defaults, or shared."""
-    found = {name: getattr(value, name) for name in _class_names(type_of(value)) if hasattr(value, name)}
-    found.update(getattr(value, "__dict__", {}))
+    found: dict[str, Any] = {}
+    # An empty slot or a missing ``__dict__`` leads to the class's ``__getattr__``, which may raise anything.
+    for name in _class_names(type_of(value)):
+        with suppress(Exception):
+            found[name] = getattr(value, name)
+    with suppress(Exception):
+        found.update(value.__dict__)
     if issubclass(type_of(value), HasMethods):
         return {name: each for name, each in found.items() if not is_logger(each) and not is_lock(each)}
     return found
