@@ -212,6 +212,8 @@ def test_a_script_may_come_from_any_editor(shell, tmp_path, monkeypatch):
         ("select 1".encode("utf-16-le"), 2, "Save it as UTF-8"),
         (b"begin; delete from posts;", 2, "no commit"),
         (b"-- nothing\n;", 2, "has no statement"),
+        (b".tables", 1, "select name from sqlite_master"),
+        (b"select\n.5;\n/* all */ .schema items", 1, "line 3 of"),
         (b" " * ((4 << 20) + 1), 2, "more than 4 MiB"),
     ]:
         file.write_bytes(data)

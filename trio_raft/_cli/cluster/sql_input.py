@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
+from trio_raft._cli.runner import Failure
 from trio_raft._errors import ConfigurationError
 
 MOST_BYTES = 4 << 20
@@ -15,6 +16,12 @@ _BYTE_ORDER_MARKS = {
     "utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
     "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
 }
+
+_DOT_COMMAND = (
+    "a command that begins with a dot belongs to the sqlite3 shell, and is not SQL. "
+    "For .tables, use \"select name from sqlite_master where type = 'table'\"; "
+    'for .schema, "select sql from sqlite_master". For others, run sqlite3 -readonly on the database file'
+)
 
 
 class Script(NamedTuple):
@@ -26,7 +33,7 @@ class Script(NamedTuple):
 
 
 def read_script(statement: str | None, file: str | None) -> Script:
-    """Standard input, if neither is given.  Raises ConfigurationError."""
+    """Standard input, if neither is given.  Raises ConfigurationError and Failure."""
     if statement not in (None, "-"):
         return _split("", _decoded(os.fsencode(statement or ""), "the SQL"))
     source = "" if file in (None, "-") else str(file)
@@ -73,4 +80,7 @@ def _split(source: str, text: str) -> Script:
     found = [each for each in found if without_comments(each.sql).strip() not in ("", ";")]
     if not found:
         raise ConfigurationError("", f"{name} has no statement")
+    for each in found:
+        if without_comments(each.sql).lstrip().startswith("."):
+            raise Failure("SqlFailed", f"line {each.line} of {name}: {_DOT_COMMAND}")
     return Script(source, [each.sql.strip() for each in found], [each.line for each in found])
