@@ -21,7 +21,7 @@ is_deferred = _is_command()
 
 
 def load_package() -> None:
-    """Give the package its public names.  The command calls this once its arguments are valid."""
+    """Give the package its public names.  A command that needs them calls this once its arguments are valid."""
     global is_deferred  # noqa: PLW0603
     if is_deferred:
         is_deferred = False

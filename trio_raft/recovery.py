@@ -27,7 +27,6 @@ from datetime import datetime
 from pathlib import Path
 
 from trio_raft._deprecated import add_old_recovery_names
-from trio_raft._recovery.directories import absolute
 from trio_raft._recovery.log import LogReport, SegmentReport, SnapshotMarker, TornTail, open_log
 from trio_raft._recovery.rebuild import NewCluster, Recovery, Restoration, Target, recover_to, restore_to
 from trio_raft._recovery.rejecting import set_mark
@@ -36,6 +35,7 @@ from trio_raft._recovery.snapshots import SavedSnapshot, SnapshotReport, Snapsho
 from trio_raft._recovery.snapshots import inspect_snapshot as _inspect_snapshot
 from trio_raft._recovery.snapshots import inspect_snapshots as _inspect_snapshots
 from trio_raft._recovery.survey import Survey, Survivor, opened_all, propose
+from trio_raft._settings.paths import absolute
 from trio_raft._storage.files import ExportFiles, OsFiles, ReportProgress, no_progress
 
 __all__ = [

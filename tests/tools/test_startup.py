@@ -51,6 +51,21 @@ def test_the_parser_imports_nothing_slow(start, line, status):
     assert "argparse" in imported
 
 
+@pytest.mark.slow
+async def test_status_does_not_import_trio(start, tmp_path, held_address):
+    data = tmp_path / "data"
+    file = tmp_path / "node.toml"
+    file.write_text(f"data_directory = '{data}'")
+    config = trio_raft.Config(node_id="n1", cluster_id="store", members={"n1": held_address}, data_directory=data)
+    async with trio_raft.store.open_store(config) as store:
+        await store.put("a", 1)
+        for line in (["status", "-d", data], ["status", "--json", "--config", file], ["member", "list", "-d", data]):
+            ended, imported = await trio.to_thread.run_sync(start, *line)
+            assert ended in (0, 3)  # A busy host may be degraded.
+            assert "trio" not in imported
+    assert start("status", "-d", data)[0] == 5
+
+
 def test_a_command_gets_the_whole_package(start, tmp_path):
     """``serve`` imports public names, and then refuses this setting."""
     ended, imported = start("serve", "--log-level", "loud", "--data-directory", str(tmp_path / "data"))

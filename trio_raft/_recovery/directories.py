@@ -7,7 +7,6 @@ House rule: nothing here writes.
 """
 
 import contextlib
-import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -15,7 +14,6 @@ from trio_raft._errors import ConfigurationError, DirectoryInUse, IncompatibleVe
 from trio_raft._server.members.quarantine import NOTES_NAME
 from trio_raft._server.notes import notes_in
 from trio_raft._settings.config import MAX_SEGMENT_HEADER_BYTES
-from trio_raft._settings.paths import as_path
 from trio_raft._storage.files import LOCK_NAME, Files, LockHeld, OfflineFiles, read_file, storage_errors
 from trio_raft._storage.log_format import (
     FORMAT_VERSION,
@@ -33,11 +31,6 @@ from trio_raft.abc import StoreIdentity
 
 NO_OWNER = StoreIdentity("", ServerId(""), Incarnation(""))
 """The owner of a log in which nothing was written yet."""
-
-
-def absolute(path: Path | str) -> Path:
-    """The absolute path without ``~`` and ``..``, so that its parent and its name are the real ones."""
-    return Path(os.path.abspath(as_path("path", path)))
 
 
 def names_in(files: Files, directory: Path) -> list[str]:

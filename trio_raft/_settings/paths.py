@@ -23,6 +23,11 @@ def as_path(key: str, value: str | os.PathLike[str], expected: str = "a path") -
     return Path(os.path.expanduser(text) if text.startswith("~") and not os.path.lexists(text) else text)
 
 
+def absolute(path: Path | str) -> Path:
+    """The absolute path without ``~`` and ``..``, so that its parent and its name are the real ones."""
+    return Path(os.path.abspath(as_path("path", path)))
+
+
 def decode_text(data: bytes, *, errors: str = "strict") -> str:
     """The text of a file in UTF-8, or in UTF-16 or UTF-32 with a byte order mark.  Raises UnicodeDecodeError."""
     if data.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):

@@ -18,7 +18,7 @@ from trio_raft._cli.store.directory import PATIENCE
 from trio_raft._cli.store.output import cell, namespace_cell, table_lines, write_json
 from trio_raft._client.listing import list_clients, why_not_listed
 from trio_raft._errors import NoLeader
-from trio_raft._recovery.directories import absolute
+from trio_raft._settings.paths import absolute
 from trio_raft._settings.variables import store_namespace
 from trio_raft._transport.client_list import GATHER_SECONDS
 from trio_raft._types.clients import ClientConnection, ClientList

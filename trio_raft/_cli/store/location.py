@@ -12,10 +12,9 @@ from trio_raft._cli.runner import Failure
 from trio_raft._cli.store.directory import ask_node, identity_of
 from trio_raft._client.expected import ExpectedCluster
 from trio_raft._errors import ConfigurationError, RaftError
-from trio_raft._recovery.directories import absolute
 from trio_raft._settings.mistakes import must_be, require
 from trio_raft._settings.names import is_wildcard, split_address
-from trio_raft._settings.paths import as_path
+from trio_raft._settings.paths import absolute, as_path
 from trio_raft._settings.variables import as_boolean, read_variable
 
 POLL_SECONDS = 0.1
