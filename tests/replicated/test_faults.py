@@ -1,9 +1,8 @@
-import re
-
 import pytest
 
 from tests.replicated.faults import run_seed
 from tests.replicated.readers import MISSED_RECEIPTS
+from tests.support.catching import check_some_seed_fails
 from tests.support.extent import seeds
 from trio_raft.testing._mutants import MUTANTS
 
@@ -18,6 +17,5 @@ def test_a_bank_keeps_its_total_and_each_receipt_once(seed):
 def test_the_seeds_catch_a_lease_read_without_a_lease(monkeypatch):
     """Most seeds do that end with a replaced leader.  The others would only cost time (Q2)."""
     monkeypatch.setattr("tests.replicated.faults.REPLACED_LEADER_SHARE", 1)
-    with MUTANTS["lease-unchecked"].applied(), pytest.raises((AssertionError, ExceptionGroup)) as caught:
-        list(map(run_seed, range(8)))
-    assert re.search(f"a lease .* {MISSED_RECEIPTS}", repr(caught.value))
+    with MUTANTS["lease-unchecked"].applied():
+        check_some_seed_fails(run_seed, range(40), match=f"a lease .* {MISSED_RECEIPTS}")

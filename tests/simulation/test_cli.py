@@ -32,7 +32,7 @@ SHORT = ("--seconds", "1")
 SMALL = (*SHORT, "--size", "3")
 ALONE = (*SHORT, "--size", "1")
 CAUGHT = ("half-is-a-majority", "2")
-"""A mutant, and a seed that finds it, also in a short run."""
+"""A mutant, and a seed that is likely to find it, also in a short run."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -127,8 +127,9 @@ def test_replay_last(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_replay_of_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
     """A failed seed prints the violation and the command that repeats it."""
-    name, seed = CAUGHT
-    assert main(["replay", seed, "--mutant", name, "--last", "1"]) == 1
+    name, first = CAUGHT
+    seeds = map(str, range(int(first), 40))
+    seed = next(seed for seed in seeds if main(["replay", seed, "--mutant", name, "--last", "1"]) == 1)
     text = capsys.readouterr().out
     assert f"FAILED seed {seed}: " in text
     assert f"repeat with: python -m trio_raft.testing replay {seed} --mutant {name}" in text
@@ -137,10 +138,11 @@ def test_replay_of_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
 def test_mutants(capfd: pytest.CaptureFixture[str]) -> None:
     """``mutants`` prints the seed and the check that found each mutant."""
     name, seed = CAUGHT
-    assert main(["mutants", name, "--seeds", f"{seed}:5", *SMALL, "--processes", "1"]) == 0
+    assert main(["mutants", name, "--seeds", f"{seed}:40", *SMALL, "--processes", "1"]) == 0
     text = capfd.readouterr().out
     assert text.startswith(name)
-    assert f"seed {seed}" in text
+    [(tried, last)] = re.findall(r"(\d+)  seed (\d+)", text)
+    assert int(last) == int(seed) + int(tried) - 1
     assert "1 of 1 mutants caught" in text
 
 

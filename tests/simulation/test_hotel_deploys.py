@@ -1,13 +1,16 @@
 """The swarms of wrong deploys, of right ones, and of mistakes that combine.  ``make soak`` runs 500 seeds of each."""
 
+import re
+
 import pytest
 import trio
 
 from tests.simulation import doubts, right_deploys, wrong_deploys
 from tests.simulation.hotels import INSIDE_SQLITE, REWRITES, RIGHT, WRONG, changes_of, hotel
+from tests.support.catching import check_some_seed_fails
 from tests.support.extent import extent
 from trio_raft import Timeouts
-from trio_raft.testing import Cluster, ClusterSettings, SimulationFailed, run
+from trio_raft.testing import Cluster, ClusterSettings, run
 from trio_raft.testing._running_cluster import checked_cluster
 
 VERIFY_SECONDS = 30
@@ -72,10 +75,8 @@ def test_a_rewrite_of_sql_fences_nobody(kind):
 )
 def test_the_wrong_deploys_catch_each_mutant(name, failure, likely_seed):
     """A change of the protocol may move the mistake to another seed."""
-    with wrong_deploys.GUARD_MUTANTS[name].applied(), pytest.raises((AssertionError, ExceptionGroup)) as caught:
-        for seed in (likely_seed, *range(50)):
-            wrong_deploys.run_seed(seed)
-    assert failure in repr(caught.value)
+    with wrong_deploys.GUARD_MUTANTS[name].applied():
+        check_some_seed_fails(wrong_deploys.run_seed, (likely_seed, *range(50)), match=re.escape(failure))
 
 
 @pytest.mark.parametrize(
@@ -87,7 +88,5 @@ def test_the_wrong_deploys_catch_each_mutant(name, failure, likely_seed):
     ],
 )
 def test_the_combined_mistakes_catch_each_mutant(name, failure):
-    with doubts.TRUST_MUTANTS[name].applied(), pytest.raises((SimulationFailed, ExceptionGroup)) as caught:
-        for seed in range(3, 50):
-            doubts.run_seed(seed)
-    assert failure in repr(caught.value)
+    with doubts.TRUST_MUTANTS[name].applied():
+        check_some_seed_fails(doubts.run_seed, range(3, 50), match=re.escape(failure))

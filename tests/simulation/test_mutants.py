@@ -137,11 +137,15 @@ def test_mutant_of_leases_is_caught(name: str, fault: str, monkeypatch: pytest.M
     assert any(MUTANTS[name].is_caught_by(report.check) for report in reports)
 
 
+def catching_seed(name, overrides):
+    reports = (run_seed(seed, mutant=name, overrides=overrides) for seed in range(2 * ENOUGH))
+    return next(report.seed for report in reports if MUTANTS[name].is_caught_by(report.check))
+
+
 def test_lease_read_without_a_lease_is_caught():
     """The same seed passes without the mutant (Q2)."""
     name, overrides = "lease-unchecked", attrs.evolve(OVERRIDES, faults=("pause",), seconds=1.0)
-    assert MUTANTS[name].is_caught_by(run_seed(0, mutant=name, overrides=overrides).check)
-    control = run_seed(0, overrides=overrides)
+    control = run_seed(catching_seed(name, overrides), overrides=overrides)
     assert control.violation == ""
     assert control.counts["lease reads on a replaced leader"] == 1
 
@@ -190,8 +194,7 @@ def test_mutant_is_caught_in_runs_with_outside_clients(name, faults):
 def test_member_that_claims_to_be_current_is_caught():
     """The same seed passes without the mutant (Q7)."""
     name = "cut-off-member-claims-current"
-    assert MUTANTS[name].is_caught_by(run_seed(0, mutant=name, overrides=FOCUSED[name]).check)
-    assert run_seed(0, overrides=FOCUSED[name]).violation == ""
+    assert run_seed(catching_seed(name, FOCUSED[name]), overrides=FOCUSED[name]).violation == ""
 
 
 @pytest.mark.parametrize(

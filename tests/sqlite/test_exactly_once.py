@@ -15,6 +15,7 @@ import trio
 
 import trio_raft
 from tests.sqlite.machines import plain_rows
+from tests.sqlite.mutants import STORAGE_MUTANTS
 from trio_raft._sqlite.file.owned_file import OwnedFile
 from trio_raft._storage.files import OsFiles
 
@@ -316,6 +317,13 @@ async def test_a_file_that_may_be_torn_is_built_again(one_node, path, killed, mi
     assert await balance_after_start(one_node, path) == 2
     assert caplog.text.count(REBUILT) == 1
     assert plain_rows(path, "pragma integrity_check") == [("ok",)]
+
+
+@pytest.mark.parametrize(("name", "mishap"), [("lost-wal-trusted", "no wal"), ("old-file-trusted", "an older file")])
+async def test_a_mutant_that_trusts_a_torn_file_is_caught(one_node, path, killed, name, mishap, caplog):
+    with STORAGE_MUTANTS[name].applied(), pytest.raises(AssertionError):
+        await test_a_file_that_may_be_torn_is_built_again(one_node, path, killed, mishap, caplog)
+    assert REBUILT not in caplog.text
 
 
 async def test_a_restart_after_a_kill_builds_nothing_again(one_node, path, killed, kill, caplog):

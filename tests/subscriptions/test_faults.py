@@ -1,6 +1,9 @@
+import re
+
 import pytest
 
 from tests.subscriptions.faults import PROGRAMS, WRONG_VIEW, run_seed
+from tests.support.catching import check_some_seed_fails
 from tests.support.extent import extent, seeds
 from trio_raft.testing._mutants.subscribers import SUBSCRIBER_MUTANTS
 
@@ -29,6 +32,7 @@ def test_each_view_is_a_state_that_the_cluster_had(program, seed):
 @pytest.mark.parametrize("name", extent(["message-dropped", "rolled-back-message-sent"], SUBSCRIBER_MUTANTS))
 def test_the_seeds_catch_a_mutant(name):
     program, first = CATCHING_SEEDS[name]
-    with SUBSCRIBER_MUTANTS[name].applied(), pytest.raises((AssertionError, ExceptionGroup)) as caught:
-        [run_seed(seed, program) for seed in range(first, first + 30)]
-    assert WRONG_VIEW in repr(caught.value)
+    with SUBSCRIBER_MUTANTS[name].applied():
+        check_some_seed_fails(
+            lambda seed: run_seed(seed, program), range(first, first + 30), match=re.escape(WRONG_VIEW)
+        )
