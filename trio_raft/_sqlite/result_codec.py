@@ -24,6 +24,8 @@ _BEYOND_MSGPACK = (LONG_INTEGER, ODD_TEXT)
 class DatabaseResultCodec(ResultCodec):
     """Encodes and decodes the results of one method.  Raises TypeError for a type that cannot be encoded."""
 
+    most_copied_rows = UNLIMITED  # A query of many rows runs in a thread.
+
     def __init__(self, kind: Any, subject: str) -> None:
         super().__init__(kind, subject, SqlShapes)
         self._first_format = self._codec
