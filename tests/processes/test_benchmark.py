@@ -418,6 +418,16 @@ async def test_sqlite_cpu():
 
 
 @pytest.mark.usefixtures("warm_starts")
+async def test_sqlite_pages():
+    """Each load has its row, with the times of both checkouts."""
+    options = [f"--baseline={BENCHMARKS.parent}", "--huge=200", "--rounds=1", "--json"]
+    ended = await run_program(BENCHMARKS / "sqlite_pages.py", *options)
+    assert ended.status == 0, ended
+    assert {"fetchall", "last_converted", "point", "client"} < {row["load"] for row in ended.last_json}
+    assert all(row["ms"] > 0 and row["baseline_ms"] > 0 for row in ended.last_json)
+
+
+@pytest.mark.usefixtures("warm_starts")
 async def test_sqlite_readers():
     """Each load has its row, with the rates of both checkouts."""
     options = [f"--baseline={BENCHMARKS.parent}", "--readers=2", "--rounds=1", "--json"]
