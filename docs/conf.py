@@ -18,7 +18,7 @@ logging.getLogger("sphinx").setLevel(logging.INFO)
 project = "trio_raft"
 release = trio_raft.__version__
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "api_pages", "name_links", "narrow_screens"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "api_pages", "name_links", "narrow_screens", "signatures"]
 # Anchors as in a repository browser, so that one link works in both places.
 myst_heading_anchors = 3
 highlight_language = "text"
@@ -27,7 +27,6 @@ smartquotes = False
 
 autodoc_default_options = {"members": True, "undoc-members": True}
 autodoc_member_order = "bysource"
-autodoc_preserve_defaults = True
 autodoc_use_type_comments = False
 add_module_names = False
 python_maximum_signature_line_length = 100

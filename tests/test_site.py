@@ -4,6 +4,7 @@ import re
 import runpy
 import subprocess
 import sys
+from html import unescape
 
 import pytest
 
@@ -114,3 +115,59 @@ def test_a_page_is_built(tmp_path):
     missing = re.findall(r"(\S+) is on no page", ended.stderr)
     assert "trio_raft.Rejected" in missing
     assert "trio_raft.NoLeader" not in missing
+
+
+REFERENCE = """\
+Reference
+=========
+
+::
+
+    node.term  the current term
+
+::
+
+    x = 1  # no table
+
+.. reference:: trio_raft
+
+   Config Committed Limits ReplicatedSQLite Ticket
+
+.. reference:: trio_raft.aio
+
+   Ticket
+
+.. reference:: trio_raft.sync
+
+   Ticket
+
+.. py:function:: from_attrs(size=attr_dict['size'].default)
+.. py:function:: from_factory(items=NOTHING)
+.. py:function:: from_repr(marker=<object object at 0x7f00>)
+"""
+
+
+@pytest.mark.slow
+def test_the_reference_is_readable(tmp_path):
+    """It shows values and public constructors, and links to Trio's calls. Generated source fails the build."""
+    pytest.importorskip("furo", reason="needs the extra docs")
+    (tmp_path / "api").mkdir()
+    (tmp_path / "api" / "index.rst").write_text(REFERENCE)
+    options = ["-q", "-W", "-D", "root_doc=api/index", "-D", "suppress_warnings=api_pages"]
+    command = [sys.executable, "-m", "sphinx", *options, "-c", DOCS, tmp_path, tmp_path / "out"]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=100)
+    assert ended.returncode == 1
+    assert re.findall(r"(\S+) shows generated source", ended.stderr) == ["from_attrs", "from_factory", "from_repr"]
+    assert ended.stderr.count("WARNING") == 3
+    html = (tmp_path / "out" / "api" / "index.html").read_text(encoding="utf-8")
+    text = unescape(re.sub(r"<[^>]*>", "", html))
+    assert "automatic_voters: int = 3," in text
+    assert "timeouts: Timeouts = Timeouts()," in text
+    assert re.search(r"max_command_bytes: .* = 4 \* 1024 \* 1024,", text)
+    assert "class ReplicatedSQLite(path: " in text
+    assert text.count("class Ticket¶") == 3
+    assert "_seed" not in text
+    assert "begin_wait" not in text
+    links = re.findall(r'class="name-link[^>]* title="([^"]+)"', html.partition('id="trio_raft.aio.Ticket"')[2])
+    assert links.count("trio_raft.Ticket.settled") == links.count("trio_raft.Ticket.wait") == 2
+    assert html.count("<table") == 1

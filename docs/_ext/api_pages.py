@@ -4,14 +4,12 @@
 documents only those; ``:module:`` then adds the module's own docstring.
 """
 
-import contextlib
-import re
 from collections.abc import Iterator
 from typing import ClassVar, NewType
 
 from docutils import nodes
 from docutils.parsers.rst import directives
-from public_names import exports, homes
+from public_names import OTHER_STYLES, exports, homes
 from sphinx.application import Sphinx
 from sphinx.environment import BuildEnvironment
 from sphinx.pycode import ModuleAnalyzer
@@ -52,32 +50,28 @@ def _directive(name: str) -> str:
     value, short = exports()[name], name.rpartition(".")[2]
     if hasattr(value, "__supertype__"):
         return f".. autoclass:: {short}"
+    if isinstance(value, str) and not value.isprintable():
+        return f".. autodata:: {short}\n   :no-value:"
     if not isinstance(value, type):
         return f".. {'autofunction' if hasattr(value, '__code__') else 'autodata'}:: {short}"
     has_public_base = any(value.__base__ is other for other in exports().values())
     kind = "autoexception" if issubclass(value, BaseException) else "autoclass"
     if name == "trio_raft.Replicated":  # Its second base is private, and so are the types that it derives.
         return f".. {kind}:: {short}\n   :exclude-members: command_type, result_type"
+    if name == "trio_raft.Ticket":
+        for_the_node = "abandon, abort_wait, begin_wait, expect, fail, forget, is_abandoned, resolve, wait_alone"
+        return f".. {kind}:: {short}\n   :exclude-members: {for_the_node}"
     return f".. {kind}:: {short}" + ("\n   :show-inheritance:" if has_public_base else "")
 
 
-def show_context_manager(
-    _app: Sphinx, _kind: str, _name: str, value: object, _options: object, parameters: str | None, returned: str | None
-) -> tuple[str | None, str] | None:
-    """``contextmanager`` keeps the annotations of its generator, but the call returns a context manager."""
-    if not returned or getattr(value, "__globals__", None) is not vars(contextlib):
-        return None
-    return parameters, re.sub(r"^[~\w.]*?(Async)?Iterator\[", r"~contextlib.Abstract\1ContextManager[", returned)
-
-
-def show_call_maker(
-    _app: Sphinx, _kind: str, _name: str, _value: object, _options: object, parameters: str | None, returned: str | None
-) -> tuple[str | None, str] | None:
-    """``command`` and ``query`` return private descriptors.  On the class, these make calls."""
-    found = re.match(r"[~\w.]*\b(Command|Query)Method\[", returned or "")
-    if found is None:
-        return None
-    return parameters, f"~collections.abc.Callable[P, ~trio_raft.{found[1]}[ResultT]]"
+def link_to_trio(_app: Sphinx, kind: str, name: str, _value: object, _options: object, lines: list[str]) -> None:
+    """A call for asyncio or plain Python has a summary.  Only its twin on Trio describes parameters and errors."""
+    if kind == "module" or not name.startswith(OTHER_STYLES):
+        return
+    short = name.split(".", 2)[2]
+    twin = homes().get(f"trio_raft.{short}") or homes().get(f"trio_raft.store.{short}")
+    if twin and not any(f"``{twin}``" in line for line in lines):
+        lines += ["", f"See ``{twin}``.", ""]
 
 
 def describe_new_type(_app: Sphinx, _kind: str, _name: str, value: object, _options: object, lines: list[str]) -> None:
@@ -93,8 +87,7 @@ def warn_of_missing_names(_app: Sphinx, env: BuildEnvironment) -> None:
 
 def setup(app: Sphinx) -> ExtensionMetadata:
     app.add_directive("reference", Reference)
-    app.connect("autodoc-process-signature", show_context_manager)
-    app.connect("autodoc-process-signature", show_call_maker)
+    app.connect("autodoc-process-docstring", link_to_trio)
     app.connect("autodoc-process-docstring", describe_new_type)
     app.connect("env-check-consistency", warn_of_missing_names)
     return {"parallel_read_safe": True}

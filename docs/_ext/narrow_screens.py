@@ -12,6 +12,8 @@ from sphinx.util.typing import ExtensionMetadata
 PHONE_CHARACTERS = 40
 """About so many characters fit across a table on a phone."""
 
+TWO_COLUMNS = re.compile(r"(?P<code>\S.*?) {2,}(?P<text>\w.*)")
+
 
 class IndentedLines(HtmlFormatter):
     """Gives each line its indentation, so that a wrapped line continues to the right of where it began."""
@@ -23,6 +25,22 @@ class IndentedLines(HtmlFormatter):
 def _with_indentation(line: str) -> str:
     text = re.sub(r"<[^>]*>", "", line)
     return f'<span class="code-line" style="--indent:{len(text) - len(text.lstrip(" "))}ch">{line}</span>'
+
+
+def tabulate_columns(app: Sphinx, document: nodes.document) -> None:
+    """For ``help``, docstrings align code and its meaning in a block.  Wrapping its lines would mix the two columns."""
+    if not app.env.current_document.docname.startswith("api/"):
+        return
+    for block in list(document.findall(nodes.literal_block)):
+        lines = [TWO_COLUMNS.fullmatch(line) for line in block.astext().splitlines()]
+        if not all(lines):
+            continue
+        body = nodes.tbody()
+        for line in lines:
+            cells = nodes.literal(text=line["code"]), nodes.Text(line["text"])
+            body += nodes.row("", *(nodes.entry("", nodes.paragraph("", "", cell)) for cell in cells))
+        group = nodes.tgroup("", nodes.colspec(colwidth=1), nodes.colspec(colwidth=1), body, cols=2)
+        block.replace_self(nodes.table("", group))
 
 
 def label_cells(_app: Sphinx, document: nodes.document, _page: str) -> None:
@@ -49,5 +67,6 @@ def _is_wide(rows: list[nodes.row]) -> bool:
 
 def setup(app: Sphinx) -> ExtensionMetadata:
     PygmentsBridge.html_formatter = IndentedLines
+    app.connect("doctree-read", tabulate_columns)
     app.connect("doctree-resolved", label_cells)
     return {"parallel_read_safe": True}
