@@ -32,6 +32,10 @@ def thread_time():
     return getattr(cpu, "seconds", 0.0)
 
 
+def thread_switches():
+    return getattr(cpu, "switches", 0)
+
+
 async def until(condition):
     """Trio's clock stands still meanwhile."""
     deadline = time.monotonic() + PATIENCE
@@ -44,11 +48,13 @@ class Query:
     def __init__(self):
         self.has_begun = False
         self.is_answered = False
+        self.switches = 0
         self.cost = queue.SimpleQueue()
 
     def run(self):
         self.has_begun = True
         cpu.seconds = thread_time() + self.cost.get(timeout=PATIENCE)
+        cpu.switches = thread_switches() + self.switches
 
 
 class Readers:
@@ -105,6 +111,7 @@ class Readers:
 @pytest.fixture
 async def readers(nursery, mock_clock, monkeypatch):
     monkeypatch.setattr(query_threads, "time", SimpleNamespace(thread_time=thread_time))
+    monkeypatch.setattr(query_threads, "thread_switches", thread_switches)
     readers = Readers(nursery, mock_clock)
     yield readers
     for query in readers.queries:
@@ -153,6 +160,24 @@ async def test_slow_queries_among_pages_keep_the_bound(slow, turn_seconds, reade
     await readers.look(PROMISED_LOOKS, after=turn_seconds)
     assert before.is_answered
     await until(lambda: behind.is_answered)
+
+
+async def test_pages_that_were_spread_return_to_one_thread(readers, mock_clock):
+    """Side by side, they take the CPU time of slow queries.  If the last one hangs, the bound holds behind it."""
+    pages = []
+    for _ in range(QUERIES_AT_ONCE):
+        pages += await readers.ask(1)
+        await until(lambda: pages[-1].has_begun)
+    [behind] = await readers.ask(1)
+    for number, page in enumerate(pages[:-1], start=1):
+        left = QUERIES_AT_ONCE - number
+        page.switches = 1000
+        page.cost.put(3 * PAGE_SECONDS)
+        await until(lambda left=left: readers.threads == left)
+        await readers.look()
+        assert (readers.threads, page.is_answered) == (left, True)
+    await readers.look(PROMISED_LOOKS - 1)
+    await until(lambda: behind.has_begun)
 
 
 async def test_query_that_hangs_after_pages_delays_only_the_next_one(readers, mock_clock):

@@ -123,6 +123,12 @@ def raise_open_file_limit() -> None:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
 
 
+def thread_switches() -> int:
+    """This thread's voluntary context switches.  Only Linux tells; elsewhere 0."""
+    who = getattr(resource, "RUSAGE_THREAD", None)
+    return 0 if who is None else int(resource.getrusage(who).ru_nvcsw)
+
+
 def seconds_suspended() -> float:
     """The time that Trio's clock has missed while the machine slept, plus a constant."""
     if _CLOCK_WITH_SLEEP is None:
