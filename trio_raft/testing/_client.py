@@ -155,7 +155,7 @@ class Client(Generic[MachineT_co]):
         *,
         key: Hashable = None,
         action: Hashable = None,
-        within: float = CALL_SECONDS,
+        within: float = ...,
     ) -> ValueT: ...
     @overload
     async def propose(
@@ -164,7 +164,7 @@ class Client(Generic[MachineT_co]):
         *,
         key: Hashable = None,
         action: Hashable = None,
-        within: float = CALL_SECONDS,
+        within: float = ...,
     ) -> ResultT: ...
 
     async def propose(
@@ -255,7 +255,7 @@ class Client(Generic[MachineT_co]):
         *,
         key: Hashable = None,
         action: Hashable = None,
-        within: float = CALL_SECONDS,
+        within: float = ...,
     ) -> ValueT: ...
     @overload
     async def query(
@@ -264,7 +264,7 @@ class Client(Generic[MachineT_co]):
         *,
         key: Hashable = None,
         action: Hashable = None,
-        within: float = CALL_SECONDS,
+        within: float = ...,
     ) -> AnswerT: ...
 
     async def query(
