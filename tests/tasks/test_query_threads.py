@@ -162,22 +162,23 @@ async def test_slow_queries_among_pages_keep_the_bound(slow, turn_seconds, reade
     await until(lambda: behind.is_answered)
 
 
-async def test_pages_that_were_spread_return_to_one_thread(readers, mock_clock):
-    """Side by side, they take the CPU time of slow queries.  If the last one hangs, the bound holds behind it."""
-    pages = []
+async def test_pages_that_were_spread_give_up_their_threads(readers, mock_clock):
+    """Side by side, they take the CPU time of slow queries.  The last one may hang, so the queue still moves."""
     for _ in range(QUERIES_AT_ONCE):
-        pages += await readers.ask(1)
-        await until(lambda: pages[-1].has_begun)
-    [behind] = await readers.ask(1)
-    for number, page in enumerate(pages[:-1], start=1):
-        left = QUERIES_AT_ONCE - number
+        await readers.ask(1)
+        await until(lambda: readers.queries[-1].has_begun)
+    pages = readers.queries[:-1]
+    behind, *_ = await readers.ask(QUERIES_AT_ONCE)
+    for page in pages:
         page.switches = 1000
         page.cost.put(3 * PAGE_SECONDS)
-        await until(lambda left=left: readers.threads == left)
-        await readers.look()
-        assert (readers.threads, page.is_answered) == (left, True)
-    await readers.look(PROMISED_LOOKS - 1)
+    await until(lambda: readers.threads == 1)
+    await readers.look()
+    assert all(page.is_answered for page in pages)
+    assert readers.threads == 2
     await until(lambda: behind.has_begun)
+    await readers.look(PROMISED_LOOKS - 1)
+    assert readers.threads == QUERIES_AT_ONCE
 
 
 async def test_query_that_hangs_after_pages_delays_only_the_next_one(readers, mock_clock):
