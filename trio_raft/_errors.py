@@ -364,7 +364,7 @@ class MethodFailed(Rejected):
 
     ``method`` is its name, and ``exception`` that of the exception's class.  What a command had changed before it
     stays, on every node.  Next step: correct the method in a new ``state_version``.  For a caller on a node, the
-    exception is the ``__cause__``, unless a session has repeated the command and got its stored outcome.
+    ``__cause__`` shows the failing line, unless a session has repeated the command and got its stored outcome.
 
     In a ``ReplicatedSQLite``, the command is rolled back.  There this also reports errors of SQL, such as a violated
     constraint, for which ``exception`` is ``"IntegrityError"``.
@@ -759,7 +759,6 @@ def quoted(claim: str) -> str:
 # A user's class may give these names another meaning, so they are read as Python itself reads them.
 _cause_of: Callable[[BaseException], BaseException | None] = vars(BaseException)["__cause__"].__get__
 _context_of: Callable[[BaseException], BaseException | None] = vars(BaseException)["__context__"].__get__
-traceback_of: Callable[[BaseException], types.TracebackType | None] = vars(BaseException)["__traceback__"].__get__
 
 
 def _members_of(error: BaseException) -> tuple[BaseException, ...]:
@@ -783,12 +782,6 @@ def leaves(error: BaseException) -> list[BaseException]:
 
 def forget_tracebacks(error: BaseException) -> None:
     """Of an exception, its causes and the members of its groups.  It may be frozen, so this assigns no attribute."""
-    for each in linked_errors(error):
-        BaseException.with_traceback(each, None)
-
-
-def linked_errors(error: BaseException) -> Iterator[BaseException]:
-    """An exception, its causes and contexts, and the members of its groups, each once."""
     rest: list[BaseException | None] = [error]
     seen: set[int] = set()
     while rest:
@@ -796,7 +789,7 @@ def linked_errors(error: BaseException) -> Iterator[BaseException]:
         if each is None or id(each) in seen:
             continue
         seen.add(id(each))
-        yield each
+        BaseException.with_traceback(each, None)
         rest += _cause_of(each), _context_of(each), *_members_of(each)
 
 

@@ -97,7 +97,7 @@ async def test_each_members_session_has_the_line_without_the_locals(raft_cluster
     gc.collect()
     assert len(BASKETS) == 0
     if method is not Shop.refuse:
-        assert all(shows_the_line(error) and error.__cause__.args == (name,) for name, error in errors.items())
+        assert all(shows_the_line(error) and name in str(error.__cause__) for name, error in errors.items())
 
 
 async def test_the_table_of_sessions_keeps_only_the_outcome(one_node):
@@ -119,6 +119,28 @@ async def test_a_suspended_generator_in_the_traceback_goes_on(one_node):
     async with one_node(Shop()) as node, node.session() as session:
         assert shows_the_line(await failure_of(session, Shop.audit()))
     assert list(GENERATORS.pop()) == ["goes on"]
+
+
+async def test_a_failed_commands_generator_ends_at_once_on_every_member(raft_cluster):
+    class Jobs(trio_raft.Replicated):
+        busy: int = 0
+
+        def each(self):
+            self.busy += 1
+            try:
+                yield from "abc"
+            finally:
+                self.busy -= 1
+
+        @command
+        def parse(self) -> list[int]:
+            jobs = self.each()
+            return [int(next(jobs)) for _ in range(2)]
+
+    async with raft_cluster(Jobs) as cluster, (await cluster.wait_leader()).session() as session:
+        error = await failure_of(session, Jobs.parse())
+        assert "int(next(jobs))" in str(error.__cause__)
+        assert [await node.read(lambda jobs: jobs.busy) for node in cluster.nodes.values()] == [0, 0, 0]
 
 
 async def test_a_database_shows_the_line(one_node, tmp_path):
