@@ -8,11 +8,13 @@ they know only the leader at first, so all of them lose their member. ``crowd_cl
     {"do": "count lost"}            {"lost": …}, the number of clients that have lost their lease
 """
 
+import math
 import statistics
 import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
+from operator import itemgetter
 from pathlib import Path
 
 import attrs
@@ -30,6 +32,7 @@ from .tables import Row, yes_or_no
 COLUMNS = {
     "system": "{}",
     "load": "{}",
+    "callers": "{:,}",
     "idle_percent": "{:.1f}",
     "moved_s": "{:.1f}",
     "slowest_s": "{:.1f}",
@@ -52,15 +55,17 @@ MOST_IDLE_PERCENT = 20
 
 
 async def measure(plan: Plan, results: Results) -> None:
-    """Make one row for each round, system and load."""
-    allow_open_files(4 * CLIENTS)
+    """Make one row for each round, system, load and number of clients."""
+    allow_open_files(4 * max(plan.callers))
     tls = await create_certificates(plan)
     plan = attrs.evolve(plan, systems=[with_tls(system, tls) for system in store.with_store(plan).systems])
     for load in plan.loads or LOADS:
-        await each_turn(plan, results, partial(_measure_turn, plan, load, tls / "client"))
+        for clients in plan.callers:
+            await each_turn(plan, results, partial(_measure_turn, plan, load, clients, tls / "client"))
 
 
-async def _measure_turn(plan: Plan, load: str, tls: Path, turn: Turn) -> None:
+async def _measure_turn(plan: Plan, load: str, clients: int, tls: Path, turn: Turn) -> None:
+    per_process = math.ceil(clients / PROCESSES)
     known = [turn.leader] if load == "leader" else turn.cluster.servers
     addresses = [await client_address(turn, member) for member in known]
     command = [*turn.system.python, str(BENCHMARKS / "crowd_client.py"), f"--tls={tls}", *addresses]
@@ -71,7 +76,7 @@ async def _measure_turn(plan: Plan, load: str, tls: Path, turn: Turn) -> None:
             await stack.enter_async_context(run_child("crowd", command, plan.directory / f"crowd{number}.log"))
             for number in range(PROCESSES)
         ]
-        await _ask_all(crowd, do="join", count=CLIENTS // PROCESSES, within=JOIN_SECONDS)
+        await _ask_all(crowd, do="join", count=per_process, within=JOIN_SECONDS)
         await trio.sleep(CALM_TURNS * plan.seconds)
         figures = await _idle(turn, crowd, IDLE_TURNS * plan.seconds)
         began = time.perf_counter()
@@ -81,7 +86,8 @@ async def _measure_turn(plan: Plan, load: str, tls: Path, turn: Turn) -> None:
         await trio.sleep(max(LEASE_TURNS * plan.seconds - moved, 0))
         lost = sum(answer["lost"] for answer in await _ask_all(crowd, do="count lost", within=EXTRA_SECONDS))
         elections = (await turn.cluster.usage(survivor))["term"] - term
-    turn.record({**figures, "moved_s": moved, "lost_leases": lost, "elections": elections}, load=load)
+    figures |= {"moved_s": moved, "lost_leases": lost, "elections": elections}
+    turn.record(figures, load=load, callers=per_process * PROCESSES)
     idle = figures["idle_percent"]
     turn.report(f"{load}: idle {idle} % of a core; moved in {moved:.1f} s; {lost} lost leases; {elections} elections")
 
@@ -115,16 +121,18 @@ async def _idle(turn: Turn, crowd: Sequence[Child], seconds: float) -> Row:
 
 
 def summarise(rows: Sequence[Row]) -> list[Row]:
-    """Make one row for each system and load."""
+    """Make one row for each system, load and number of clients."""
     table: list[Row] = []
-    for system, load in dict.fromkeys((row["system"], row["load"]) for row in rows):
-        rounds = [row for row in rows if (row["system"], row["load"]) == (system, load)]
+    case_of = itemgetter("system", "load", "callers")
+    for system, load, clients in dict.fromkeys(map(case_of, rows)):
+        rounds = [row for row in rows if case_of(row) == (system, load, clients)]
         idle = statistics.median(_column(rounds, "idle_percent"))
         lost = int(sum(_column(rounds, "lost_leases")))
         table.append(
             {
                 "system": system,
                 "load": load,
+                "callers": clients,
                 "idle_percent": idle,
                 "moved_s": statistics.median(_column(rounds, "moved_s")),
                 "slowest_s": max(_column(rounds, "moved_s")),

@@ -26,7 +26,6 @@ from comparison import (
     bursts,
     clients,
     costs,
-    crowd,
     embedded,
     fleet,
     gateway,
@@ -261,10 +260,9 @@ async def test_embedded(table, load):
 
 
 @pytest.mark.soak
-async def test_crowd(table, monkeypatch):
-    monkeypatch.setattr(crowd, "CLIENTS", crowd.PROCESSES)
-    [row] = await table("crowd", "--loads=leader")
-    assert (row["lost_leases"], row["elections"]) == (0, 1)
+async def test_crowd(table):
+    [row] = await table("crowd", "--loads=leader", "--callers=4")
+    assert (row["callers"], row["lost_leases"], row["elections"]) == (4, 0, 1)
     assert row["moved_s"] > 0
 
 
