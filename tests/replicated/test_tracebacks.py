@@ -143,6 +143,21 @@ async def test_a_failed_commands_generator_ends_at_once_on_every_member(raft_clu
         assert [await node.read(lambda jobs: jobs.busy) for node in cluster.nodes.values()] == [0, 0, 0]
 
 
+async def test_the_traceback_of_an_exception_that_is_raised_again_and_again_is_bounded(one_node):
+    sold_out = ValueError("sold out")
+
+    class Stall(trio_raft.Replicated):
+        @command
+        def buy(self) -> None:
+            raise sold_out
+
+    async with one_node(Stall()) as node, node.session() as session:
+        errors = [await failure_of(session, Stall.buy()) for _ in range(50)]
+    text = str(errors[-1].__cause__)
+    assert "raise sold_out" in text
+    assert text.count('  File "') == 40
+
+
 async def test_a_database_shows_the_line(one_node, tmp_path):
     async with one_node(Database(tmp_path / "shop.db")) as node, node.session() as session:
         assert shows_the_line(await failure_of(session, Database.buy("rum")))

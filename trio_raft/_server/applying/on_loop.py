@@ -86,7 +86,8 @@ class LoopApplier:
         decode = self._commands.decode
         version = self._switches.version
         series = sessions.series_in(records) if self._notes is None else None
-        apply = self._commands.apply if series is None else self._in_sessions.collecting(series.outcomes)
+        wanted = bool(tickets or links)
+        apply = self._commands.apply if series is None else self._in_sessions.collecting(series.outcomes, wanted=wanted)
         commands: Sequence[Any] = commands_in(records) if series is None else series.commands
         for index, record, data, time in zip(indexes, records, commands, times_in(records), strict=True):
             # Entries of an earlier version have no time.
