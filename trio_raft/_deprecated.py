@@ -24,8 +24,6 @@ from trio_raft._types.configuration import (
     Configuration,
     configuration_from_plain,
     configuration_to_plain,
-    with_pause_mark,
-    without_pause_mark,
 )
 from trio_raft._types.entry import Entry, EntryKind, LogIndex, LogPosition
 from trio_raft._types.messages import Incarnation, ServerId
@@ -55,7 +53,6 @@ def add_old_names(*, ticket: Any) -> None:
     _accept_no_configurations(Recovered)
     _accept_packed_meta(StoredSnapshot)
     _accept_fewer_fields(SnapshotMeta)
-    _accept_fewer_fields(Configuration)
     export("trio_raft.abc", SnapshotPoint=LogPosition, SnapshotConfiguration=SnapshotConfiguration)
 
 
@@ -223,7 +220,7 @@ def begin_snapshot(store: SnapshotStore, meta: SnapshotMeta) -> SnapshotWriter:
     if meta.machine_format > 1:
         number = Incarnation(str(meta.machine_format))
         meta = _with_incarnations(meta, {**meta.configuration.incarnations, FORMAT_MARK: number})
-    return store.begin(attrs.evolve(meta, configuration=with_pause_mark(meta.configuration)))
+    return store.begin(meta)
 
 
 def _with_incarnations(meta: SnapshotMeta, incarnations: Mapping[ServerId, Incarnation]) -> SnapshotMeta:
@@ -232,10 +229,9 @@ def _with_incarnations(meta: SnapshotMeta, incarnations: Mapping[ServerId, Incar
 
 def _accept_fewer_fields(cls: Any) -> None:
     """A program's own store may have serialised the object itself under an earlier release."""
-    computed = {field.name for field in attrs.fields(cls) if not field.init}
 
     def set_state(self: object, state: Mapping[str, object]) -> None:
-        cls.__init__(self, **{name: value for name, value in state.items() if name not in computed})
+        cls.__init__(self, **state)
 
     cls.__setstate__ = set_state
 
@@ -245,8 +241,6 @@ def _accept_packed_meta(cls: Any) -> None:
 
     @functools.wraps(initialize)
     def unpacking(self: object, meta: SnapshotMeta, *args: Any, **fields: Any) -> None:
-        if (unmarked := without_pause_mark(meta.configuration)) is not meta.configuration:
-            meta = attrs.evolve(meta, configuration=unmarked)
         incarnations = dict(meta.configuration.incarnations)
         if number := incarnations.pop(FORMAT_MARK, None):
             meta = _with_incarnations(meta, incarnations)

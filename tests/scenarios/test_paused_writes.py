@@ -11,7 +11,6 @@ from tests.sqlite.test_failed_migrations import DUPLICATE, NEW, OLD, REPAIR
 from tests.support.formats import held_at
 from tests.support.scenario import SavedJournal, running_scenario
 from trio_raft._calls.versions import LATEST_FORMAT
-from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft.abc import Configuration
 from trio_raft.testing import ClusterSettings, Latency
 
@@ -363,20 +362,6 @@ async def test_a_ticket_of_submit_nowait_waits_too(raft_cluster):
         assert [await ticket.wait() for ticket in tickets] == [1, 2]
 
 
-async def test_a_snapshot_store_that_knows_no_pauses_keeps_one(raft_cluster, monkeypatch):
-    def begin_without_fields(store, meta):
-        configuration = attrs.evolve(meta.configuration, paused_in=0, paused_at=0)
-        return begin(store, attrs.evolve(meta, configuration=configuration))
-
-    begin = FileSnapshotStore.begin
-    monkeypatch.setattr(FileSnapshotStore, "begin", begin_without_fields)
-    async with raft_cluster(First, ClusterSettings(size=1)) as cluster:
-        await earn_and_pause(cluster)
-        await cluster.restart("n1")
-        await check_paused(cluster)
-        await cluster.nodes["n1"].resume_writes()
-
-
 @pytest.mark.parametrize("version", [1, 2])
 async def test_a_switch_of_the_format_does_not_end_it(raft_cluster, version):
     def formats():
@@ -501,9 +486,14 @@ async def test_resume_is_refused_beside_a_silent_member_with_later_code(raft_clu
         await cluster.deploy(First, name)
 
 
-def test_a_configuration_that_a_programs_store_serialised_earlier_has_no_pause():
-    configuration = Configuration(("n1",))
-    state = {name: value for name, value in configuration.__getstate__().items() if not name.startswith("paused")}
-    loaded = Configuration.__new__(Configuration)
-    loaded.__setstate__(state)
-    assert (loaded, loaded.paused_in, loaded.voter_sets) == (configuration, 0, (("n1",),))
+async def test_a_lone_node_stays_paused_after_a_restart_from_its_snapshot(raft_cluster):
+    async with raft_cluster(First, ClusterSettings(size=1)) as cluster:
+        await earn_and_pause(cluster)
+        await cluster.restart("n1")
+        await check_paused(cluster)
+        await cluster.nodes["n1"].resume_writes()
+
+
+def test_a_pause_adds_no_field_that_a_programs_own_store_would_write():
+    fields = "voters learners index incarnations addresses old_voters planned_voters spares voter_sets"
+    assert list(attrs.fields_dict(Configuration)) == fields.split()

@@ -36,6 +36,7 @@ from trio_raft._storage.snapshot_files import (
     snapshot_path,
     verify_snapshot,
 )
+from trio_raft._types.configuration import member_incarnations
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.lineage import Lineage
 from trio_raft._types.messages import Incarnation, ServerId
@@ -207,7 +208,7 @@ def report_of(snapshot: StoredSnapshot) -> SnapshotReport:
         configuration_index=meta.configuration.index,
         voters=meta.configuration.voters,
         learners=meta.configuration.learners,
-        incarnations=meta.configuration.incarnations,
+        incarnations=member_incarnations(meta.configuration),
         digest=snapshot.digest or None,
     )
 

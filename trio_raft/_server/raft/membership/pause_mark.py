@@ -8,10 +8,9 @@ House rule: the mark's entry and the closing of the gate are one step, so no com
 import logging
 from collections.abc import Container, Iterable
 
-import attrs
-
 from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.raft.core.server import Server
+from trio_raft._types.configuration import with_pause
 from trio_raft._types.entry import NO_TIME, LogIndex
 
 
@@ -62,7 +61,7 @@ def refuse_later_code(server: Server, versions: Iterable[tuple[str, int]]) -> No
 
 
 def _append(server: Server, leadership: Leadership, version: int, index: LogIndex) -> None:
-    marked = attrs.evolve(server.state.configuration, paused_in=version, paused_at=index)
+    marked = with_pause(server.state.configuration, version, index)
     leadership.step_index = server.append_configuration(leadership, marked)
 
 
