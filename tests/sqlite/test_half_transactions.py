@@ -58,7 +58,8 @@ def refusal_of_close(db):
         ["begin", WRITE],
         [WRITE, "commit", WRITE],
         [WRITE, "rollback", WRITE, FAIL],
-        ["savepoint a", WRITE, FAIL, "release a"],
+        ["begin", "savepoint a", WRITE, FAIL, "release a"],
+        [WRITE, "savepoint a", WRITE, FAIL, "release a"],
         ["savepoint a", "release a", WRITE, "savepoint a", FAIL, "rollback to a"],
     ],
 )
@@ -81,6 +82,7 @@ def test_half_a_transaction_causes_a_warning(caplog, statements):
         [WRITE, FAIL, "rollback"],
         [WRITE, "rollback", WRITE],
         ["begin", WRITE, "rollback"],
+        ["savepoint a", WRITE, FAIL, "release a"],
         ["begin", "delete from t where n < 0"],
         ["savepoint a", WRITE, FAIL, "rollback to a", "release a"],
         ["begin", "savepoint a", WRITE, "savepoint b", WRITE, "rollback to a"],
@@ -142,3 +144,19 @@ def test_check_machine_passes_and_logs_each_warning_once(caplog):
     check_machine(Ported, [Ported.careless([WRITE, FAIL]), Ported.close_in_command()] * 2)
     assert caplog.text.count(KEPT) == 1
     assert caplog.text.count(CLOSED) == 1
+
+
+async def test_a_faulty_filter_of_the_log_changes_no_outcome(one_node, path, caplog, monkeypatch):
+    seen = []
+
+    def add_request(record):
+        if KEPT in record.getMessage() or CLOSED in record.getMessage():
+            seen.append(record)
+            raise LookupError("request")
+
+    monkeypatch.setattr(caplog.handler, "filters", [add_request])
+    async with one_node(Ported(path)) as node:
+        assert await node.propose(Ported.add(["1", "1"])) is False
+        assert "close" in await node.propose(Ported.close_in_command())
+        assert await node.propose(Ported.add(["2"])) is True
+    assert len(seen) == 2

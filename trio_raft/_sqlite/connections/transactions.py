@@ -120,9 +120,10 @@ class NestedTransaction(MethodTransaction):
     def note_savepoint(self, operation: str) -> None:
         """The stack has followed a statement of the method.  A rollback to a clean savepoint leaves no writes."""
         depth = len(self._db.savepoints.stack)
+        commits = operation == "RELEASE" and depth == 0 and self._clean_savepoints > 0  # As it would in SQLite.
         if operation == "BEGIN":
             self._clean_savepoints = min(self._clean_savepoints, depth - 1) if self._has_uncommitted_writes() else depth
-        elif operation == "ROLLBACK" and depth <= self._clean_savepoints:
+        elif commits or (operation == "ROLLBACK" and depth <= self._clean_savepoints):
             self._writes_before = self._db.writes.total
 
     def _has_uncommitted_writes(self) -> bool:
