@@ -2,7 +2,7 @@
 
 import gc
 from collections import namedtuple
-from dataclasses import asdict, make_dataclass
+from dataclasses import asdict, dataclass, make_dataclass
 from functools import partial
 from typing import Any
 
@@ -10,7 +10,7 @@ import pytest
 
 from trio_raft import Rejected, ReplicatedSQLite, command, query
 from trio_raft._calls.method_results import ResultCodec
-from trio_raft._values import untyped
+from trio_raft._values import namesakes, untyped
 from trio_raft._values.classes import class_name
 
 MAKERS = {"tuple": namedtuple, "dataclass": make_dataclass, "slots": partial(make_dataclass, slots=True)}
@@ -50,6 +50,16 @@ class Bank(ReplicatedSQLite):
 class Geometry:
     Size = namedtuple("SizeOld", "width")
     NewSize = namedtuple("SizeNew", "width height", defaults=[0])
+
+
+@dataclass
+class ItemOld:
+    name: str
+
+
+@dataclass
+class ItemNew:
+    name: str
 
 
 def columns(rows):
@@ -107,6 +117,21 @@ def test_a_declared_named_tuple_may_gain_a_field_but_a_row_with_its_name_gains_n
     row, point, size = from_other_process([namedtuple("PtOld", "x y")(1, 2), Point(1, 2), Geometry.Size(3)])
     assert (row, point, size) == ((1, 2), (1, 2, 0), (3, 0))
     assert (type(point), type(size)) == (NewPoint, Geometry.NewSize)
+
+
+@pytest.mark.parametrize(("name", "defaults", "expected"), [("User", ["guest"], (1, "guest")), ("Line", [], (1,))])
+def test_a_named_tuple_that_no_module_holds_gains_only_fields_with_defaults(name, defaults, expected):
+    newer = namedtuple(f"{name}New", "id role", defaults=defaults)
+    value = from_other_process(namedtuple(f"{name}Old", "id")(1))
+    assert (value, isinstance(value, newer)) == (expected, bool(defaults))
+
+
+def test_further_attributes_of_a_declared_class_cause_no_search_of_all_classes(monkeypatch):
+    monkeypatch.delattr(namesakes, "classes_named")
+    item = ItemOld("rum")
+    item.note = "dark"
+    copy = from_other_process(item)
+    assert (type(copy), vars(copy)) == (ItemNew, vars(item))
 
 
 def test_a_client_takes_the_dataclass_with_the_same_columns_or_raises():

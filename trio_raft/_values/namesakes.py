@@ -63,13 +63,15 @@ def _search(layout: Layout, find: Find) -> Any:
     found = find(layout.module, layout.name)
     if not is_record(found):
         return _new_row_class(layout) if layout.is_row else found
-    if _fits(found, layout):
+    if _fits(found, layout) or _only_adds_attributes(found, layout):
         return found
     namesakes = [kind for kind in classes_named(layout.name) if kind.__module__ == found.__module__ and is_record(kind)]
     declared = [kind for kind in namesakes if _is_declared(kind)]
     for kind in declared + namesakes:
         if _fits(kind, layout):
             return kind
+    if namesakes == [found] and not declared and _adds_defaults(found, layout):
+        return found  # The program keeps it elsewhere, as in a dict, and the writer has an older version.
     if layout.is_row or all(map(_is_row, namesakes)):
         return _new_row_class(layout)
     # With one candidate, the writer has another version of that class (``results.py``).
@@ -85,6 +87,20 @@ def _search(layout: Layout, find: Find) -> Any:
 def _fits(kind: Any, layout: Layout) -> bool:
     fields = tuple(name for name in layout.columns if not name.startswith("__pydantic"))
     return field_order(kind) == fields and (is_named_tuple(kind) or not layout.is_row)
+
+
+def _only_adds_attributes(kind: Any, layout: Layout) -> bool:
+    """Each instance of a declared class may have other ones, and a search for each would take milliseconds."""
+    is_open = bool(kind.__dictoffset__) and not is_named_tuple(kind)
+    return is_open and not layout.is_row and _is_declared(kind) and set(field_order(kind)) <= set(layout.columns)
+
+
+def _adds_defaults(kind: Any, layout: Layout) -> bool:
+    """Is it a named tuple with these columns, followed only by fields with defaults?"""
+    if not is_named_tuple(kind):
+        return False
+    added = [name for name in kind._field_defaults if name not in layout.columns]
+    return field_order(kind) == (*layout.columns, *added)
 
 
 def _new_row_class(layout: Layout) -> Any:
@@ -105,11 +121,17 @@ def _is_from_factory(kind: type) -> bool:
 @functools.lru_cache(1024)
 def _is_declared(kind: type) -> bool:
     """Does its module, or a class there, hold it under any name?"""
-    values = _values_in(sys.modules.get(kind.__module__))
-    owners = [each for each in values if issubclass(type_of(each), type)]
-    return any(owner is kind or id(kind) in map(id, _values_in(owner)) for owner in owners)
+    module, name = kind.__module__, kind.__qualname__
+    return getattr(sys.modules.get(module), "__dict__", {}).get(name) is kind or kind in _declared_with(module, name)
 
 
-def _values_in(owner: object) -> list[Any]:
+@functools.lru_cache(1024)
+def _declared_with(module: str, name: str) -> list[type]:
+    """One search serves all classes of a factory."""
+    owners = _classes_in(sys.modules.get(module))
+    return [kind for owner in owners for kind in (owner, *_classes_in(owner)) if kind.__qualname__ == name]
+
+
+def _classes_in(owner: object) -> list[type]:
     """A copy, because another thread may add one."""
-    return list(getattr(owner, "__dict__", {}).copy().values())
+    return [each for each in getattr(owner, "__dict__", {}).copy().values() if issubclass(type_of(each), type)]
