@@ -126,12 +126,41 @@ def test_a_named_tuple_that_no_module_holds_gains_only_fields_with_defaults(name
     assert (value, isinstance(value, newer)) == (expected, bool(defaults))
 
 
-def test_further_attributes_of_a_declared_class_cause_no_search_of_all_classes(monkeypatch):
-    monkeypatch.delattr(namesakes, "classes_named")
+def test_further_attributes_of_a_declared_class_cause_one_search_of_all_classes(monkeypatch):
     item = ItemOld("rum")
+    item.age = 3
+    from_other_process(item)
+    monkeypatch.delattr(namesakes, "classes_named")
     item.note = "dark"
     copy = from_other_process(item)
     assert (type(copy), vars(copy)) == (ItemNew, vars(item))
+
+
+def test_a_new_field_with_a_default_may_stand_between_others():
+    newer = namedtuple("TripNew", "start via end", defaults=["", ""])
+    assert from_other_process(namedtuple("TripOld", "start end")("a", "b")) == newer("a", "", "b")
+
+
+def test_an_earlier_answer_does_not_change_the_bytes_of_a_class_that_is_declared_later(monkeypatch):
+    def encode_new(name, attribute):
+        kind = namedtuple(name, attribute)
+        monkeypatch.setattr(Geometry, attribute, kind, raising=False)
+        return CODEC.prepare_wide(kind(1)).replace(name.encode(), b"")
+
+    encode_new("Asked", "users")
+    assert encode_new("Asked", "orders") == encode_new("Fresh", "orders")
+
+
+def test_declared_dataclasses_with_one_name_keep_their_columns(monkeypatch):
+    def declare(name, fields):
+        kind = make_dataclass(name, fields)
+        kind.__module__ = __name__
+        monkeypatch.setattr(Geometry, name + fields, kind, raising=False)
+        return kind(*fields)
+
+    sent = [declare("DebtOld", fields) for fields in ("abc", "ba", "ab")]
+    expected = [declare("DebtNew", fields) for fields in ("abc", "ba", "ab")]
+    assert from_other_process(sent) == expected
 
 
 def test_a_client_takes_the_dataclass_with_the_same_columns_or_raises():

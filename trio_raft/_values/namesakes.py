@@ -92,15 +92,23 @@ def _fits(kind: Any, layout: Layout) -> bool:
 def _only_adds_attributes(kind: Any, layout: Layout) -> bool:
     """Each instance of a declared class may have other ones, and a search for each would take milliseconds."""
     is_open = bool(kind.__dictoffset__) and not is_named_tuple(kind)
-    return is_open and not layout.is_row and _is_declared(kind) and set(field_order(kind)) <= set(layout.columns)
+    fields = field_order(kind)
+    return is_open and not layout.is_row and layout.columns[: len(fields)] == fields and _is_declared_alone(kind)
+
+
+@functools.lru_cache(1024)
+def _is_declared_alone(kind: type) -> bool:
+    """A namesake might fit better."""
+    modules = [each.__module__ for each in classes_named(kind.__qualname__)]
+    return _is_declared(kind) and modules.count(kind.__module__) == 1
 
 
 def _adds_defaults(kind: Any, layout: Layout) -> bool:
-    """Is it a named tuple with these columns, followed only by fields with defaults?"""
+    """Is it a named tuple with these columns in this order, whose other fields have defaults?"""
     if not is_named_tuple(kind):
         return False
-    added = [name for name in kind._field_defaults if name not in layout.columns]
-    return field_order(kind) == (*layout.columns, *added)
+    added = kind._field_defaults.keys() - layout.columns
+    return tuple(name for name in field_order(kind) if name not in added) == layout.columns
 
 
 def _new_row_class(layout: Layout) -> Any:
@@ -120,18 +128,13 @@ def _is_from_factory(kind: type) -> bool:
 
 @functools.lru_cache(1024)
 def _is_declared(kind: type) -> bool:
-    """Does its module, or a class there, hold it under any name?"""
-    module, name = kind.__module__, kind.__qualname__
-    return getattr(sys.modules.get(module), "__dict__", {}).get(name) is kind or kind in _declared_with(module, name)
+    """Does its module, or a class defined there, hold it under any name?"""
+    values = _values_in(sys.modules.get(kind.__module__))
+    classes = [each for each in values if issubclass(type_of(each), type)]
+    owners = [each for each in classes if getattr(each, "__module__", None) == kind.__module__]
+    return any(owner is kind or id(kind) in map(id, _values_in(owner)) for owner in owners)
 
 
-@functools.lru_cache(1024)
-def _declared_with(module: str, name: str) -> list[type]:
-    """One search serves all classes of a factory."""
-    owners = _classes_in(sys.modules.get(module))
-    return [kind for owner in owners for kind in (owner, *_classes_in(owner)) if kind.__qualname__ == name]
-
-
-def _classes_in(owner: object) -> list[type]:
+def _values_in(owner: object) -> list[Any]:
     """A copy, because another thread may add one."""
-    return [each for each in getattr(owner, "__dict__", {}).copy().values() if issubclass(type_of(each), type)]
+    return list(getattr(owner, "__dict__", {}).copy().values())
