@@ -158,6 +158,16 @@ async def test_the_traceback_of_an_exception_that_is_raised_again_and_again_is_b
     assert text.count('  File "') == 40
 
 
+async def test_a_deep_traceback_keeps_its_last_line(one_node):
+    class Tree(trio_raft.Replicated):
+        @command
+        def price(self, depth: int) -> int:
+            return self.price(depth - 1) if depth else price_of("rum")
+
+    async with one_node(Tree()) as node, node.session() as session:
+        assert shows_the_line(await failure_of(session, Tree.price(60)))
+
+
 async def test_a_database_shows_the_line(one_node, tmp_path):
     async with one_node(Database(tmp_path / "shop.db")) as node, node.session() as session:
         assert shows_the_line(await failure_of(session, Database.buy("rum")))
