@@ -283,7 +283,7 @@ def test_store_size_judges_the_highest_peak_and_the_median_ratio(name: str, rati
 
 def test_crowd_fails_with_one_lost_lease() -> None:
     rows: list[Row] = [
-        {"system": SUBJECT.name, "load": "leader", "moved_s": seconds, "lost_leases": lost}
+        {"system": SUBJECT.name, "load": "leader", "callers": 4, "moved_s": seconds, "lost_leases": lost}
         | {"idle_percent": 1, "elections": 1, "others_percent": 0}
         for seconds, lost in [(1, 0), (2, 0), (9, 1)]
     ]
