@@ -17,7 +17,7 @@ from trio_raft._types.entry import LogPosition
 __all__ = ["config", "short_first_start"]
 
 
-def release(*rates):
+def release(*rates, most=1000):
     """With the points of a purchase in each state version."""
 
     class Points(trio_raft.Replicated):
@@ -26,7 +26,7 @@ def release(*rates):
 
         @trio_raft.command
         def buy(self) -> None:
-            self.points += rates[self.entry.version - 1]
+            self.points = min(self.points + rates[self.entry.version - 1], most)
 
         @trio_raft.query
         def total(self) -> int:
@@ -107,8 +107,9 @@ async def test_digests_of_lost_entries_refuse_nothing_and_the_others_check_a_sec
 
 
 async def test_an_ordinary_restart_checks_only_the_last_digest(config):
-    await buy_with(config, release(1), release(1, 3))
-    assert await total(config, release(2, 2)) == 4
+    await buy_with(config, FIRST, FIRST)
+    await refusal(config, release(2))
+    assert await total(config, release(2, most=2)) == 2
 
 
 @pytest.mark.slow
