@@ -38,9 +38,9 @@ def with_new_locks(attributes: dict[str, Any]) -> dict[str, Any]:
     return {name: _LOCKS[type_of(each)]() if is_lock(each) else each for name, each in attributes.items()}
 
 
-def free_locks(attributes: dict[str, Any], *, state: Container[str]) -> None:
+def free_locks(attributes: dict[str, Any], names: Container[str]) -> None:
     """After a method has raised.  If that has skipped a ``release``, the next call would hang on every member."""
-    locks = {name: each for name, each in list(attributes.items()) if name not in state and is_lock(each)}
+    locks = {name: each for name, each in list(attributes.items()) if name in names and is_lock(each)}
     for name, lock in locks.items():
         if _LOCKS[type_of(lock)] is threading.RLock:
             with suppress(RuntimeError):  # This thread no longer holds it.
