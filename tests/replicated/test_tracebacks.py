@@ -168,6 +168,61 @@ async def test_a_deep_traceback_keeps_its_last_line(one_node):
         assert shows_the_line(await failure_of(session, Tree.price(60)))
 
 
+class SoldOut(Exception):
+    def __str__(self):
+        return f"complaint {self.args[0].next_number}"
+
+
+class Desk(trio_raft.Replicated):
+    number: int = 0
+
+    @property
+    def next_number(self):
+        self.number += 1
+        return self.number
+
+    @command
+    def chain(self) -> None:
+        raise ValueError from SoldOut(self)
+
+    @command
+    def group(self) -> None:
+        raise ExceptionGroup("all", [SoldOut(self)])
+
+    @command
+    def forget_self(self) -> int:
+        return next_number  # noqa: F821  # From Python 3.12 on, the hint "Did you mean" reads the property.
+
+
+@pytest.mark.parametrize("method", [Desk.chain, Desk.group, Desk.forget_self])
+async def test_a_traceback_runs_no_code_of_the_program(raft_cluster, method):
+    async with raft_cluster(Desk) as cluster, (await cluster.wait_leader()).session() as session:
+        error = await failure_of(session, method())
+        assert error.method in str(error.__cause__)
+        assert [await node.read(lambda desk: desk.number) for node in cluster.nodes.values()] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("link", ["cause", "context", "group", "itself", "none"])
+async def test_a_deep_earlier_exception_shows_its_line_unless_it_is_suppressed(one_node, link):
+    def price(depth):
+        return price(depth - 1) if depth else price_of("rum")
+
+    class Till(trio_raft.Replicated):
+        @command
+        def pay(self) -> None:
+            try:
+                price(60)
+            except KeyError as error:
+                if link == "context":
+                    int("free")
+                raised = {"group": ExceptionGroup("all", [error]), "itself": error}.get(link, ValueError())
+                raise raised from (error if link in ("cause", "itself") else None)
+
+    async with one_node(Till()) as node, node.session() as session:
+        error = await failure_of(session, Till.pay())
+    assert str(error.__cause__).count("return {}[name]") == (link != "none")
+
+
 async def test_a_database_shows_the_line(one_node, tmp_path):
     async with one_node(Database(tmp_path / "shop.db")) as node, node.session() as session:
         assert shows_the_line(await failure_of(session, Database.buy("rum")))
