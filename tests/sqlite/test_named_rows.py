@@ -163,6 +163,17 @@ def test_declared_dataclasses_with_one_name_keep_their_columns(monkeypatch):
     assert from_other_process(sent) == expected
 
 
+def test_a_redefined_dataclass_may_have_further_attributes(monkeypatch):
+    for name, fields in ("GuestNew", "a"), ("GuestNew", "ab"), ("GuestOld", "ab"):
+        kind = make_dataclass(name, fields)
+        kind.__module__ = __name__
+        monkeypatch.setattr(Geometry, name + fields, kind, raising=False)
+    guest = Geometry.GuestOldab(1, 2)
+    guest.slug = "ann"
+    copy = from_other_process(guest)
+    assert (type(copy), vars(copy)) == (Geometry.GuestNewab, vars(guest))
+
+
 def test_a_client_takes_the_dataclass_with_the_same_columns_or_raises():
     kinds = [make_dataclass("DataNew", names) for names in ("ab", "ba")]
     rows = [make_dataclass("DataOld", names)(1, 2) for names in ("ab", "ba")]

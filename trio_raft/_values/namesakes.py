@@ -63,7 +63,7 @@ def _search(layout: Layout, find: Find) -> Any:
     found = find(layout.module, layout.name)
     if not is_record(found):
         return _new_row_class(layout) if layout.is_row else found
-    if _fits(found, layout) or _only_adds_attributes(found, layout):
+    if _fits(found, layout) or (not layout.is_row and _is_declared_alone(found)):
         return found
     namesakes = [kind for kind in classes_named(layout.name) if kind.__module__ == found.__module__ and is_record(kind)]
     declared = [kind for kind in namesakes if _is_declared(kind)]
@@ -75,7 +75,7 @@ def _search(layout: Layout, find: Find) -> Any:
     if layout.is_row or all(map(_is_row, namesakes)):
         return _new_row_class(layout)
     # With one candidate, the writer has another version of that class (``results.py``).
-    candidates = declared or namesakes
+    candidates = [found] if found in declared else declared or namesakes
     if len(set(map(field_order, candidates))) > 1:
         raise ValueError(
             f"several classes here have the name {layout.name!r}, but none has the fields {layout.columns}. "
@@ -89,16 +89,9 @@ def _fits(kind: Any, layout: Layout) -> bool:
     return field_order(kind) == fields and (is_named_tuple(kind) or not layout.is_row)
 
 
-def _only_adds_attributes(kind: Any, layout: Layout) -> bool:
-    """Each instance of a declared class may have other ones, and a search for each would take milliseconds."""
-    is_open = bool(kind.__dictoffset__) and not is_named_tuple(kind)
-    fields = field_order(kind)
-    return is_open and not layout.is_row and layout.columns[: len(fields)] == fields and _is_declared_alone(kind)
-
-
 @functools.lru_cache(1024)
 def _is_declared_alone(kind: type) -> bool:
-    """A namesake might fit better."""
+    """Then no other class can fit better.  Each instance may have other attributes, and a search takes milliseconds."""
     modules = [each.__module__ for each in classes_named(kind.__qualname__)]
     return _is_declared(kind) and modules.count(kind.__module__) == 1
 
