@@ -11,6 +11,7 @@ import sys
 import time
 import uuid
 from datetime import UTC, date, datetime
+from types import ModuleType
 
 import attrs
 import pydantic
@@ -165,6 +166,19 @@ async def test_a_recursion_fails_at_the_same_depth(one_node):
     shop = class_with([depth])
     async with one_node(shop()) as node:
         assert len({await node.propose(shop.run()) for _ in range(MOST_CALLS + 2)}) == 1
+
+
+async def test_beside_numpy_the_watch_adds_no_reference_to_an_array(one_node, monkeypatch):
+    class Padding(trio_raft.Replicated):
+        @trio_raft.command
+        def count_references(self) -> int:
+            monkeypatch.setitem(sys.modules, "numpy", ModuleType("numpy"))  # As an import in the command does.
+            array, counts = [0], []
+            array.sort(key=lambda _: counts.append(sys.getrefcount(array)))  # ndarray.resize counts them too.
+            return counts[0]
+
+    async with one_node(Padding()) as node:
+        assert await node.propose(Padding.count_references()) == Padding().count_references()
 
 
 async def test_a_dropped_cursor_does_not_lock_its_table(one_node, tmp_path):

@@ -133,7 +133,7 @@ class _WatchedCall:
         self._watch.events_left -= 1
         try:
             self._depth += _change_of_depth(frame, event)
-            if self._watch.events_left <= 0 or self._depth > DEEPEST:
+            if self._watch.events_left <= 0 or self._depth > DEEPEST or _would_disturb_numpy():
                 self._stop()
             elif event == "c_call" and function in _BUILT_IN_SOURCES:
                 self._note(frame, _BUILT_IN_SOURCES[function])
@@ -164,6 +164,11 @@ def _change_of_depth(frame: FrameType, event: str) -> int:
     """An import nests many built-in calls, as in the first ``strptime``, but is no recursion of the program."""
     levels = BUILT_IN_DEPTH if event.startswith("c_") and _package_of(frame) != "importlib" else 1
     return levels if event in ("call", "c_call") else -levels
+
+
+def _would_disturb_numpy() -> bool:
+    """Under a hook, Python 3.11 holds another reference to a built-in method's object, so ``ndarray.resize`` fails."""
+    return sys.version_info < (3, 12) and "numpy" in sys.modules
 
 
 def _is_inside_logging(frame: FrameType) -> bool:
