@@ -174,6 +174,19 @@ def test_a_redefined_dataclass_may_have_further_attributes(monkeypatch):
     assert (type(copy), vars(copy)) == (Geometry.GuestNewab, vars(guest))
 
 
+def test_a_declared_named_tuple_that_gains_a_field_is_not_taken_for_a_namesake(monkeypatch):
+    def declare(name, fields):
+        kind = namedtuple(name, list(fields))
+        monkeypatch.setattr(Geometry, name + fields, kind, raising=False)
+        return kind(*fields)
+
+    for fields in "ab", "ba", "a":
+        declare("ClaimNew", fields)
+    assert from_other_process([declare("ClaimOld", fields) for fields in ("abc", "bca")]) == [("a", "b"), ("b", "a")]
+    with pytest.raises(TypeError, match="several classes"):
+        from_other_process(declare("ClaimOld", "ac"))
+
+
 def test_a_client_takes_the_dataclass_with_the_same_columns_or_raises():
     kinds = [make_dataclass("DataNew", names) for names in ("ab", "ba")]
     rows = [make_dataclass("DataOld", names)(1, 2) for names in ("ab", "ba")]

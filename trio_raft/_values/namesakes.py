@@ -75,7 +75,8 @@ def _search(layout: Layout, find: Find) -> Any:
     if layout.is_row or all(map(_is_row, namesakes)):
         return _new_row_class(layout)
     # With one candidate, the writer has another version of that class (``results.py``).
-    candidates = [found] if found in declared else declared or namesakes
+    most = max((_shared_columns(kind, layout) for kind in declared), default=0)
+    candidates = [kind for kind in declared if _shared_columns(kind, layout) == most] or namesakes
     if len(set(map(field_order, candidates))) > 1:
         raise ValueError(
             f"several classes here have the name {layout.name!r}, but none has the fields {layout.columns}. "
@@ -87,6 +88,12 @@ def _search(layout: Layout, find: Find) -> Any:
 def _fits(kind: Any, layout: Layout) -> bool:
     fields = tuple(name for name in layout.columns if not name.startswith("__pydantic"))
     return field_order(kind) == fields and (is_named_tuple(kind) or not layout.is_row)
+
+
+def _shared_columns(kind: Any, layout: Layout) -> int:
+    """How many of them are fields of the class.  In another order, none counts."""
+    fields = [name for name in field_order(kind) if name in layout.columns]
+    return len(fields) if fields == [name for name in layout.columns if name in fields] else 0
 
 
 @functools.lru_cache(1024)
