@@ -223,6 +223,27 @@ async def test_a_deep_earlier_exception_shows_its_line_unless_it_is_suppressed(o
     assert str(error.__cause__).count("return {}[name]") == (link != "none")
 
 
+async def test_a_groups_member_shows_its_context_but_no_argument_that_its_message_hides(one_node):
+    class Importer(Shop):
+        def problem_of(self, password):
+            try:
+                self.buy("rum")
+            except KeyError:
+                with pytest.raises(UnicodeError) as caught:
+                    password.encode("ascii")
+                return caught.value
+
+        @command
+        def load(self, password: str) -> None:
+            raise ExceptionGroup("rows", [self.problem_of(password), SoldOut(password)])
+
+    async with one_node(Importer()) as node, node.session() as session:
+        error = await failure_of(session, Importer.load("sésame"))
+    assert shows_the_line(error)
+    assert "KeyError: 'rum'" in str(error.__cause__)
+    assert "sésame" not in str(error.__cause__)
+
+
 async def test_a_database_shows_the_line(one_node, tmp_path):
     async with one_node(Database(tmp_path / "shop.db")) as node, node.session() as session:
         assert shows_the_line(await failure_of(session, Database.buy("rum")))

@@ -4,9 +4,8 @@ House rule: only some members make one, so this runs no code of the program.  ``
 ``__str__`` of each exception, and properties for its hint "Did you mean".  Either may change the state.
 """
 
-from collections.abc import Iterator
 from contextlib import suppress
-from itertools import islice, takewhile
+from itertools import takewhile
 from traceback import StackSummary, walk_tb
 from types import TracebackType
 from typing import Any, NamedTuple
@@ -18,6 +17,8 @@ MOST_EXCEPTIONS = 20
 
 CERTAIN_FRAMES = 40
 """So many are shown in any case, because a recursive handler looks like an earlier raise."""
+
+_PLAIN_TEXTS: tuple[object, ...] = (BaseException.__str__, KeyError.__str__)
 
 
 class MethodTraceback(Exception):
@@ -42,26 +43,38 @@ def cause_of(error: Rejected) -> MethodTraceback | None:
     """None for a method's own refusal."""
     cause = _stored(error, "__cause__")
     if cause is not None and isinstance(error, MethodFailed):
-        distinct = {id(each): each for each in islice(_chain(cause), MOST_EXCEPTIONS)}
         with suppress(Exception):  # A module's loader may fail, which must stop no node.
-            return MethodTraceback(*map(_summarise, reversed(distinct.values())))
+            return MethodTraceback(*map(_summarise, _chain(cause)))
     return None
 
 
-def _chain(error: BaseException | None) -> Iterator[BaseException]:
-    """The latest comes first.  A chain may be a cycle."""
-    while error is not None:
-        yield error
-        yield from (member for member in leaves(error) if member is not error)
-        error = _stored(error, "__cause__" if _stored(error, "__suppress_context__") else "__context__")
+def _chain(last: BaseException) -> list[BaseException]:
+    """The exception, what led to it and the members of its groups, each once.  The earliest comes first."""
+    found: dict[int, BaseException] = {}
+    rest: list[BaseException | None] = [last]
+    while rest and len(found) < MOST_EXCEPTIONS:
+        error = rest.pop()
+        if error is not None and id(error) not in found:
+            found[id(error)] = error
+            rest.append(_stored(error, "__cause__" if _stored(error, "__suppress_context__") else "__context__"))
+            rest += leaves(error)
+    return list(reversed(found.values()))
 
 
 def _summarise(error: BaseException) -> _Summary:
     traceback = _stored(error, "__traceback__")
     limit = max(_frames_of_last_raise(traceback), CERTAIN_FRAMES)
     stack = StackSummary.extract(walk_tb(traceback), limit=limit, lookup_lines=False)
-    texts = [each for each in _stored(error, "args") if type(each) is str]
-    return _Summary(stack, ": ".join([type(error).__name__, *texts]))
+    return _Summary(stack, _title(error))
+
+
+def _title(error: BaseException) -> str:
+    """With a plain message only.  A class's own ``__str__`` may hide a secret, as ``UnicodeError`` hides its input."""
+    kind = type(error)
+    arguments = _stored(error, "args")
+    if kind.__str__ in _PLAIN_TEXTS and len(arguments) == 1 and type(arguments[0]) is str:
+        return f"{kind.__name__}: {error!s}"
+    return kind.__name__
 
 
 def _frames_of_last_raise(traceback: TracebackType | None) -> int:
