@@ -184,7 +184,21 @@ def test_a_declared_named_tuple_that_gains_a_field_is_not_taken_for_a_namesake(m
         declare("ClaimNew", fields)
     assert from_other_process([declare("ClaimOld", fields) for fields in ("abc", "bca")]) == [("a", "b"), ("b", "a")]
     with pytest.raises(TypeError, match="several classes"):
-        from_other_process(declare("ClaimOld", "ac"))
+        from_other_process(declare("ClaimOld", "bc"))
+
+
+def test_a_redefined_class_with_slots_keeps_all_its_fields(monkeypatch):
+    for name, fields in ("HostNew", "bc"), ("HostNew", "bca"), ("HostOld", "bca"):
+        kind = make_dataclass(name, fields, slots=True)
+        kind.__module__ = __name__
+        monkeypatch.setattr(Geometry, name + fields, kind, raising=False)
+    assert from_other_process(Geometry.HostOldbca(1, 2, 3)) == Geometry.HostNewbca(1, 2, 3)
+
+
+def test_the_latest_declared_class_stands_unless_a_namesake_fits_better(monkeypatch):
+    for name, fields in ("RecNew", "abc"), ("RecNew", "abd"), ("RecOld", "ab"):
+        monkeypatch.setattr(Geometry, name + fields, namedtuple(name, list(fields), defaults=[0]), raising=False)
+    assert from_other_process(Geometry.RecOldab(1, 2))._asdict() == {"a": 1, "b": 2, "d": 0}
 
 
 def test_a_client_takes_the_dataclass_with_the_same_columns_or_raises():

@@ -74,9 +74,10 @@ def _search(layout: Layout, find: Find) -> Any:
         return found  # The program keeps it elsewhere, as in a dict, and the writer has an older version.
     if layout.is_row or all(map(_is_row, namesakes)):
         return _new_row_class(layout)
-    # With one candidate, the writer has another version of that class (``results.py``).
     most = max((_shared_columns(kind, layout) for kind in declared), default=0)
-    candidates = [kind for kind in declared if _shared_columns(kind, layout) == most] or namesakes
+    closest = [kind for kind in declared if _shared_columns(kind, layout) == most]
+    # With one candidate, the writer has another version of that class (``results.py``).
+    candidates = [found] if found in closest else closest or namesakes
     if len(set(map(field_order, candidates))) > 1:
         raise ValueError(
             f"several classes here have the name {layout.name!r}, but none has the fields {layout.columns}. "
@@ -91,9 +92,10 @@ def _fits(kind: Any, layout: Layout) -> bool:
 
 
 def _shared_columns(kind: Any, layout: Layout) -> int:
-    """How many of them are fields of the class.  In another order, none counts."""
+    """How many of them are fields of the class.  A named tuple in another order has none: it would swap them."""
     fields = [name for name in field_order(kind) if name in layout.columns]
-    return len(fields) if fields == [name for name in layout.columns if name in fields] else 0
+    columns = [name for name in layout.columns if name in fields]
+    return 0 if is_named_tuple(kind) and fields != columns else len(fields)
 
 
 @functools.lru_cache(1024)
