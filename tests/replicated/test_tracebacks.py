@@ -244,6 +244,18 @@ async def test_a_groups_member_shows_its_context_but_no_argument_that_its_messag
     assert "sésame" not in str(error.__cause__)
 
 
+@pytest.mark.parametrize("kind", [AttributeError, NameError, ValueError])
+async def test_an_everyday_cause_keeps_its_message(one_node, kind):
+    class Till(trio_raft.Replicated):
+        @command
+        def pay(self) -> None:
+            raise RuntimeError from kind("no price")
+
+    async with one_node(Till()) as node, node.session() as session:
+        error = await failure_of(session, Till.pay())
+    assert f"{kind.__name__}: no price" in str(error.__cause__)
+
+
 async def test_a_database_shows_the_line(one_node, tmp_path):
     async with one_node(Database(tmp_path / "shop.db")) as node, node.session() as session:
         assert shows_the_line(await failure_of(session, Database.buy("rum")))

@@ -18,7 +18,7 @@ MOST_EXCEPTIONS = 20
 CERTAIN_FRAMES = 40
 """So many are shown in any case, because a recursive handler looks like an earlier raise."""
 
-_PLAIN_TEXTS: tuple[object, ...] = (BaseException.__str__, KeyError.__str__)
+_PLAIN_TEXTS: tuple[object, ...] = (BaseException.__str__, KeyError.__str__, AttributeError.__str__, NameError.__str__)
 
 
 class MethodTraceback(Exception):
