@@ -19,7 +19,7 @@ _BYTE_ORDER_MARKS = {
 
 _DOT_COMMAND = (
     "a command that begins with a dot belongs to the sqlite3 shell, and is not SQL. "
-    "For .tables, use \"select name from sqlite_master where type = 'table'\"; "
+    "For .tables, use \"select name from sqlite_master where type in ('table', 'view')\"; "
     'for .schema, "select sql from sqlite_master". For others, run sqlite3 -readonly on the database file'
 )
 
