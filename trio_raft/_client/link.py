@@ -162,6 +162,8 @@ class Link:
         """Waiting queries that the member must forget."""
         self._last_number = self._probed_number = 0
         """Of the last call that has left, and of the last one that a probe has followed."""
+        self._last_before_move = math.inf
+        """The number of the last call that had left at ``retire_for_move``."""
         self._lone_calls = 0
         self._probe_is_due = True
         self._probes = Probes(clock, PROBE_INTERVAL * timeouts.heartbeat_timeout)
@@ -185,7 +187,9 @@ class Link:
         limit, size = self._channel.max_frame_body, len(data)
         if size > limit:
             raise ValueError(f"{size} bytes are too many: limits.max_frame_body of {self.member} is {limit}")
-        if self.problem or self.no_leader:
+        if self.no_leader:
+            return None
+        if self.problem and not (urgent and self._delays_move()):
             return None
         queue = self._urgent if urgent else self._unsent
         queue.append(call := PendingCall(_NO_INDEX, _NO_TERM, asks=asks, data=data))
@@ -226,6 +230,25 @@ class Link:
         if self._recall is not None:
             self._recall()
         self._tasks.stop() if at_once else self._stop_if_retired()
+
+    def retire_for_move(self, reason: str) -> None:
+        """As ``retire``, for a client whose next connection is open.
+
+        The replies may take longer than a lease lasts, so urgent calls still leave until they have come (X15).  If the
+        member has no leader for those, the link ends at once.
+        """
+        if not self.problem:
+            self._last_before_move = self._last_number
+            self.retire(reason)
+
+    @property
+    def _is_moving(self) -> bool:
+        return self._last_before_move < math.inf
+
+    def _delays_move(self) -> bool:
+        """Is the reply to a call from before the move still due?"""
+        oldest = next(iter(self._sent), math.inf)
+        return self._is_moving and oldest <= self._last_before_move
 
     # ------------------------------------------------------------------------------------ lending
 
@@ -315,7 +338,10 @@ class Link:
         raise unanswered(self.member, timeout)
 
     def _stop_if_retired(self) -> None:
-        if self.problem and not self._sent:
+        if not self.problem:
+            return
+        says_no_leader = self.no_leader not in ("", _NOT_TOLD)
+        if not self._sent or (self._is_moving and says_no_leader):
             self._tasks.stop()
 
     # ------------------------------------------------------------------------------------ sending
@@ -396,10 +422,8 @@ class Link:
                 self._note_reply(now, frame.request_id, status, message.index, message.term, message.data)
             else:
                 self._note_members(message)
-        if len(self._sent) < sent:
-            self._answered_at = now
-            if self._unsent or self._urgent:
-                self.work_lot.unpark_all()
+        if len(self._sent) < sent and (self._unsent or self._urgent):
+            self.work_lot.unpark_all()
         self._stop_if_retired()
         if not only_beats:
             return None
@@ -428,7 +452,7 @@ class Link:
     def _note_reply(self, now: float, number: int, status: int, index: LogIndex, term: Term, data: bytes) -> None:
         call = self._sent.pop(number, None)
         if call is not None:
-            self._size -= len(call.data)
+            self._note_answered(call, now)
         elif (call := self._waiting.pop(number, None)) is None:
             if number > self._last_number:
                 raise ProtocolError(self.member, f"it answered call {number}, which was not made")
@@ -463,11 +487,17 @@ class Link:
                 call.fail(error)
         self.binds, self._served_at[asks] = True, now
 
+    def _note_answered(self, call: PendingCall, now: float) -> None:
+        self._size -= len(call.data)
+        # Renewals must not keep a moving client at a member that answers nothing else.
+        if call.number <= self._last_before_move:
+            self._answered_at = now
+
     def _note_refusal(self, error: NoLeader) -> None:
         # A crowd that already looks for another member would have to wait for its turns once more.
         if not self.no_leader or self.clients <= FEW:
             # Each other call under way gets its own reply.  Without it, its outcome would be unknown (X1).
-            self.retire(error.why or "it finds no leader")
+            self.retire(error.why or "it finds no leader", at_once=self._is_moving)
 
     def _note_more(self, call: PendingCall, data: bytes) -> None:
         if not isinstance(call, OpenQuery):
