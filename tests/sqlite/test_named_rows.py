@@ -207,3 +207,18 @@ def test_a_client_takes_the_dataclass_with_the_same_columns_or_raises():
     assert from_other_process(rows) == [kind(1, 2) for kind in kinds]
     with pytest.raises(TypeError, match="several classes here have the name 'DataNew'"):
         from_other_process(make_dataclass("DataOld", "abc")(1, 2, 3))
+
+
+def test_a_class_is_not_taken_for_its_base_with_the_same_name(monkeypatch):
+    base = make_dataclass("TaskNew", ["id"])
+    newer = make_dataclass("TaskNew", [("tries", int, 0)], bases=(base,))
+    older = make_dataclass("TaskOld", ["id"])
+    base.__module__ = newer.__module__ = older.__module__ = __name__
+    monkeypatch.setitem(globals(), "TaskNew", newer)
+    assert from_other_process(older(1)) == newer(1, 0)
+
+
+def test_a_reordered_named_tuple_loses_no_field_to_a_namesake(monkeypatch):
+    for name, fields in ("SpotNew", "xy"), ("SpotNew", "xyz"), ("SpotOld", "xzy"):
+        monkeypatch.setattr(Geometry, name + fields, namedtuple(name, list(fields)), raising=False)
+    assert from_other_process(Geometry.SpotOldxzy(x=1, y=2, z=3)) == (1, 2, 3)

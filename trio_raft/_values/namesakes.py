@@ -67,6 +67,8 @@ def _search(layout: Layout, find: Find) -> Any:
         return found
     namesakes = [kind for kind in classes_named(layout.name) if kind.__module__ == found.__module__ and is_record(kind)]
     declared = [kind for kind in namesakes if _is_declared(kind)]
+    # In ``class Job(make_dataclass("Job", ...))``, the base is only a part of the class.
+    namesakes = [kind for kind in namesakes if kind in declared or kind not in found.__mro__[1:]]
     for kind in declared + namesakes:
         if _fits(kind, layout):
             return kind
@@ -74,6 +76,8 @@ def _search(layout: Layout, find: Find) -> Any:
         return found  # The program keeps it elsewhere, as in a dict, and the writer has an older version.
     if layout.is_row or all(map(_is_row, namesakes)):
         return _new_row_class(layout)
+    if found in declared and set(field_order(found)) == set(layout.columns):
+        return found  # The writer's version has them in another order.
     most = max((_shared_columns(kind, layout) for kind in declared), default=0)
     closest = [kind for kind in declared if _shared_columns(kind, layout) == most]
     # With one candidate, the writer has another version of that class (``results.py``).
