@@ -132,7 +132,7 @@ class Client(Generic[MachineT_co]):
 
         An ``urgent`` command, such as the renewal of a lease, overtakes this client's calls that are not sent yet, and
         commands that wait under backpressure in the cluster.  Urgent commands keep their order among themselves, unless
-        one waits for a failover or for its session to open, or has thousands of values to encode.
+        one waits for a failover, a new connection or its session to open, or has thousands of values to encode.
 
         If the command was sent before an outage began, this waits for its outcome until ``timeouts.outcome_timeout``,
         by default an hour.

@@ -33,7 +33,7 @@ from trio_raft._settings.config import Timeouts
 from trio_raft._transport.calls import CallTasks
 from trio_raft._transport.channel import Channel, PeerSilent, unanswered
 from trio_raft._transport.frames import BATCH_ITEM_BYTES, CLIENT_BATCH_BYTES, MAX_CLIENT_BATCH, Frame, encode_frame
-from trio_raft._types.entry import LogIndex, Term
+from trio_raft._types.entry import LogIndex, Term, sequence_of
 from trio_raft._types.lineage import Lineage
 from trio_raft._types.messages import (
     BATCHED_ASKS,
@@ -52,6 +52,9 @@ from trio_raft._types.messages import (
 
 PATIENCE = 1.5
 """In heartbeat timeouts.  After a probe or a beat, the member's event loop may be blocked for one of them (K1)."""
+
+URGENT_PATIENCE = 0.5
+"""In heartbeat timeouts, for the last urgent calls of a move.  Even a slow member answers them in half of that."""
 
 UNREAD_BYTES = 4 << 20
 """An open query ends when its caller is so far behind."""
@@ -189,7 +192,7 @@ class Link:
             raise ValueError(f"{size} bytes are too many: limits.max_frame_body of {self.member} is {limit}")
         if self.no_leader:
             return None
-        if self.problem and not (urgent and self._delays_move()):
+        if self.problem and not (urgent and self._takes_during_move(data)):
             return None
         queue = self._urgent if urgent else self._unsent
         queue.append(call := PendingCall(_NO_INDEX, _NO_TERM, asks=asks, data=data))
@@ -249,6 +252,10 @@ class Link:
         """Is the reply to a call from before the move still due?"""
         oldest = next(iter(self._sent), math.inf)
         return self._is_moving and oldest <= self._last_before_move
+
+    def _takes_during_move(self, command: bytes) -> bool:
+        """Not one that opens a session: a slow member answers only the others early (``late_commands.py``)."""
+        return self._delays_move() and sequence_of(command) > 0
 
     # ------------------------------------------------------------------------------------ lending
 
@@ -343,6 +350,8 @@ class Link:
         says_no_leader = self.no_leader not in ("", _NOT_TOLD)
         if not self._sent or (self._is_moving and says_no_leader):
             self._tasks.stop()
+        elif self._is_moving and not self._delays_move():
+            self._tasks.stop_at(self._answered_at + URGENT_PATIENCE * self._timeouts.heartbeat_timeout)
 
     # ------------------------------------------------------------------------------------ sending
 

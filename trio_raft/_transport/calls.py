@@ -10,6 +10,7 @@ Each side has its own messages and its own rules for retries.  They share these 
 House rule: ``run`` returns only when the connection is of no more use.  Its caller then fails the calls that wait.
 """
 
+import math
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
@@ -60,7 +61,7 @@ class CallTasks:
         self._probe_interval = probe_interval
         self._patience, self._needs_probe = patience, needs_probe
         self._heard_at = clock.now()
-        self._scope = trio.CancelScope()
+        self._scope = clock.move_on_at(math.inf)
 
     async def run(self, *beside: Callable[[], Awaitable[object]]) -> ChannelBroken | ProtocolError | None:
         """Run with these further tasks, until one of them fails or ``stop`` is called.  Returns the failure."""
@@ -86,6 +87,10 @@ class CallTasks:
     def stop(self) -> None:
         """Let ``run`` return."""
         self._scope.cancel()
+
+    def stop_at(self, deadline: float) -> None:
+        """Let ``run`` return at this time."""
+        self._clock.set_deadline(self._scope, deadline)
 
     def alive_at(self, last_reply: float) -> float:
         """When the peer last showed life.  A large message shows progress while it travels, in either direction."""
