@@ -191,13 +191,13 @@ async def test_a_refusal_changes_nothing(raft_cluster):
         await check_refused("does not answer")
 
 
-async def test_a_machine_without_snapshots_is_refused():
+async def test_a_machine_without_snapshots_is_refused(autojump_clock):
     async with running_scenario(1) as cluster:
         with pytest.raises(ValueError, match="not paused, because n1 takes no snapshots"):
             await (await cluster.elected()).pause_writes()
 
 
-async def test_a_failed_snapshot_says_that_the_writes_are_paused():
+async def test_a_failed_snapshot_says_that_the_writes_are_paused(autojump_clock):
     class Failing(SavedJournal):
         fails = True
 
@@ -290,7 +290,7 @@ async def test_the_way_out_of_a_failed_migration_is_the_earlier_code(raft_cluste
         assert await problems(cluster.nodes["n1"]) == {}
 
 
-async def test_a_lone_node_that_was_paused_still_refuses_a_longer_list_of_members():
+async def test_a_lone_node_that_was_paused_still_refuses_a_longer_list_of_members(autojump_clock):
     async with running_scenario(2, machine=SavedJournal, start=False) as cluster:
         await cluster.start("n1", members=["n1"])
         node = await cluster.elected()
@@ -316,7 +316,7 @@ async def test_a_fenced_member_is_refused(raft_cluster):
         await cluster.restart(follower.node_id, disk="wiped")
 
 
-async def test_a_waiting_command_is_checked_in_the_new_version():
+async def test_a_waiting_command_is_checked_in_the_new_version(autojump_clock):
     class Later(SavedJournal):
         state_version = 2
         has_switched = False
