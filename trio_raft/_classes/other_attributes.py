@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import PurePath
 from typing import Any
 
+from trio_raft._values.advice import for_hidden_state
 from trio_raft._values.classes import type_of
 
 _LOCKS: dict[type, Callable[[], object]] = {type(make()): make for make in (threading.Lock, threading.RLock)}
@@ -80,10 +81,18 @@ def advice_for_database(value: object) -> str:
         return _USE_DB
     if is_logger(value):
         return "Assign the logger only in __init__"
-    return (
+    return for_hidden_state(type(value), is_database=True) or (
         f"Keep it in a table, or in the module if it is constant, but remove a lock. Is it a path, a connection or a "
         f"cursor? {_USE_DB}"
     )
+
+
+def advice_for_class_variable(value: object) -> str:
+    """The advice for a mutable value without an annotation, in the statement of a class that is no database."""
+    if is_lock(value) or is_logger(value):
+        return "Assign it only in __init__"
+    usual = "Annotate it with its type to make it state, or with ClassVar if it never changes"
+    return for_hidden_state(type(value)) or usual
 
 
 def _advice_for_class(value: object) -> str:
@@ -93,9 +102,9 @@ def _advice_for_class(value: object) -> str:
         return f"Derive the class from trio_raft.ReplicatedSQLite, which needs no such attribute. {_USE_DB}"
     if isinstance(value, PurePath):
         return "Remove it, and the code that loads or saves that file: the node stores the state"
-    return (
+    return for_hidden_state(type(value)) or (
         f"{_MAKE_IT_STATE} that is constant, and remove this assignment. A value from an argument, the clock or chance "
-        f"must be set by a command. If it is no state, such as a path, keep it in the module"
+        f"must be set by a command. If it never changes, such as a path, keep it in the module"
     )
 
 

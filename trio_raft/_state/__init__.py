@@ -21,6 +21,7 @@ Saving it:
 * ``columns.py``: reads the attributes of many objects at once.
 * ``paths.py``: where a value lies that cannot be saved.
 * ``approximations.py``: notices about values that do not come back exactly.
+* ``pitfalls.py``: warnings of a class without fields, and of a default that loses a shared object.
 * ``zones.py``: time zones of other libraries.
 * ``rebuilding.py``: attributes that cannot be saved, and that a constructor makes.
 
