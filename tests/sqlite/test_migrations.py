@@ -258,6 +258,30 @@ async def test_foreign_keys_last_through_a_rebuilt_table_a_restart_and_a_restore
             assert await node.query(Sql.rows("select parent from children")) == [(2,)]
 
 
+@pytest.mark.slow
+async def test_the_first_reads_find_the_tables_beside_a_leader_job(raft_cluster):
+    """The job appends an entry before the first switch."""
+    answers = []
+
+    async def ask(node):
+        answers.append(await node.query(COLUMNS))
+
+    async with raft_cluster(with_migrations(FIRST)) as cluster, trio.open_nursery() as nursery:
+        for node in cluster.nodes.values():
+            nursery.start_soon(node.run_while_leading, lambda _, node=node: ask(node))
+            nursery.start_soon(ask, node)
+        await trio.sleep(10)
+        nursery.cancel_scope.cancel()
+    assert answers == [[("n",)]] * 4
+
+
+async def test_a_read_of_a_database_without_migrations_waits_for_no_table(raft_cluster):
+    async with raft_cluster(Sql) as cluster:
+        leader = await cluster.wait_leader()
+        with trio.fail_after(0.5):
+            assert await leader.query(COLUMNS) == []
+
+
 async def without_a_founder(cluster):
     """Kill a follower before it has told the first leader its version."""
     await cluster.until(lambda: all(server.standing.ready for server in cluster.servers()), "the cluster is founded")
