@@ -12,6 +12,7 @@ import itertools
 import secrets
 import threading
 import time
+import traceback
 
 import pytest
 import trio
@@ -123,6 +124,29 @@ async def test_put_get_and_delete(store, name):
     revision = await store.put(name, value, ttl=60)
     assert await store.get(name) == Item(name, value, revision)
     assert [await store.delete(name), await store.delete(name), await store.get(name)] == [True, False, None]
+
+
+@in_every_style
+async def test_calls_go_on_after_the_frames_of_an_error_were_cleared(store, name):
+    """``unittest``'s ``assertRaises`` clears them."""
+
+    async def fail_under_lock():
+        async with store.lock(name):
+            await store.put(name, 2, expect=None)
+
+    async def expect(kind, call):
+        with pytest.raises(kind) as caught:
+            await call
+        traceback.clear_frames(caught.tb)
+
+    watch = store.watch(name, after=await store.put(name, 0), value_type=int)
+    await store.put(name, "text")
+    await expect(Conflict, store.put(name, 2, expect=None))
+    await expect(Conflict, fail_under_lock())
+    await expect(InvalidArgument, anext(watch))
+    async with store.lock(name):
+        await store.put(name, 3)
+    assert [change.value for _ in range(2) for change in (await anext(watch)).changes] == [3]
 
 
 @in_every_style

@@ -13,6 +13,7 @@ import trio
 
 from trio_raft._bridge.blocking import ANSWER_SECONDS, nothing_came
 from trio_raft._bridge.thread import Block, Bridge
+from trio_raft._errors import without_catcher
 from trio_raft._runtime.environment import TrioClock
 
 T = TypeVar("T")
@@ -117,7 +118,7 @@ class _SubscriptionFeed(Feed[T]):
                 batch = await subscription._next_batch()  # noqa: SLF001
             except Exception as error:
                 with TrioClock().move_on_after(ERROR_SECONDS):
-                    await self._sender.send(error)
+                    await self._sender.send(without_catcher(error))
             else:
                 await self._sender.send(batch)
 

@@ -1,9 +1,11 @@
 """The error of ``check_machine``, and how its message names a command."""
 
 from collections.abc import Sequence
+from typing import Any
 
 import attrs
 
+from trio_raft._errors import reduce_error
 from trio_raft.testing._linearizability.history import shortened
 from trio_raft.testing._machine_check.stops import MachineCall, Stop
 from trio_raft.testing._machine_check.survey import MOST_STOPS
@@ -17,6 +19,9 @@ class MachineCheckFailed(AssertionError):
         self.number = number
         """The first command that goes wrong, counted from 1."""
         self.command = command
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return reduce_error(self)
 
 
 @attrs.frozen

@@ -22,6 +22,8 @@ import attrs
 import trio
 import trio.testing
 
+from trio_raft._errors import reduce_error
+
 Random = random.Random
 """The type that ``divide`` returns, for modules that may not import ``random``."""
 
@@ -50,6 +52,9 @@ class DeterminismUnavailable(RuntimeError):
             f"Trio {trio.__version__} {what}, so a seed would not repeat a run. Use Trio 0.35, or adapt "
             f"trio_raft/testing/_world/determinism.py to this release"
         )
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return reduce_error(self)
 
 
 def run(

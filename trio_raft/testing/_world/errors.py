@@ -5,8 +5,17 @@ block ``running_cluster`` raises the recorded failure, whatever the block did me
 """
 
 from types import TracebackType
+from typing import Any
 
-from trio_raft._errors import RaftError, RaftInternalError, ReplayDiffers, StateMachineError, error_text, leaves
+from trio_raft._errors import (
+    RaftError,
+    RaftInternalError,
+    ReplayDiffers,
+    StateMachineError,
+    error_text,
+    leaves,
+    reduce_error,
+)
 
 NO_NODE_FAILS = "No node fails without a reason"
 """Name of the check that fails if a node fails for no injected reason."""
@@ -29,6 +38,9 @@ class SimulationFailed(AssertionError):
         """Name of the failed check, the same in every run, with the ids of the rules in parentheses."""
         self.conclusive = True
         """False if the check could not be completed, so that the failure says nothing about the cluster."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return reduce_error(self)
 
 
 class InvariantViolation(SimulationFailed):
