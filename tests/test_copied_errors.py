@@ -45,7 +45,8 @@ class Frozen(Rejected):
 
 class OwnWay(Rejected):
     def __reduce__(self):
-        return OwnWay, ("own",)
+        kind, _, *state = super().__reduce__()
+        return kind, ("own",), *state
 
 
 def with_subclasses(kind):

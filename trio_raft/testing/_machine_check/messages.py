@@ -20,7 +20,7 @@ class MachineCheckFailed(AssertionError):
         """The first command that goes wrong, counted from 1."""
         self.command = command
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce_ex__(self, _protocol: object, /) -> str | tuple[Any, ...]:
         return reduce_error(self)
 
 

@@ -53,7 +53,7 @@ class DeterminismUnavailable(RuntimeError):
             f"trio_raft/testing/_world/determinism.py to this release"
         )
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce_ex__(self, _protocol: object, /) -> str | tuple[Any, ...]:
         return reduce_error(self)
 
 

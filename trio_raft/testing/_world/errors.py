@@ -39,7 +39,7 @@ class SimulationFailed(AssertionError):
         self.conclusive = True
         """False if the check could not be completed, so that the failure says nothing about the cluster."""
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce_ex__(self, _protocol: object, /) -> str | tuple[Any, ...]:
         return reduce_error(self)
 
 
