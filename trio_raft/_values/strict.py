@@ -57,8 +57,9 @@ def require(value: object, expected: type) -> None:
     """Raise TypeError unless the value has exactly this type."""
     if type(value) is not expected:
         # Shortened, because the value may be as large as a frame.
-        error = TypeError(f"expected {expected.__name__}, got {value_and_type(value)}")
-        raise with_log_text(error, f"expected {expected.__name__}, got {type(value).__name__}")
+        text = f"expected {expected.__name__}, got {value_and_type(value)}"
+        # A variable with the error would make a reference cycle, which keeps a refused generator alive.
+        raise with_log_text(TypeError(text), f"expected {expected.__name__}, got {type(value).__name__}")
 
 
 def require_integer(value: object, numbers: Numbers) -> None:

@@ -18,7 +18,6 @@ what one entry does::
     commands            takes a command to the machine
     session_commands    applies a command of a session only once
     method_traceback    shows its caller where it failed
-    failed_generators   ends the generators that a failed command has left suspended
     results             tells the caller, or stops the node
     control_entries     applies an entry without a command
     switches            migrates the state to a new version
