@@ -81,6 +81,24 @@ def test_spellings_of_a_host():
         config(members={"n1": "[FD00::1]:1", "n2": "[fd00:0::1]:1"})
 
 
+@pytest.mark.parametrize("ending", [" ", "\t", "\r", "/ ", " # see /etc/app", "\t#the volume ", " #"])
+def test_a_stray_ending_of_the_data_directory(tmp_path, ending):
+    """It is refused only while that directory is missing, and the trimmed one exists."""
+    path = Path(f"{tmp_path}/data{ending}")
+    assert config(data_directory=str(path)).data_directory == path
+    (tmp_path / "data").mkdir()
+    with pytest.raises(ConfigurationError, match=r"data_directory: .* does not exist, but .* does"):
+        config(data_directory=str(path))
+    path.mkdir(parents=True)
+    assert config(data_directory=str(path)).data_directory == path
+
+
+@pytest.mark.parametrize("name", ["data #2", "data#new", "data new"])
+def test_a_data_directory_may_begin_like_another(tmp_path, name):
+    (tmp_path / "data").mkdir()
+    assert config(data_directory=str(tmp_path / name)).data_directory.name == name
+
+
 def test_home_directory(tmp_path, monkeypatch):
     """A tilde is the home directory, unless data was stored under that very name."""
     monkeypatch.setenv("HOME", str(tmp_path))
