@@ -112,7 +112,7 @@ async def test_a_full_disk_stops_the_node_and_loses_no_command(one_node, path, s
             db.execute("pragma max_page_count = 30")
 
     command = Sql.careless(["insert into t (data) values (zeroblob(500000))"]) if is_caught else insert(500_000)
-    with pytest.raises(trio_raft.StorageError, match=r"database or disk is full.*Free some space"):
+    with pytest.raises(trio_raft.StorageError, match=r"database or disk is full.*Free some space.*stop your writers"):
         async with one_node(Full(path)) as node:
             with pytest.raises(trio_raft.OutcomeUnknown):
                 await node.propose(command)

@@ -124,6 +124,38 @@ async def test_the_replay_is_still_checked(config):
 
 
 @pytest.mark.slow
+async def test_the_refusal_across_a_paused_deploy_names_a_backup(config, tmp_path):
+    def shop(version):
+        class Shop(trio_raft.ReplicatedSQLite):
+            migrations = ["create table sales (points)", "", ""][:version]
+
+            @trio_raft.command
+            def earn(self) -> None:
+                self.db.execute("insert into sales values (?)", [10**version])
+
+        return Shop
+
+    def start(config, version):
+        return trio_raft.open_node(config, shop(version)(config.data_directory / "shop.db"))
+
+    async def total_in(config, version):
+        async with start(config, version) as node:
+            return await node.read(lambda shop: shop.db.execute("select sum(points) from sales").fetchone()[0])
+
+    for version in 1, 2, 3:
+        async with start(config, version) as node:
+            await node.propose(type(node.machine).earn())
+            if version == 2:
+                backup = shutil.copy((await node.snapshot()).name, tmp_path / "nightly")
+                await node.propose(type(node.machine).earn())
+                good = node.last_applied
+            await node.pause_writes()
+    with pytest.raises(StateMachineError, match="recover again, with --backup"):
+        await total_in(go_back(config, good), 2)
+    assert await total_in(go_back(config, good, "again", backup=backup), 2) == 210
+
+
+@pytest.mark.slow
 async def test_a_fenced_member_stays_fenced(tmp_path):
     """A state differs before a comparison finds that, so also at an entry before the comparison (V4)."""
     async with three_members(tmp_path, OLD) as members:
