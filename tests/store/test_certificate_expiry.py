@@ -13,6 +13,7 @@ from tests.support.tls import Authority
 from trio_raft import Config, Timeouts
 from trio_raft._client import renewal
 from trio_raft._runtime.environment import TrioClock
+from trio_raft._server.requests.client_queries import Queries
 from trio_raft._transport import credentials
 from trio_raft._types.rights import Rights
 from trio_raft.store import connect_store, open_store
@@ -82,6 +83,30 @@ async def test_renewed_client_notices_nothing(tmp_path, monkeypatch):
         [new] = connections_of(operator)
         assert new.expires > old.expires + DAY
         lock.check()
+
+
+async def test_leases_are_renewed_while_the_old_connection_awaits_a_reply(tmp_path, monkeypatch):
+    """After a certificate's renewal, that reply may take longer than a lease lasts (X15)."""
+    monkeypatch.setattr(credentials, "LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(renewal, "LONGEST_PAUSE", 0.0)
+    authority = Authority(tmp_path / "tls")
+    tls = authority.issue("shop", SHOP, days=(-1, 1))
+    async with member(tmp_path, authority) as (operator, connect), connect(tls) as store, store.lease(5) as lease:
+        link = store._source._members.link
+        held = []
+        async with trio.open_nursery() as nursery:
+            with monkeypatch.context() as patch:
+                patch.setattr(Queries, "take", lambda *arguments: held.append(arguments))
+                nursery.start_soon(store.get, "key")
+                await until(lambda: held)
+            authority.issue("shop", SHOP, days=(-1, 30))
+            await until(lambda: link.problem)
+            safe_until = lease._safe_until
+            await until(lambda: lease._safe_until > safe_until)
+            assert store._source._members.link is link
+            for arguments in held:
+                Queries.take(*arguments)
+        await until(lambda: len(connections_of(operator)) == 1)
 
 
 async def test_certificate_with_other_rights_is_no_renewal(tmp_path, monkeypatch):
