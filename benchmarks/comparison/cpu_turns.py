@@ -64,10 +64,15 @@ def take_turns(nodes: list[Node], load: str, *, repetitions: int, rounds: int) -
 
 
 def _take_turn(node: Node, load: str, repetitions: int) -> float:
-    assert node.stdout is not None
     print(load, repetitions, file=node.stdin, flush=True)
-    is_ready, _, _ = select.select([node.stdout], [], [], ANSWER_SECONDS)
+    return float(read_answer(node, seconds=ANSWER_SECONDS))
+
+
+def read_answer(node: Node, *, seconds: float) -> str:
+    """Return the node's next line. Raises RuntimeError if none arrives in time."""
+    assert node.stdout is not None
+    is_ready, _, _ = select.select([node.stdout], [], [], seconds)
     answer = node.stdout.readline() if is_ready else ""
     if not answer:
-        raise RuntimeError(f"a node has ended, or has not answered within {ANSWER_SECONDS} s")
-    return float(answer)
+        raise RuntimeError(f"a node has ended, or has not answered within {seconds} s")
+    return answer
