@@ -9,7 +9,7 @@ import trio
 
 import trio_raft
 from tests.sqlite.test_failed_migrations import NEW, OLD
-from trio_raft._server.status import verifying
+from trio_raft._server.status import early_comparison
 from trio_raft._state import hashing
 from trio_raft._values import digest_parts
 from trio_raft.testing import ClusterSettings
@@ -81,7 +81,7 @@ def trial_steps(monkeypatch):
             steps.append(step)
             yield
 
-    monkeypatch.setattr(verifying, "parts_of", parts_of)
+    monkeypatch.setattr(early_comparison, "parts_of", parts_of)
     return steps
 
 
@@ -141,7 +141,7 @@ async def test_a_large_class_is_not_compared(raft_cluster, orderly, trial_steps)
     async with started(raft_cluster) as (cluster, leader, follower):
         await leader.propose(First.fill(LARGE))
         assert await comparisons(leader, after=cluster.deploy(Second, follower, orderly=orderly)) == 0
-        assert len(trial_steps) <= verifying.CHEAP_STEPS
+        assert len(trial_steps) <= early_comparison.CHEAP_STEPS
 
 
 async def test_a_state_that_grows_after_the_first_comparison_gets_no_second(raft_cluster):
