@@ -426,6 +426,16 @@ async def test_sqlite_pages():
 
 
 @pytest.mark.usefixtures("warm_starts")
+async def test_sqlite_start():
+    """A load has its row, with the times of both checkouts."""
+    options = [f"--baseline={BENCHMARKS.parent}", "--load=sparse", "--writes=50", "--rounds=1", "--json"]
+    ended = await run_program(BENCHMARKS / "sqlite_start.py", *options)
+    assert ended.status == 0, ended
+    [row] = ended.last_json
+    assert min(row["ms"], row["baseline_ms"]) > 0
+
+
+@pytest.mark.usefixtures("warm_starts")
 async def test_sqlite_readers():
     """Each load has its row, with the rates of both checkouts."""
     options = [f"--baseline={BENCHMARKS.parent}", "--readers=2", "--rounds=1", "--json"]
