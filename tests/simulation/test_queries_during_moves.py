@@ -24,6 +24,10 @@ class Counter(trio_raft.Replicated):
         self.publish("count", self.count)
         return self.count
 
+    @trio_raft.command
+    def export(self, size: int) -> bytes:
+        return bytes(size)
+
     @trio_raft.query
     def read(self, at_least: int = 0) -> int:
         if self.count < at_least:
@@ -183,6 +187,22 @@ def test_queries_do_not_interrupt_a_long_transfer_from_before_the_move(is_upload
         await trio.sleep(1)
         scene.nursery.start_soon(scene.keep_asking, Counter.read())
         assert await seconds_of(done.wait()) < size / SLOW_LINK
+
+    play(story)
+
+
+def test_queries_do_not_interrupt_a_large_reply_that_begins_during_the_move():
+    async def story(scene):
+        for member in scene.cluster.ids:
+            scene.cluster.network.set_bandwidth(member, "app", SLOW_LINK)
+        await scene.leader.pause_writes()
+        async with trio.open_nursery() as writing:
+            writing.start_soon(scene.client.propose, Counter.export(3 * SLOW_LINK))
+            await scene.begin_move()
+            await scene.client.query(Counter.read())
+            await scene.leader.resume_writes()
+            resumed_at = trio.current_time()
+        assert trio.current_time() - resumed_at < 3.5
 
     play(story)
 
