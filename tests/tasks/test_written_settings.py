@@ -81,7 +81,7 @@ def test_spellings_of_a_host():
         config(members={"n1": "[FD00::1]:1", "n2": "[fd00:0::1]:1"})
 
 
-@pytest.mark.parametrize("ending", [" ", "\t", "\r", "/ ", " # see /etc/app", "\t#the volume ", " #"])
+@pytest.mark.parametrize("ending", [" ", "\t", "\r", "/ ", " # see /etc/app", "\t#the volume ", " #20 GB", " #"])
 def test_a_stray_ending_of_the_data_directory(tmp_path, ending):
     """It is refused only while that directory is missing, and the trimmed one exists."""
     path = Path(f"{tmp_path}/data{ending}")
@@ -97,6 +97,12 @@ def test_a_stray_ending_of_the_data_directory(tmp_path, ending):
 def test_a_data_directory_may_begin_like_another(tmp_path, name):
     (tmp_path / "data").mkdir()
     assert config(data_directory=str(tmp_path / name)).data_directory.name == name
+
+
+def test_the_name_of_an_existing_parent_has_no_comment(tmp_path):
+    (tmp_path / "app").mkdir()
+    (tmp_path / "app #old").mkdir()
+    assert config(data_directory=f"{tmp_path}/app #old/n1").data_directory.name == "n1"
 
 
 def test_home_directory(tmp_path, monkeypatch):
