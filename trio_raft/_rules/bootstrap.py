@@ -37,7 +37,7 @@ from trio_raft._types.lineage import Lineage, origin_of
 from trio_raft._types.messages import Incarnation, ServerId
 
 MOST_WITNESSES = 100
-"""Bounds the memory that peers with ever new ids can take."""
+"""The most servers kept in ``Bootstrap.witnesses``, so that peers with ever new ids cannot fill the memory."""
 
 
 @attrs.define
@@ -50,21 +50,25 @@ class Bootstrap:
     incarnations: dict[ServerId, Incarnation] = attrs.field(factory=dict[ServerId, Incarnation])
     done: bool = False
     confirmed: set[ServerId] = attrs.field(factory=set[ServerId])
-    """Peers that have stated the same map as ``incarnations``."""
+    """The peers that have confirmed this server's ``incarnations`` by sending an equal map."""
     replaced_for: Incarnation | None = None
-    """The incarnation that the cluster has for this id, if it is another one than this directory's.  NO_INCARNATION if
-    the cluster has none: this server is not a member."""
+    """The incarnation (data directory id) by which the cluster knows this server, if it differs from the current one.
+
+    NO_INCARNATION if this server is not a member.
+    """
     witnesses: set[ServerId] = attrs.field(factory=set[ServerId])
     """Servers that have shown that the cluster exists already.  While there is one, this server asks to join."""
     is_listening: bool = False
-    """Does this server still give an existing cluster time to connect to it?"""
+    """Is this server still waiting for an existing cluster to contact it, before it helps to found a new one?"""
     processes: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
     """Boot id of each member's process that completed the newest handshake."""
     lost_until: LogPosition | None = None
-    """Set after this server lost entries that it had acknowledged: the entry that it must have before it counts again
-    (R6, ``_server/raft/replication/data_loss.py``)."""
+    """The entry that this server needs before it counts towards quorums again.
+
+    Set only after it lost entries that it had acknowledged (R6, ``_server/raft/replication/data_loss.py``).
+    """
     has_returned: bool = False
-    """Is this the process with which a founder came back, after it had lost its data directory?"""
+    """Is this server a founder that lost its data directory, and has rejoined since this process started?"""
     removed: bool = False
     """Has the cluster removed this server?  Then its data directory must not be used any more."""
     recalled_at: LogIndex = LogIndex(0)
@@ -74,7 +78,7 @@ class Bootstrap:
     is_refused: bool = False
     """Has the cluster not readmitted this server, although its data directory was replaced long ago?"""
     problems: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
-    """Why the exchange with a member fails, in words."""
+    """For each member with which the bootstrap exchange fails, a description of the failure."""
 
     def __attrs_post_init__(self) -> None:
         if self.own_id in self.members and not self.done:
@@ -92,7 +96,7 @@ class Bootstrap:
 
     @property
     def lineage(self) -> Lineage | None:
-        """The cluster's place in its family; None before the first configuration is settled."""
+        """The cluster's ancestry through restores from backups; None before the first configuration is settled."""
         return Lineage.of(self.incarnations) if self.done else None
 
     @property
@@ -102,19 +106,27 @@ class Bootstrap:
 
     @property
     def statement(self) -> dict[ServerId, Incarnation]:
-        """The map to state.  An empty one confirms nothing, so one member that may not found holds back all."""
+        """The founders' data directory ids, as this server sends them to its peers during bootstrap.
+
+        Until bootstrap is done, it is empty unless ``may_found``.  An empty map confirms nothing, so all founders wait.
+        """
         return dict(self.incarnations) if self.done or self.may_found else {}
 
     def note_outsider(self, peer: ServerId, *, is_established: bool) -> None:
-        """A server that is not on the list has connected.  ``is_established``: it has finished its first start."""
+        """Record a connection from a server that is not one of the founders.
+
+        If it has finished its first start (``is_established``), it shows that the cluster exists already.
+        """
         if not is_established:
             self.witnesses.discard(peer)
         elif not self.done and len(self.witnesses) < MOST_WITNESSES:
             self.witnesses.add(peer)
 
     def join(self, settled: Mapping[ServerId, Incarnation]) -> bool:
-        """The leader of an existing cluster has admitted this server, although the first configuration does not name it
-        with this incarnation.  Returns True if that is news and must be made durable."""
+        """Finish bootstrap with the first configuration of an existing cluster, whose leader has admitted this server.
+
+        ``settled`` does not name this server with its current incarnation.  Returns True if there is a change to save.
+        """
         if self.done or not settled:
             return False
         self.has_returned = self.own_id in settled
@@ -123,7 +135,7 @@ class Bootstrap:
         return True
 
     def meet(self, peer: ServerId, boot_id: str) -> None:
-        """A process of this member completed a handshake.  Statements of its earlier processes no longer count.
+        """Record a handshake with ``peer``'s process ``boot_id``.  Messages of its earlier processes no longer count.
 
         A statement may still be in flight when its sender's directory is emptied.  If it counted after the handshake
         of the next process, two members could finish with different maps.
@@ -132,7 +144,7 @@ class Bootstrap:
             self.processes[peer] = boot_id
 
     def is_newest(self, peer: ServerId, boot_id: str) -> bool:
-        """Is this the member's newest process?  Only its statements count."""
+        """Is ``boot_id`` the newest process of ``peer``?  During bootstrap, messages of older ones are ignored."""
         return self.done or self.processes.get(peer) == boot_id
 
     def learn(
@@ -143,12 +155,15 @@ class Bootstrap:
         stated: Mapping[ServerId, Incarnation],
         stated_done: bool,
     ) -> bool:
-        """Record a peer's incarnation and statement.  True if the map or ``done`` changed and must be made durable."""
+        """Record a founder's data directory id, and the ids that it has ``stated`` for all founders.
+
+        Returns True if ``incarnations`` or ``done`` has changed, and must be made durable.
+        """
         if self.done or peer not in self.members:
             return False
         if stated_done:
             return self._adopt(peer, stated)
-        # Its directory was emptied since: it no longer speaks for the cluster that refused this server.
+        # If the peer was a witness, its directory was emptied since: it no longer speaks for the existing cluster.
         self.witnesses.discard(peer)
         if not self.witnesses:
             self.replaced_for = None
@@ -163,7 +178,7 @@ class Bootstrap:
         return changed
 
     def refused(self, peer: ServerId) -> None:
-        """This member belongs to a cluster that has no member with this id."""
+        """Record that ``peer`` belongs to an existing cluster that has no member with this server's id."""
         if not self.done and peer in self.members:
             self._adopt(peer, {})
 
@@ -178,13 +193,16 @@ class Bootstrap:
         return True
 
     def _settle(self) -> None:
-        """This server is a member.  Whoever refused it before was of another cluster, which is gone."""
+        """Mark bootstrap as done, and forget earlier refusals: they came from another cluster, which is gone."""
         self.done = True
         self.replaced_for = None
         self.witnesses.clear()
 
     def finish(self) -> bool:
-        """Call this when the map is durable here.  True if bootstrap is done now because every peer confirmed it."""
+        """Finish bootstrap if this server may found a cluster, and all peers have confirmed its ``incarnations``.
+
+        Call this once ``incarnations`` is durable.  Returns True if this call has finished bootstrap.
+        """
         if self.done or self.missing or not self.may_found:
             return False
         self._settle()
@@ -192,19 +210,22 @@ class Bootstrap:
 
     @property
     def missing(self) -> tuple[ServerId, ...]:
-        """Members that have not confirmed the map yet, sorted; empty once bootstrap is done."""
+        """The members that have not confirmed the first configuration yet, sorted; empty once bootstrap is done."""
         if self.done:
             return ()
         return tuple(sorted(self.members - self.confirmed - {self.own_id}))
 
     @property
     def trouble(self) -> str:
-        """Why the exchange with the missing members fails, in words."""
+        """A description of why the bootstrap exchange fails, for all affected members."""
         return "; ".join(f"{peer}: {problem}" for peer, problem in sorted(self.problems.items()))
 
 
 def incarnation_in(working_directory: bytes, number: str) -> Incarnation:
-    """The incarnation of a data directory with a relative path.  ``number`` is random."""
+    """Make the id for a data directory whose path is relative: ``number`` and a hash of the working directory.
+
+    ``number`` must be random.
+    """
     return Incarnation(f"{number}-{hashlib.sha256(working_directory).hexdigest()[:8]}")
 
 

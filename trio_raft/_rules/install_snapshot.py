@@ -38,7 +38,7 @@ from trio_raft._types.messages import InstallSnapshot, InstallSnapshotReply, Sna
 
 
 HIGHEST_INDEX = LogIndex(1 << 62)
-"""The end of a snapshot is not above this, so that indexes are left for later entries."""
+"""The highest log index at which a snapshot may end, so that indexes are left for later entries."""
 
 
 def is_needed(state: RaftState, request: InstallSnapshot) -> bool:

@@ -45,7 +45,7 @@ class NotInLog(Exception):
 
 
 class Log:
-    """A log holds the entries above its base.  Anyone may read its public fields; only its methods change them."""
+    """The in-memory view of the log after its *base*, the last compacted entry.  Only its methods change its fields."""
 
     __slots__ = (
         "_memory_bytes",
@@ -102,11 +102,11 @@ class Log:
 
     @property
     def first_index(self) -> LogIndex:
-        """The first index above the base, also if the log is empty."""
+        """The first index after the compacted entries, even if the log is empty."""
         return LogIndex(self.base_index + 1)
 
     def term_at(self, index: LogIndex) -> Term:
-        """The term of the entry at ``index``, or of the base.  Raises NotInLog outside (R9)."""
+        """The term of the entry at ``index``.  Raises NotInLog below ``base_index`` or above ``last_index`` (R9)."""
         if index == self.last_index:
             return self.last_term
         if not self.base_index <= index <= self.last_index:
@@ -124,7 +124,7 @@ class Log:
         return index <= self.last_index and self.term_at(index) == term
 
     def first_of_term(self, index: LogIndex) -> LogIndex:
-        """The first index above the base with the same term as the entry at ``index``.  Raises NotInLog."""
+        """The first uncompacted index with the same term as the entry at ``index``.  Raises NotInLog."""
         if not self.base_index < index <= self.last_index:
             raise self._not_in_log(index)
         return max(self._term_runs.first_of_run(index), self.first_index)
@@ -162,10 +162,10 @@ class Log:
         return found[0] if found else None
 
     def slice(self, first: LogIndex, *, max_entries: int, max_bytes: int) -> list[Entry] | None:
-        """Entries from ``first`` on, as many as both bounds allow.
+        """Entries from ``first`` on, as many as ``max_entries`` and ``max_bytes`` allow.
 
-        At least one, even if it alone is larger than ``max_bytes``.  None at all if ``first`` is above the last entry.
-        Returns None if the entry at ``first`` is on disk only.  Raises NotInLog at or below the base.
+        At least one, even if it alone is larger than ``max_bytes``.  An empty list if ``first`` is above the last
+        entry.  Returns None if the entry at ``first`` is on disk only.  Raises NotInLog at or below the base.
         """
         if first <= self.base_index:
             raise self._not_in_log(first)
@@ -238,7 +238,7 @@ class Log:
         self.last_term = self._term_runs.last_term
 
     def compact(self, up_to: LogIndex) -> None:
-        """Remove the entries up to this one, which becomes the base; nothing at or below the base.
+        """Remove the entries through ``up_to``, which becomes ``base_index``.  Does nothing if they are already gone.
 
         The caller knows that a durable snapshot covers them (S7).  If they are many, it calls ``free_discarded``
         afterwards.  Raises NotInLog above the last entry.
@@ -294,7 +294,10 @@ class Log:
 
 
 def _check_term_runs(base: LogPosition, term_runs: Sequence[TermRun], last_index: LogIndex) -> None:
-    """The runs must begin just above the base, in its term or a later one, and their indexes and terms must grow."""
+    """Raise AssertionError unless ``term_runs`` cover exactly the entries after ``base``, up to ``last_index``.
+
+    Their indexes and terms must rise, beginning with the term of ``base`` or a later one.
+    """
     if base.index < 0 or (base.index == 0) != (base.term == 0):
         raise AssertionError(f"no log begins above index {base.index} of term {base.term}")
     firsts = [first for first, _ in term_runs]

@@ -35,7 +35,7 @@ from trio_raft._types.messages import Incarnation, ServerId
 
 
 class BadRound(ValueError):
-    """A peer acknowledged a round that does not exist yet.  Counting it would confirm later reads."""
+    """A peer acknowledged a heartbeat round that does not exist yet.  Counting it would wrongly confirm later reads."""
 
 
 class ReadRounds:
@@ -52,16 +52,16 @@ class ReadRounds:
 
     @property
     def next_unsent(self) -> int:
-        """The first round that no heartbeat has carried yet.  Only it, or a later one, confirms a new read (Q4)."""
+        """The first heartbeat round that has not been sent yet.  No earlier round can confirm a new read (Q4)."""
         return self.current + 1 if self._sent else self.current
 
     def join(self) -> int:
-        """The round that a new read needs.  The next heartbeats carry it."""
+        """Register a new read, and return the number of the heartbeat round that will confirm it."""
         self.current, self._sent = self.next_unsent, False
         return self.current
 
     def sent(self) -> int:
-        """The round for a heartbeat that is sent now.  Later reads need the next round."""
+        """Record that a heartbeat is being sent, and return its round number.  Later reads need the next round."""
         self._sent = True
         return self.current
 
@@ -77,7 +77,7 @@ class ReadRounds:
         return self._acknowledged.get(server, 0) >= round_number
 
     def forget(self, server: ServerId) -> None:
-        """The server left the cluster, or lost its data directory.  What it acknowledged says nothing about another."""
+        """Forget the acknowledgements of a server that left or lost its data: they must not count for its successor."""
         self._acknowledged.pop(server, None)
 
     def confirmed(self, configuration: Configuration, own: ServerId) -> int:
@@ -86,16 +86,19 @@ class ReadRounds:
 
 
 class Asker(NamedTuple):
-    """An asker is a member that asks the leader for a read index.  Its request may stand in for a round."""
+    """A member that asks the leader for a read index.
+
+    Its request may confirm the leadership in place of heartbeats.
+    """
 
     id: ServerId
     incarnation: Incarnation
     term: Term
-    """What ``term_to_state`` returned after its reads had begun."""
+    """The asking member's term, taken after its reads began; 0 if it may not vote (``term_to_state``)."""
 
 
 def term_to_state(state: RaftState, *, may_vote: bool) -> Term:
-    """The term for a request for a read index; 0, which nobody leads, if the request must confirm nothing.
+    """Return the term to send in a read index request; 0, which confirms no leader, if this server may not vote.
 
     A server that may not vote may have forgotten a vote in a later term (R6).  A new leader does not know that yet.
     """
@@ -103,7 +106,7 @@ def term_to_state(state: RaftState, *, may_vote: bool) -> Term:
 
 
 def is_confirmed_by(state: RaftState, asker: Asker, progress: Progress) -> bool:
-    """Does the request itself prove that no later leader had been elected when the asker's reads began (Q4)?
+    """Does a read index request prove that no later leader had been elected when the asker's reads began (Q4)?
 
     The leader's configuration decides, as for a round (M2).  The asker's own does not matter.
     """

@@ -80,7 +80,7 @@ class VoteDecision:
     reason: str
     """Why the vote was refused, for people to read ("it" is the voter); empty if it was granted."""
     by_log: bool = attrs.field(default=False, eq=False)
-    """Was it refused because the voter's log is newer?  Then ``reason`` says so too."""
+    """Was the vote refused because the voter's log is newer?  Then ``reason`` says so too."""
 
 
 def decide(
@@ -180,7 +180,7 @@ class Tally:
     """
 
     def __init__(self, configuration: Configuration, *, term: Term, pre_vote: bool, own: ServerId) -> None:
-        """``term`` is the term in the requests; ``own`` is the candidate, whose own vote counts if it is a voter."""
+        """Start counting votes for ``term``.  ``own`` is the candidate, whose own vote counts if it is a voter."""
         self.configuration = configuration
         self.term = term
         self.pre_vote = pre_vote

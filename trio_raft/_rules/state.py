@@ -37,11 +37,14 @@ from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.messages import Incarnation, ServerId
 
 HIGHEST_JUMP = Term(1 << 62)
-"""No message may raise a lower term above this.  Terms grow by one with each election, and a term has 63 bits.  So one
-wrong number cannot use up the terms of all future elections (A5)."""
+"""The term up to which a message may raise a server's term by any amount.  Above it, ``NEXT_TERMS`` is the limit.
+
+A term has 63 bits and grows by one per election.  The limit keeps one wrong number from using up the terms of all
+future elections (A5).
+"""
 
 NEXT_TERMS = 1 << 32
-"""Above ``HIGHEST_JUMP``, a message may raise the term by at most so much."""
+"""The most by which one message may raise the term, if the new term is above ``HIGHEST_JUMP``."""
 
 
 class Role(enum.Enum):
@@ -53,7 +56,7 @@ class Role(enum.Enum):
 
 
 class IllegalTransition(AssertionError):
-    """This transition is not in the table at the top of this module."""
+    """Raised for a change of role or term that Raft forbids."""
 
 
 class _Step(enum.Enum):
@@ -92,7 +95,7 @@ class RaftState:
     configuration: Configuration
     """The latest configuration in the log, "regardless of whether the entry is committed" (paper 6)."""
     earlier_configurations: list[Configuration] = attrs.field(factory=list[Configuration])
-    """The configurations before it, oldest first, as far back as a truncation or a snapshot may need them."""
+    """The configurations before the latest, oldest first, as far back as a truncation or a snapshot may need them."""
     incarnation: Incarnation = Incarnation("")
     """Identifies this server's data directory."""
     current_term: Term = Term(0)
@@ -166,7 +169,7 @@ class RaftState:
 
     @property
     def may_campaign(self) -> bool:
-        """A voter may become a candidate, and so may a learner that stands in the way of one (E7).
+        """May this server become a candidate?  A voter may, as may a learner that has refused a stale candidate (E7).
 
         A candidate asks a learner only if its own log makes that learner a voter.  If the learner's log is newer, the
         candidate may never win, and its log keeps it from voting for the other voters.  So the learner must offer its
@@ -206,7 +209,7 @@ class RaftState:
     # ------------------------------------------------------------------------------------------ configurations
 
     def append_configuration(self, configuration: Configuration) -> None:
-        """This configuration was appended to the log, and is in force from now on (M2)."""
+        """Put a configuration into force that was just appended to the log (M2)."""
         earlier = self.earlier_configurations
         earlier.append(self.configuration)
         self.configuration = configuration
@@ -215,17 +218,17 @@ class RaftState:
             del earlier[0]
 
     def truncate_configurations(self, index: LogIndex) -> None:
-        """The entries from ``index`` on were removed from the log: the configuration before them is in force (M3)."""
+        """Revert to the configuration before ``index``, after the log was truncated from there (M3)."""
         while self.configuration.index >= index:
             self.configuration = self.earlier_configurations.pop()
 
     def replace_configurations(self, configuration: Configuration, *, through: LogIndex) -> None:
-        """A snapshot that ends at ``through`` replaces the configurations that it covers (N6)."""
+        """Replace all configurations up to the index ``through`` with a snapshot's ``configuration`` (N6)."""
         later = [each for each in [*self.earlier_configurations, self.configuration] if each.index > through]
         *self.earlier_configurations, self.configuration = [configuration, *later]
 
     def configuration_at(self, index: LogIndex) -> Configuration:
-        """The configuration that was in force at this entry, which is not below ``last_applied``."""
+        """The configuration that was in force at ``index``, which must not be below ``last_applied``."""
         if self.configuration.index <= index:
             return self.configuration
         return next(each for each in reversed(self.earlier_configurations) if each.index <= index)
@@ -246,7 +249,7 @@ class RaftState:
         self.voted_for = candidate
 
     def record_refusal(self) -> None:
-        """This server has refused a candidate because its own log is newer (E7)."""
+        """Record that this server refused to vote for a candidate with an older log (E7)."""
         self.refused_candidate = True
 
     def follow(self, leader: ServerId) -> None:
@@ -274,7 +277,7 @@ class RaftState:
             )
 
     def check_later_term(self, term: Term, source: ServerId) -> None:
-        """Raise Contradiction if no election can have led to this term (A5)."""
+        """Raise Contradiction if ``term`` is so high that elections cannot have reached it (A5)."""
         if term > HIGHEST_JUMP and term > self.current_term + NEXT_TERMS:
             raise Contradiction(source, f"it names term {term}, but this server is in term {self.current_term}")
 

@@ -24,13 +24,13 @@ from typing import cast
 from trio_raft._types.entry import Entry, LogIndex, entries_of
 
 FREED_AT_ONCE = 10_000
-"""Entries that may be freed in one step of the event loop."""
+"""The most log entries whose memory is freed without yielding to the event loop."""
 
 NEWEST_UNPACKED = 1024
-"""Entries that stay ``Entry`` objects.  Usually all that followers and the state machine still need are among them."""
+"""How many of the newest entries stay ``Entry`` objects, not bytes.  Sending and applying rarely need older ones."""
 
 PACKED_AT_ONCE = 64
-"""So many entries are packed together, because packing has a cost per call."""
+"""How many ``Entry`` objects are reduced to their encoded bytes in one call, to share the cost of the call."""
 
 _EMPTY = b""
 
@@ -43,13 +43,13 @@ class Tail:
     def __init__(self, next_index: LogIndex, *, newest_unpacked: int = NEWEST_UNPACKED) -> None:
         """Make an empty tail, whose first entry will be ``next_index``."""
         self.first_slot = next_index
-        """The index that belongs to the first slot."""
+        """The log index that corresponds to ``_slots[0]``."""
         self.size = 0
         """Bytes of the records in memory."""
         self._newest_unpacked = newest_unpacked
         self._slots: list[Entry | bytes] = []
         self._empty = 0
-        """Number of empty slots."""
+        """The number of leading slots whose entries were removed from memory."""
         self._packed = 0
         """Number of slots before the first ``Entry`` object, empty ones included."""
         self._discarded: list[list[Entry | bytes]] = []
@@ -72,7 +72,7 @@ class Tail:
         return entries_of(packed) + cast("list[Entry]", self._slots[packed_stop:stop])
 
     def records(self, first: LogIndex, end: int) -> list[bytes] | None:
-        """As ``get``, but the records alone."""
+        """The encoded records of the entries ``first`` to ``end - 1``; None if the first is not in memory."""
         start, stop = first - self.first_slot, end - self.first_slot
         if start < self._empty:
             return None
@@ -119,7 +119,7 @@ class Tail:
                 self._pack_before(min(slot + PACKED_AT_ONCE, end))
             several = cast("list[bytes]", slots[slot : min(slot + PACKED_AT_ONCE, end, self._packed)])
             sizes = list(accumulate(map(len, several)))
-            # Up to the first entry without which the rest is within the bound, or all of these.
+            # Remove just enough of these entries to get within the bound, or else all of them.
             gone = min(bisect_left(sizes, self.size - memory_bytes) + 1, len(sizes))
             slots[slot : slot + gone] = [_EMPTY] * gone
             self.size -= sizes[gone - 1]
@@ -171,7 +171,7 @@ class Tail:
     # ------------------------------------------------------------------------------------------ slots
 
     def _size(self, first: int, end: int) -> int:
-        """Bytes of the records in these slots."""
+        """The total bytes of the records in ``_slots[first:end]``."""
         packed_end = max(first, min(self._packed, end))
         packed = cast("list[bytes]", self._slots[first:packed_end])
         entries = cast("list[Entry]", self._slots[packed_end:end])

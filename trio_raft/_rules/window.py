@@ -12,15 +12,15 @@ import attrs
 from trio_raft._rules.progress import NEVER
 
 FIRST_BYTES = 256 << 10
-"""The window before anything is known about the link."""
+"""The initial limit on the bytes in flight to a follower, before the link's speed is known."""
 
 SMALLEST_BYTES = 16 << 10
 
 REQUESTS = 4
-"""A window is filled by about so many requests, so that an answer comes after each part of it."""
+"""Roughly how many requests a send window is split into, so that each part gets its own reply."""
 
 LONGEST_PATIENCE = 16
-"""The longest wait for an answer, as a multiple of the first."""
+"""The longest timeout for a follower's reply, as a multiple of the initial timeout."""
 
 
 @attrs.define(eq=False)
@@ -30,11 +30,11 @@ class Window:
     largest: int
     """The window's size on a fast link, in bytes."""
     first_patience: float
-    """Seconds without any movement after which an unanswered request ends the connection."""
+    """The initial reply timeout: seconds without progress after which an unanswered request ends the connection."""
     size: int = attrs.field(init=False)
     """Bytes that may be in flight before the next request is sent."""
     patience: float = attrs.field(init=False)
-    """The present value of ``first_patience``.  It doubles when a request was not answered: a single large entry cannot
+    """The current reply timeout, in seconds.  It doubles when a request was not answered: a single large entry cannot
     be sent in smaller requests, and the network may have accepted all of it long before it arrives."""
     _changed_at: float = attrs.field(init=False, default=NEVER)
 
@@ -44,7 +44,7 @@ class Window:
 
     @property
     def is_open(self) -> bool:
-        """Is the link known to be fast?  Then ``answered`` has nothing to learn."""
+        """Is the window at its full size, with its initial timeout?  Then calling ``answered`` changes nothing."""
         return self.size >= self.largest and self.patience <= self.first_patience
 
     def request_bytes(self, largest: int) -> int:
@@ -52,10 +52,11 @@ class Window:
         return largest if self.size >= self.largest else min(largest, self.size // REQUESTS)
 
     def answered(self, *, sent_at: float, now: float, in_flight: int) -> None:
-        """A request was answered.  ``in_flight``: bytes that were in flight just before, this request included.
+        """Record a reply, and double the window if the link has proved fast enough.
 
-        They took no longer than this answer.  If a whole window would take less than a quarter of the patience, twice
-        as much is safe.
+        The link is fast enough if a full window would take at most a quarter of the initial reply timeout.
+        ``in_flight`` is the number of bytes that were in flight just before, this request included; they took no longer
+        than this reply.
         """
         took = now - sent_at
         if 4 * took <= self.first_patience:
@@ -65,14 +66,14 @@ class Window:
             self.size, self._changed_at = min(2 * self.size, self.largest), now
 
     def sent_slowly(self, *, began: float, now: float) -> None:
-        """The network accepted data only as fast as the link carried it.  Shrink if that took long."""
+        """Record a send that had to wait for the network, and shrink the window if the wait was long."""
         if now - began > self.first_patience / 2:
             self.shrink(now)
 
     def shrink(self, now: float) -> None:
-        """A send took too long, or the connection ended before the answers."""
+        """Halve the window, because a send took too long or the connection ended with requests unanswered."""
         self.size, self._changed_at = max(self.size // 2, min(SMALLEST_BYTES, self.largest)), now
 
     def wait_longer(self) -> None:
-        """No answer came within ``patience``."""
+        """Double the reply timeout, up to its limit, after a request has timed out."""
         self.patience = min(2 * self.patience, LONGEST_PATIENCE * self.first_patience)
