@@ -14,36 +14,39 @@ from trio_raft._settings.names import is_wildcard
 from trio_raft._types.messages import ServerId
 
 ADDRESSES_PER_SERVER = 4
-"""Addresses of one server that are tried in turn.  If there are more, the least recent is forgotten."""
+"""The most addresses that are remembered for one server, and tried in turn.  A new one replaces the last in line."""
 
 STRANGERS = 100
-"""If the addresses of so many servers are known, those that no configuration names are not remembered any more."""
+"""The number of known servers at which the address book stops adding servers that no configuration names."""
 
 
 class AddressBook:
     """The address book keeps a few addresses for each known server, and chooses the one to dial next."""
 
     def __init__(self, *sources: Mapping[ServerId, str]) -> None:
-        """Each source has one address for some servers.  Those of earlier sources are tried first."""
+        """Fill the book from ``sources``, which map servers to addresses.  Earlier sources are tried first."""
         self._known: dict[ServerId, list[str]] = {}
         """The addresses of each server.  The first one is dialled next."""
         self._announced: dict[ServerId, str] = {}
-        """What each server said about itself when it last connected; empty if that may have been an impostor."""
+        """The address that each server announced when it last connected; empty if it may have been an impostor."""
         self.told: Mapping[ServerId, str] = {}
-        """What the members last said about all members, when this server asked to join."""
+        """The members' addresses, as the cluster last reported them when this server asked to join."""
         self.may_lack_host = False
-        """Has this server refused a certificate since then?  It may name the host of a member that the log lacks."""
+        """Has this server refused a peer's certificate since it last asked to join?
+
+        The certificate may name the host of a new member that this server's log does not have yet.
+        """
         for addresses in sources:
             self.learn_all(addresses)
 
     def learn_all(self, addresses: Mapping[ServerId, str]) -> None:
-        """These servers may have these addresses.  A founder may name a wildcard as its own, which is none."""
+        """Add a possible address for each server.  Skips wildcards, which a founder may give as its own address."""
         for server, address in addresses.items():
             if not is_wildcard(address):
                 self._learn(server, address)
 
     def learn_told(self, addresses: Mapping[ServerId, str]) -> None:
-        """A member said where all members are."""
+        """Record the addresses of all members, as one member has reported them."""
         self.told = addresses
         self.learn_all(addresses)
 
@@ -56,7 +59,7 @@ class AddressBook:
         self.told = {**others, server: address}
 
     def note_announced(self, server: ServerId, address: str, *, is_member: bool) -> None:
-        """A process of this server has connected, and named its address.
+        """Record the address that ``server`` announced when it connected.
 
         ``is_member``: it has the data directory of the member with this id.  Otherwise it may be another server that
         was started with this id, so its address proves nothing about the member.
@@ -77,12 +80,12 @@ class AddressBook:
             known.append(address)
 
     def of(self, server: ServerId) -> str | None:
-        """The address to use now.  None if none is known."""
+        """The address at which to dial ``server`` next; None if none is known."""
         known = self._known.get(server)
         return known[0] if known else None
 
     def note_failed(self, server: ServerId, address: str) -> None:
-        """The server did not answer there: use the next address from now on."""
+        """Record that ``server`` did not answer at ``address``, so that its next address is tried."""
         known = self._known[server]
         if known[0] == address:
             known.append(known.pop(0))

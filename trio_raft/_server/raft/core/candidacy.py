@@ -16,7 +16,7 @@ class Candidacy:
     ordered_term: Term | None = None
     """The term for which a leader ordered this server to campaign, without a pre-vote (``elections/transfer.py``)."""
     ordered_by: ServerId | None = None
-    """The leader that gave that order."""
+    """The leader that ordered this server to campaign, in a leadership transfer."""
     no_majority: NoMajority | None = None
     """The last ``NoMajority`` event since this server became a candidate."""
     report: str = ""

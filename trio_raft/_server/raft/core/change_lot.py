@@ -17,10 +17,10 @@ from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Clock
 
 LOOKS_AT_ONCE = 100
-"""Conditions that are evaluated in one turn of the event loop (X5)."""
+"""The most conditions of waiting tasks that are evaluated in one turn of the event loop (X5)."""
 
 SHARE_OF_TIME = 0.1
-"""Evaluating more conditions than this takes at most this share of the time."""
+"""The largest share of time spent on evaluating waiting tasks' conditions, if there are over ``LOOKS_AT_ONCE``."""
 
 
 @attrs.define(eq=False)
@@ -52,7 +52,7 @@ class ChangeLot:
     # Protected: otherwise a task may be registered here that does not wait, and waking it crashes Trio.
     @trio.lowlevel.enable_ki_protection
     async def wait_for(self, condition: Callable[[], bool]) -> None:
-        """Wait until a condition may hold, or until ``wake_all``.  Look again after that.
+        """Wait until ``condition`` was seen to hold, or until ``wake_all``.  The caller must check it again.
 
         If the condition raises an exception, this returns, too, so that the caller raises it.  Cancelled: no effect.
         """
@@ -73,13 +73,13 @@ class ChangeLot:
             self._lot.unpark_all()
 
     def wake_all(self) -> None:
-        """The node is closed, or refuses calls: every wait ends."""
+        """Wake every waiting task, whatever its condition, because the node is closed or refuses calls."""
         self.unpark_all()
         for waiter in list(self._waiters):
             self._wake(waiter)
 
     async def run(self, clock: Clock) -> None:
-        """Look at the conditions after each change, until cancelled."""
+        """After each change of the server, wake the tasks whose conditions hold.  Runs until cancelled."""
         while True:
             while not self._waiters:
                 await self._idle_lot.park()

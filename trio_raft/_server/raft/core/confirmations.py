@@ -11,11 +11,13 @@ import trio
 from trio_raft._types.messages import ServerId
 
 READ_GAP = 0.001
-"""Seconds.  A round or a request for reads need not wait for the answer to one that left so long ago.  Where answers
-come sooner, one is in flight at a time, and many reads share it."""
+"""Seconds after which another request to confirm reads may be sent although the previous one is unanswered.
+
+Where replies come sooner, one request is in flight at a time, and many reads share it.
+"""
 
 MOST_ROUNDS = 32
-"""So many rounds may be in flight to one follower."""
+"""The most ``Confirm`` requests, which confirm the leadership for reads, in flight to one follower."""
 
 
 class Confirmer(Protocol):
@@ -30,7 +32,7 @@ class Confirmer(Protocol):
 
 
 class WaitingRead(NamedTuple):
-    """This read waits for its round with a callback, so that it needs no task of its own."""
+    """A read that waits for a heartbeat round to confirm the leadership.  It has a callback, so it needs no task."""
 
     round: int
     go_on: Callable[[], object]
@@ -39,33 +41,33 @@ class WaitingRead(NamedTuple):
 
 @attrs.define(eq=False)
 class Confirmations:
-    """This class tracks which rounds (``_rules/reads.py``) are wanted, sent and confirmed, and who waits for them.
+    """Tracks which heartbeat rounds (``_rules/reads.py``) are wanted, sent and confirmed, and who waits for them.
 
     The numbers of the rounds only rise.
     """
 
     wanted: int = 0
-    """The newest round for which a read waits."""
+    """The number of the newest heartbeat round for which a read waits."""
     asked: int = 0
-    """The newest round that was sent for reads."""
+    """The number of the newest heartbeat round that was sent to confirm reads."""
     asked_at: float = -math.inf
-    """When that round was sent, in seconds."""
+    """When the newest heartbeat round for reads was sent, in seconds."""
     confirmed: int = 0
     for_all: int = 0
-    """The newest round that every follower gets at once, in a heartbeat."""
+    """The newest heartbeat round that is sent at once to every follower, and not only to a majority."""
     is_gathering: bool = False
-    """Will a task send the wanted round in the next turn?  Until then, other tasks only join it."""
+    """Is a task about to send a heartbeat round, in the event loop's next turn?  Until then, new reads share it."""
     confirmers: dict[ServerId, Confirmer] = attrs.field(factory=dict[ServerId, Confirmer])
     chosen: list[Confirmer] | None = None
-    """The confirmers that were asked last.  None after an ``offer``, which may change the choice."""
+    """The connections that were last asked to confirm reads.  None after ``offer`` has changed the candidates."""
     waiting: deque[WaitingRead] = attrs.field(factory=deque[WaitingRead])
     lots: dict[int, trio.lowlevel.ParkingLot] = attrs.field(factory=dict[int, trio.lowlevel.ParkingLot])
-    """Where tasks wait for a round.  Each has its own, so that an answer wakes none that must wait for the next."""
+    """The tasks that wait for each heartbeat round, kept apart so that a reply wakes none of a later round."""
     watch_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where the task that watches for a silent follower waits while there are no reads."""
 
     def offer(self, follower: ServerId, confirmer: Confirmer | None) -> None:
-        """Let reads ask this follower through ``confirmer``.  With None, they may no longer ask it."""
+        """Set the connection over which ``follower`` is asked to confirm reads, or remove it with None."""
         self.chosen = None
         if confirmer is None:
             self.confirmers.pop(follower, None)
@@ -73,18 +75,18 @@ class Confirmations:
             self.confirmers[follower] = confirmer
 
     def may_ask(self, confirmer: Confirmer) -> bool:
-        """May it get another round?  Not if it has too many in flight, or still owes one that others have confirmed."""
+        """May ``confirmer`` send another ``Confirm``?  Not with too many in flight, or if it lags behind the quorum."""
         asked = confirmer.asked
         return not asked or (asked[0] > self.confirmed and len(asked) < MOST_ROUNDS)
 
     def lot_of(self, number: int) -> trio.lowlevel.ParkingLot:
-        """Return the lot whose tasks are woken when this round is confirmed, or the leadership has ended."""
+        """Return the ``ParkingLot`` where tasks wait until a heartbeat round is confirmed, or the leadership ends."""
         if number not in self.lots:
             self.lots[number] = trio.lowlevel.ParkingLot()
         return self.lots[number]
 
     def wake(self, last: float) -> None:
-        """Let the reads of all rounds up to this one go on."""
+        """Wake the reads that wait for any heartbeat round up to ``last``."""
         for number in [each for each in self.lots if each <= last]:
             self.lots.pop(number).unpark_all()
         while self.waiting and self.waiting[0].round <= last:

@@ -37,14 +37,14 @@ ROUND_TRIPS = 4
 """Round trips of a vote request: connect, handshake, pre-vote, vote."""
 
 LATE_HEARTBEATS = 2
-"""Heartbeat intervals from one heartbeat to the next, at most."""
+"""The longest expected gap between two heartbeats, in heartbeat intervals."""
 
 
 class ElectionTimer:
     """The timer turns what this server hears of leaders into two times: when it may vote, and when it campaigns."""
 
     def __init__(self, environment: Environment, timeouts: Timeouts, *, restarted: bool = False) -> None:
-        """``restarted``: before this start, the server may have heard a leader that is still alive."""
+        """Start the timer.  If ``restarted``, assume that the previous process heard a leader that is still alive."""
         self._environment = environment
         self._timeouts = timeouts
         self._shortest = timeouts.heartbeat_timeout + LATE_HEARTBEATS * timeouts.heartbeat_interval
@@ -58,26 +58,29 @@ class ElectionTimer:
         """When a follower that hears no leader becomes a candidate.  ``follow`` sleeps until then and looks again, so
         nobody has to wake it when the deadline changes."""
         self.silent_until = self._now() + timeouts.heartbeat_timeout if restarted else -math.inf
-        """Until then this server votes for no other, unless it learns more about the leader (E12)."""
+        """The time until which a restarted server refuses votes, unless it learns more about the leader (E12)."""
         self._promised_until = self.silent_until
-        """Until then a leader may serve lease reads.  Before a restart, this server may have given a promise."""
+        """The time until which this server has promised not to vote, so that a leader may serve lease reads.
+
+        After a restart, the server assumes that its previous process had just made such a promise.
+        """
         self._promised_in = Term(0)
-        """The term of the last promise."""
+        """The term in which this server last promised a leader not to vote, for the sake of lease reads."""
         self._failover_ends = -math.inf
         self._spread = timeouts.failover_delay
-        """The longest random delay in this fast failover, in seconds."""
+        """The longest random delay before campaigning, in seconds, once the leader is proved to be gone."""
         self.head_start = 0.0
         """Seconds that a founder has already listened for a leader.  They count towards the next timeout."""
         self.restart()
 
     def leader_heard(self) -> None:
-        """A message of the leader arrived.  Called for every message, so it does little."""
+        """Restart the timer, because a message from the leader arrived.  Called for every message, so it is cheap."""
         self.last_contact = now = self._environment.clock.now()
         self.gone = ""
         self.election_deadline = now + self._shortest + draw_below(self._environment, self._range)
 
     def promise(self, term: Term, *, wanted: bool) -> float:
-        """The leader of this term was heard.  Returns the seconds for which this server promises to refuse votes."""
+        """If ``wanted``, promise the leader of ``term`` not to vote.  Returns for how many seconds; 0 if unwanted."""
         if wanted:
             self._promised_in, self._promised_until = term, self._now() + self._timeouts.heartbeat_timeout
             return float(self._timeouts.heartbeat_timeout)  # The leader refuses an integer.
@@ -87,7 +90,10 @@ class ElectionTimer:
         return 0.0
 
     def leader_lost(self, reason: str, *, took: float) -> None:
-        """The last leader is gone for certain.  ``took``: seconds that the proof took, one dial and its answer."""
+        """Shorten the election timeout, because the leader is proved to be gone.
+
+        ``took`` is how many seconds the proof took: one dial and its answer.
+        """
         self.gone = reason
         # Whoever led before the start has been replaced by this leader, or is the same.
         self.silent_until = -math.inf
@@ -97,7 +103,7 @@ class ElectionTimer:
         self.restart()
 
     def vote_granted(self) -> None:
-        """A candidate got this server's vote: give it time to win."""
+        """Restart the timer after granting a vote, to give the candidate time to win."""
         self._wait_full_timeout()
 
     def may_not_campaign(self) -> None:
@@ -108,32 +114,32 @@ class ElectionTimer:
         self._wait_full_timeout()
 
     def newer_term_seen(self) -> None:
-        """Another candidate is one term ahead of this one and may be about to win."""
+        """Postpone the next campaign, because another candidate is one term ahead and may be about to win."""
         if self.in_fast_failover():
             self.election_deadline = self._now() + draw_interval(self._environment, self._timeouts.heartbeat_interval)
         else:
             self._wait_full_timeout()
 
     def votes_split(self) -> None:
-        """Candidates of a fast failover took each other's votes: draw the next delays from twice the range."""
+        """Double the range of the random election delay, after a split vote in a fast failover."""
         self._widen(2 * self._spread)
 
     def elected(self) -> None:
-        """This server leads.  If it steps down later, there is no earlier leader to be sticky to."""
+        """Forget the previous leader now that this server leads, so that it may vote at once if it steps down."""
         self.gone = ""
         self.last_contact = self.silent_until = self._promised_until = -math.inf
 
     def leader_resigned(self) -> None:
-        """The last leader asked another server to take over, so it need not be protected any longer."""
+        """Stop refusing votes for the last leader's sake, because it has asked another server to take over."""
         self.last_contact = self.silent_until = self._promised_until = -math.inf
 
     def let_others_go_first(self) -> None:
-        """This server gave up its leadership: campaign only when the timers of all others have expired."""
+        """After giving up the leadership, delay this server's next campaign until all other timers have expired."""
         self._wait_full_timeout()
         self.election_deadline += 2 * self._timeouts.heartbeat_timeout
 
     def restart(self) -> None:
-        """Draw a new timeout."""
+        """Restart the timer with a new random election timeout."""
         if self.in_fast_failover():
             self.election_deadline = max(self._now(), self._promised_until) + self.draw_delay()
         else:

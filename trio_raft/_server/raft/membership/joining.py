@@ -7,9 +7,9 @@ Three kinds of servers ask, all in the same way:
   It learns this from the other members on its list, or when the leader connects to it;
 * a member that has moved to another address.
 
-A server asks again and again until the committed configuration names it as it is, because the leader that began to
-admit it may have failed (O1).  Until the leader has admitted it, a server with an empty directory neither votes nor
-acknowledges entries.
+A server asks again and again until the committed configuration has its current data directory and address, because the
+leader that began to admit it may have failed (O1).  Until the leader has admitted it, a server with an empty directory
+neither votes nor acknowledges entries.
 """
 
 import math
@@ -33,22 +33,23 @@ from trio_raft._types.messages import JoinReply, JoinRequest, Purpose, ServerId
 from trio_raft.events import WaitsForAdmission
 
 NOBODY_TO_ASK = "the setting join names no other server. Add the address of a member"
-"""Why a server waits that knows only its own address."""
+"""The reason reported when a joining server knows no address to ask but its own."""
 
 NO_LEADER = (
     "If this lasts, start the voters that are down. If the data of a majority is lost for ever, see "
     "trio-raft recover --help"
 )
-"""What to do if members answer, but none of them knows a leader."""
+"""The advice given to the operator if members answer, but none of them knows a leader."""
 
 PATIENCE = 5
-"""Election timeouts after which a server that the cluster does not readmit tells its callers."""
+"""How many election timeouts a server asks in vain for readmission before it reports the refusal to its callers."""
 
 
 async def keep_membership(server: Server) -> None:
-    """Ask to be a member whenever the committed configuration does not name this server as it is.
+    """Ask to join whenever the committed configuration lacks this server's current data directory or address.
 
-    Ends when the cluster has removed this server: with automatic admission, the leader would add it again.
+    Ends when this server is quarantined or removed: with automatic admission, the leader would add a removed server
+    again.
     """
     clock, timeouts = server.environment.clock, server.config.timeouts
     began = clock.now()
@@ -62,10 +63,10 @@ async def keep_membership(server: Server) -> None:
             server.standing.bootstrap.admission_problem = ""
             knows_addresses = _knows_addresses(server)
             if not (knows_addresses or (server.is_sticky() and _knows_leader(server))):
-                # Without them it could ask nobody for a vote.
+                # Without the members' addresses, this server could ask nobody for a vote.
                 await _ask_leader(server)
             elif server.addresses.may_lack_host and not hears_if_removed:
-                # It may have refused the only server that can win, whose admission it has missed (E7).
+                # This server may have refused the only electable server, whose admission it has missed (E7).
                 await _ask_leader(server)
             is_settled = knows_addresses and _reaches_voters(server)
             with clock.move_on_after(math.inf if is_settled else timeouts.heartbeat_timeout):
@@ -94,9 +95,9 @@ def _is_named(server: Server) -> bool:
 
 
 def _reaches_voters(server: Server) -> bool:
-    """Would this server hear from other voters, when it campaigns, that it was removed?
+    """If this server had been removed, would it learn so from the other voters when it campaigns?
 
-    Not if they are gone, too.  Then only learners of that time may know.
+    Not if those voters are gone too.  Then perhaps only members that were learners at the time know of the removal.
     """
     found_no_majority = server.state.role is Role.CANDIDATE and server.candidacy.no_majority is not None
     return server.state.may_be_voter and not found_no_majority
@@ -109,16 +110,19 @@ def _knows_addresses(server: Server) -> bool:
 
 
 def _knows_leader(server: Server) -> bool:
-    """A leader that names a wildcard as its own address cannot tell where it is."""
+    """Does this server know the leader's address?  Also True if it knows no leader, or is the leader.
+
+    A leader that gives a wildcard as its own address cannot tell the others where it is.
+    """
     leader = server.state.leader
     return leader is None or leader == server.node_id or server.addresses.of(leader) is not None
 
 
 async def _ask_whether_removed(server: Server) -> None:
-    """Ask the other members.  Those that know that this server was removed refuse the connection (M6).
+    """Dial each member to learn whether this server was removed: one that knows so refuses the connection (M6).
 
-    A voter learns that when it campaigns, if it reaches one that knows.  Any other server that hears no leader must
-    ask, and so must every server before it asks to be a member.
+    A voter learns of its removal when it campaigns, if it reaches such a member.  Any other server that hears no leader
+    must ask, and so must every server before it asks to be a member.
     """
     for member in server.state.configuration.members:
         if member != server.node_id:
@@ -128,10 +132,10 @@ async def _ask_whether_removed(server: Server) -> None:
 
 
 async def _ask_leader(server: Server, *, waited: float = 0.0) -> str:
-    """Ask all known servers until one is the leader.  Returns why this server is not a member yet; empty if it is."""
+    """Send a join request to the known servers until the leader answers.  Returns why it failed; empty on success."""
     own, request = server.node_id, JoinRequest(server.config.own_address, waited)
     if server.leadership is not None:
-        # Only its address may differ.  A leader that has removed itself does not come back.
+        # Only this leader's address can need updating.  A leader that has removed itself does not come back.
         state = server.state
         return admit(server, server.leadership, own, state.incarnation, request) if state.is_member else ""
     waiting = [*server.config.join, *(address for member, address in server.addresses if member != own)]
@@ -150,18 +154,18 @@ async def _ask_leader(server: Server, *, waited: float = 0.0) -> str:
         except (ChannelBroken, ProtocolError) as error:
             problems[address] = error.reason
             if isinstance(error, HandshakeRefused) and error.code == "unknown" and error.peer:
-                # It does not know this server yet, but it has proved who it is.
+                # The peer does not know this server yet, but has proved its own identity.
                 server.addresses.note_found(ServerId(error.peer), address)
             continue
-        if reply.members:  # A member in its first start knows none.
-            told = {**told, **reply.members}  # The last one to answer may be behind.
+        if reply.members:  # A member in its first start lists no members.
+            told = {**told, **reply.members}  # Merge, because the last server to answer may be behind.
             server.addresses.learn_told(told)
         if reply.leader == answered_by:
             if not reply.problem:
                 _adopt(server, reply)
             return reply.problem
         problems[address] = f"{answered_by} " + (f"follows {reply.leader}" if reply.leader else "knows no leader")
-        if reply.incarnations:  # It has finished its first start.
+        if reply.incarnations:  # The peer has finished its first start.
             leaders.add(reply.leader)
         if reply.leader in reply.members:
             waiting.insert(0, reply.members[reply.leader])
@@ -180,7 +184,7 @@ async def _ask(server: Server, address: str, request: JoinRequest) -> tuple[Serv
 
 @trio.lowlevel.enable_ki_protection
 def _adopt(server: Server, reply: JoinReply) -> None:
-    """The leader has admitted this server: take over the first configuration, from which the log begins."""
+    """Store the cluster's first configuration, on which the log builds, once the leader has admitted this server."""
     server.standing.bootstrap.is_refused = False
     if server.standing.bootstrap.join(reply.incarnations):
         server.standing.save_bootstrap()

@@ -31,9 +31,10 @@ from trio_raft._types.messages import LossNotice, LossNoticeReply, Purpose
 
 
 async def send_loss_notice(server: Server, leadership: Leadership, follower: Follower) -> None:
-    """Do steps 1 and 2 on the leader.  Returns once the follower has noted its loss, or when the leadership ends.
+    """Tell a follower that it has lost acknowledged entries, and which no-op entry it needs before it counts again.
 
-    Raises ChannelBroken, also if the follower does not note it, and ProtocolError.
+    Returns once the follower has recorded its loss, or when the leadership ends.  Raises ChannelBroken, also if the
+    follower does not record it, and ProtocolError.
     """
     progress = follower.progress
     async with connected(server, follower.id, Purpose.CONTROL, incarnation=follower.incarnation) as channel:

@@ -25,7 +25,7 @@ from trio_raft.events import ReplicationRestarted
 
 
 def start_followers(server: Server, leadership: Leadership, nursery: trio.Nursery) -> None:
-    """Start to send to each follower to which nothing is sent yet."""
+    """Start the replication and heartbeat tasks for each follower that has none yet."""
     for follower in leadership.followers.values():
         if not follower.is_served:
             follower.is_served = True
@@ -33,7 +33,7 @@ def start_followers(server: Server, leadership: Leadership, nursery: trio.Nurser
 
 
 async def replicate_to(server: Server, leadership: Leadership, follower: Follower) -> None:
-    """Everything that a leader does for one follower.  Runs until its scope is cancelled or the leadership is over."""
+    """Send the log and heartbeats to one follower, until ``follower.scope`` is cancelled or the leadership ends."""
     tasks = (
         ("replicate", ReplicateTask(server, leadership, follower).run),
         ("heartbeat", HeartbeatTask(server, leadership, follower).run),
