@@ -11,6 +11,6 @@ class Counts:
 
     leader_changes: int = 0
     failed_proposals: int = 0
-    """Without those that ``EndedCalls`` counts."""
+    """The number of failed proposals, excluding those that ``EndedCalls.failed`` counts."""
     commit: Histogram = attrs.field(factory=Histogram)
     apply: Histogram = attrs.field(factory=Histogram)

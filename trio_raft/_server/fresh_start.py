@@ -1,6 +1,7 @@
-"""This module adds the last advice to a start that is refused because the code does not fit the stored data.
+"""This module suggests a fresh data directory when a start is refused because the code does not fit the stored data.
 
-House rule: only a lone node gets it.  A member of a cluster would get the same data again, and the quorum may need it.
+House rule: only a cluster's sole member gets this advice.  Any other would receive the same data again, and the quorum
+may need it.
 """
 
 from collections.abc import Iterator
@@ -33,7 +34,10 @@ def offer_fresh_start(error: RaftError, host: MachineHost) -> None:
 
 
 def is_only_member(node_id: ServerId, snapshot: StoredSnapshot | None, log: Recovered) -> bool:
-    """The settings cannot tell, because the cluster may have grown.  A newcomer's data may name only the founder."""
+    """Does the stored data show that this node is its cluster's only member?
+
+    The settings cannot tell, because the cluster may have grown.  A new member's data may name only the founder.
+    """
 
     def is_alone_in(configuration: Configuration) -> bool:
         return len(configuration.members) == 1 and configuration.names(node_id, log.incarnation)

@@ -31,13 +31,13 @@ from trio_raft._transport.names import host_name
 from trio_raft.events import AddressesMissing, FamilyMissing, OnlyLoopback, OwnNameUnknown
 
 OWN_NAME_PATIENCE = 10.0
-"""Seconds in which the node's own name must become known.  Platforms publish it a few seconds after the start."""
+"""Seconds to wait for the node's own host name to resolve.  Platforms publish it a few seconds after the start."""
 
 NAME_PAUSE = 0.5
-"""Seconds until a name that is not known is looked up again.  For other members' names, each pause is twice as long."""
+"""Seconds before a host name that did not resolve is looked up again.  For other members, it doubles each time."""
 
 REFRESH_SECONDS = 30.0
-"""Seconds until a name that is known is looked up again.  No pause is longer."""
+"""Seconds before a resolved host name is looked up again; also the longest backoff for an unresolved one."""
 
 
 async def listen(server: Server) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
@@ -67,7 +67,7 @@ async def listen(server: Server) -> Sequence[trio.abc.Listener[trio.abc.Stream]]
 
 
 def _is_name_problem(address: str, error: OSError) -> bool:
-    """May a later lookup of the host solve this?"""
+    """Might this failure to listen on ``address`` go away when its host name is looked up again?"""
     if isinstance(error, socket.gaierror):
         return True
     return error.errno == errno.EADDRNOTAVAIL and not host_name(address).is_number
@@ -118,7 +118,7 @@ def _check_reachable(server: Server) -> None:
 
 
 def _check_family(server: Server) -> None:
-    """Warn if this node listens on no family that its own address has.  An unknown name may still get any."""
+    """Warn if this node listens on no IP version that its own address has.  An unresolved name gets no warning."""
     config = server.config
     bound = host_name(config.listen_address).bound
     own = host_name(config.own_address).found
@@ -182,7 +182,7 @@ def _cannot_listen(server: Server, error: OSError) -> ConfigurationError:
 
 def _advice(error: OSError, *, setting: str, any_interface: str) -> str:
     """What to do about this error of the operating system.  ``setting`` is where the address comes from."""
-    # These have numbers of their own.  Do not compare them with those of ``errno``.
+    # Resolver and TLS errors have numbers of their own.  Do not compare them with those of ``errno``.
     if isinstance(error, socket.gaierror):
         return (
             f"If the name server does not answer, or publishes the name only when this program runs, set "

@@ -19,7 +19,10 @@ from trio_raft._transport.channel import ChannelBroken, accept, name_of
 from trio_raft._types.messages import Hello, Purpose
 
 LISTENING_BACKOFFS = 1.5
-"""It listens for so many times ``retry_backoff_cap``, the longest pause of ``add_member``."""
+"""How long a removed server listens at startup in case it is added again.
+
+The unit is ``retry_backoff_cap``, the longest backoff of ``add_member``.
+"""
 
 
 async def is_recalled(server: Server) -> bool:
@@ -47,6 +50,6 @@ async def is_recalled(server: Server) -> bool:
         await trio.serve_listeners(shake_hands, list(listeners))
     if not bootstrap.removed:
         server.standing.save_bootstrap()
-        # It can hear heartbeats only from now on (E12).
+        # This server can hear heartbeats only from now on (E12).
         server.election_timer.silent_until = environment.clock.now() + timeouts.heartbeat_timeout
     return not bootstrap.removed

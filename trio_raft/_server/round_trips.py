@@ -1,7 +1,7 @@
 """This module measures the round trip to a member after a slow dial (``pacing/slow_links.py``).
 
 The usual connections cannot tell a slow network from a dead member, because they give up first.  So this task dials
-with more patience, and times the greeting.
+with a longer timeout, and times the handshake's greeting.
 
 House rule: what it finds only goes into texts, and into the wait for a report (``status/gathering.py``).
 """
@@ -18,22 +18,22 @@ from trio_raft._transport.channel import ChannelBroken
 from trio_raft._types.messages import ServerId
 
 SAMPLES = 2
-"""The shortest one counts.  A single one may have met a pause of either process."""
+"""How many round trips are timed per measurement.  The shortest counts, as one may include a process pause."""
 
 PATIENCE = 10
-"""Dial timeouts for each sample."""
+"""The timeout for a dial that measures a round trip, as a multiple of ``dial_timeout``."""
 
 PAUSE_SECONDS = 3.0
-"""Between two measurements of a slow link."""
+"""Seconds between two measurements of a slow link's round-trip time."""
 
 
 def start_measuring(nursery: trio.Nursery, server: Server, peer: ServerId) -> None:
-    """See ``SlowLinks.start_measuring``."""
+    """Start a task that measures the round-trip time to ``peer``, for as long as the link is slow."""
     nursery.start_soon(_measure, server, peer, name=f"round trips[{peer}]")
 
 
 async def _measure(server: Server, peer: ServerId) -> None:
-    """Return when the link to this peer is not slow, or no longer."""
+    """Keep measuring and reporting the round-trip time to ``peer``, until the link is fast enough or is down."""
     links = server.slow_links
     try:
         while (seconds := await _slow_round_trip(server, peer)) is not None:
@@ -47,7 +47,7 @@ async def _measure(server: Server, peer: ServerId) -> None:
 
 
 async def _slow_round_trip(server: Server, peer: ServerId) -> float | None:
-    """Seconds.  None if the timeouts allow it, or if the peer cannot be reached."""
+    """Measure the round trip to ``peer`` in seconds; None if it is short enough for the timeouts, or the dial fails."""
     usual = server.config.timeouts
     patient = attrs.evolve(usual, dial_timeout=PATIENCE * usual.dial_timeout)
     shortest = math.inf

@@ -3,7 +3,7 @@
 ``trio-raft reject`` reads the note, and refuses the entries up to that one.  The note is appended without a sync.
 So it survives a kill, but perhaps no power failure.
 
-House rule: it never goes back, although a start applies the log again.  A write that fails is left out.
+House rule: the note never goes back, although a restart applies the log again.  A write that fails is skipped.
 """
 
 from contextlib import suppress
@@ -15,29 +15,32 @@ from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex, Term
 
 PAUSE_SECONDS = 0.1
-"""The task pauses so long between two writes."""
+"""The pause between two writes of the last applied index."""
 
 CLOSING_SECONDS = 0.25
-"""So long the end of a node waits for the last write."""
+"""The longest time for which a stopping node waits to write its last applied index."""
 
 MOST_APPENDED = 10_000
-"""After so many notes, the file begins anew."""
+"""The most records that are appended to the file before it is rewritten with only the newest."""
 
 
 class AppliedNote:
-    """This task keeps the note up to date, beside the apply task, so that no command waits for the write."""
+    """A background task that writes the last applied index to disk, so that no command waits for that write."""
 
     def __init__(self, server: Server, notes: Notes) -> None:
         self._server = server
         self._notes = notes
         self._noted = LogIndex(0)
         self._newest: tuple[LogIndex, Term] | None = None
-        """The newest note, also of earlier starts.  Only the thread uses this field and the next."""
+        """The newest index and term in the file.  Only the writing thread uses this field and the next."""
         self._room = 0
-        """Notes that may be appended.  None at the start and after a failure, because the last one may be torn."""
+        """How many more records may be appended before the file is rewritten.
+
+        0 at the start and after a failure, because the last record may be torn.
+        """
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Write ``last_applied`` to disk whenever it has advanced, until cancelled."""
         server = self._server
         while True:
             while server.state.last_applied <= self._noted:
@@ -46,12 +49,12 @@ class AppliedNote:
             await server.environment.clock.sleep(PAUSE_SECONDS)
 
     async def at_end(self) -> None:
-        """The node's tasks have ended, perhaps by a failure or a cancel."""
+        """Write the final applied index after the node's tasks have ended, even by a failure or cancellation."""
         server = self._server
         clock = server.environment.clock
         applied = server.state.last_applied
         if isinstance(server.crash, StateMachineError) and applied < server.crash.index <= server.state.commit_index:
-            applied = LogIndex(server.crash.index - 1)  # Its batch was not finished, but callers have their results.
+            applied = LogIndex(server.crash.index - 1)  # The batch failed, but earlier callers have their results.
         if applied > self._noted and not server.journal.overdue(clock.now()):
             with clock.move_on_after(CLOSING_SECONDS) as scope:
                 scope.shield = True
@@ -66,7 +69,7 @@ class AppliedNote:
         self._noted = applied
 
     def _store(self, index: LogIndex, term: Term) -> None:
-        """Runs in a thread."""
+        """Write this index and term to the file, unless it already reaches that far.  Runs in a thread."""
         if self._newest is None:
             with suppress(LogCorrupt):
                 self._newest = max(self._notes.read(appended=True), default=None)

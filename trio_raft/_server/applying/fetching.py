@@ -7,7 +7,7 @@ from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex, LogPosition, Term
 
 READ_AHEAD_BATCHES = 4
-"""Batches that one read from the log store brings.  Four times as many make a long replay no faster."""
+"""How many batches one read from the log store fetches.  Four times as many make a long replay no faster."""
 
 
 class Fetcher:
@@ -18,10 +18,10 @@ class Fetcher:
         self._records_from_disk: list[bytes] = []
         """Records that were read from the log store, because memory no longer has them."""
         self._first_from_disk = LogIndex(0)
-        """Index of the first of them."""
+        """The log index of the first record in ``_records_from_disk``."""
 
     async def next_batch(self, check_at: LogIndex) -> tuple[list[bytes], Term]:
-        """The records of the next entries, and the term of them all.  None is after ``check_at``, unless that is 0."""
+        """The next records to apply, and their common term.  They end by index ``check_at``, unless that is 0."""
         server = self._server
         limits = self._server.config.limits
         log = self._server.state.log
@@ -47,7 +47,10 @@ class Fetcher:
         return self._records_from_disk[start : start + last - first + 1], term
 
     async def cut_at_rejected(self, records: list[bytes], term: Term) -> list[bytes]:
-        """The batch ends before an entry that the operator has rejected, or has only that one.  Raises StorageError."""
+        """Cut ``records`` so that an entry which the operator has rejected is alone in its batch.
+
+        Raises StorageError.
+        """
         server = self._server
         first = LogIndex(server.state.last_applied + 1)
         if first > server.rejected.last_marked:

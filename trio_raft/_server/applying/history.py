@@ -16,10 +16,10 @@ from trio_raft._server.notes import Notes
 from trio_raft._types.entry import LogIndex, Term
 
 MOST_NOT_APPLIED = 10_000
-"""Commands that were not applied, and whose indexes are remembered."""
+"""The most indexes of skipped commands (duplicates, or from expired sessions) that the history keeps."""
 
 MOST_EXPIRIES = 10_000
-"""Calls of ``expire`` that are remembered."""
+"""The most calls of ``StateMachine.expire`` that the history keeps."""
 
 
 @attrs.frozen
@@ -51,12 +51,12 @@ class MachineHistory:
         self.not_applied: dict[LogIndex, None] = {}
         self.expiries: dict[ExpiryPlace, ExpiryArguments] = {}
         self.commands_after = self.expiries_after = LogIndex(0)
-        """Each part is complete for the applied entries after this index."""
+        """``not_applied`` and ``expiries``, respectively, are complete for applied entries after this index."""
         self.commands_through = self.expiries_through = LogIndex(0)
-        """How far the notes from before the start reach."""
+        """The last index covered by the history that was loaded from disk at the start."""
 
     def note_not_applied(self, index: LogIndex) -> None:
-        """The command at this index was a copy, or its session had expired."""
+        """Record that the command at ``index`` was skipped: it was a duplicate, or its session had expired."""
         self.has_sessions = True
         if index > self.commands_after:
             self.not_applied[index] = None
@@ -66,32 +66,35 @@ class MachineHistory:
             del self.not_applied[oldest]
 
     def note_expiry(self, place: ExpiryPlace, arguments: ExpiryArguments) -> None:
-        """``expire`` is called at this place."""
+        """Record a call of the machine's ``expire``, and forget the oldest call if there are too many."""
         if place[0] >= self.expiries_after:
             self.expiries[place] = arguments
         if len(self.expiries) > MOST_EXPIRIES:
             self.forget_expiry(next(iter(self.expiries)))
 
     def forget_expiry(self, place: ExpiryPlace) -> None:
-        """Drop an old expiry.  One that followed a command is also owed to a reader that resumes at that command."""
+        """Drop an old expiry, and raise the index after which the history of expiries is complete.
+
+        An expiry that followed a command is also needed by a reader that resumes at that command.
+        """
         entry, followed_command = place
         self.expiries_after = max(self.expiries_after, LogIndex(entry + followed_command))
         self.expiries.pop(place, None)
 
     def note_restored(self, index: LogIndex, *, has_sessions: bool) -> None:
-        """A snapshot takes the place of the entries up to this index."""
+        """Record that a snapshot replaced the entries up to ``index``, whose history may thus be unknown."""
         self.has_sessions |= has_sessions
         if index > self.commands_through:
             self.commands_after = index
         self.note_skipped(index)
 
     def note_skipped(self, index: LogIndex) -> None:
-        """The machine is not called for the entries up to this index."""
+        """Record that the machine is not called for the entries up to ``index``, so their expiries may be unknown."""
         if index > self.expiries_through:
             self.expiries_after = max(self.expiries_after, index)
 
     def load(self) -> None:
-        """Read what was saved.  Runs in a thread, at the start."""
+        """Read the saved history from disk.  Runs in a thread, at the start."""
         for through, commands_after, not_applied, expiries_after, expiries in self._notes.read() if self._notes else ():
             self.has_sessions = True
             self.commands_through = self.expiries_through = through
@@ -99,10 +102,10 @@ class MachineHistory:
             self.expiries_after, self.expiries = expiries_after, dict(expiries)
 
     def capture(self, applied: LogIndex) -> Callable[[], object] | None:
-        """A blocking function that saves the history as it is now.  None if the log says everything."""
+        """A blocking function that saves the history as it is now; None if there is nothing to save."""
         return self.saver(applied) if self._notes is not None and (self.has_sessions or self.has_expiry) else None
 
     def saver(self, applied: LogIndex) -> Callable[[], object]:
-        """The same, also if the log says everything so far."""
+        """A blocking function that saves the history as it is now, even if it is empty."""
         note = applied, self.commands_after, list(self.not_applied), self.expiries_after, list(self.expiries.items())
         return bool if self._notes is None else partial(self._notes.replace, [note])

@@ -3,8 +3,8 @@
 **Outcomes.**  A restart rebuilds the table of sessions from the log, but does not call the machine for entries that it
 has stored.  So each outcome is noted right after ``apply``, and is durable before a caller gets it.
 
-That sync is saved if the machine's transactions *carry* the outcomes that the notes lack, so that one is lost only
-together with its command.  Only when they outgrow their room there do they move to the notes, before the commit.
+That sync is avoided if the machine's transactions store (*carry*) the outcomes that the notes lack, so one is lost only
+together with its command.  Only when they outgrow their space there do they move to the notes, before the commit.
 
 A command may have an outcome in both places, because its result is stored before the commit that a deferred foreign key
 can still refuse.  The carried one is the later, and counts.  But a noted rejection outranks a carried result, which
@@ -35,42 +35,48 @@ from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex
 
 SPARE_BYTES = 1 << 20
-"""The notes are compacted when they have doubled, and grown by this much more."""
+"""The notes file is compacted once it has doubled in size and grown by this many bytes more."""
 
 _OUTCOME, _EXPIRY, _RANGE = range(3)
 
 
 class MachineNotes:
-    """This class writes the notes, and reads them back at the start.  Methods that write raise StorageError."""
+    """A file of command outcomes and expiries, which a machine with its own storage needs after a restart.
+
+    Methods that write raise StorageError.
+    """
 
     def __init__(self, notes: Notes, server: Server, history: MachineHistory) -> None:
         self._notes = notes
         self._server = server
         self._history = history
         self._outcomes: dict[tuple[int, int, int], bytes] = {}
-        """From before the start, by session and number, until the table of sessions is rebuilt."""
+        """Outcomes loaded at the start, by session and sequence number; kept until the session table is rebuilt."""
         self._carried: dict[tuple[int, int, int], bytes] = {}
-        """The packed notes of the outcomes that each commit must keep."""
+        """The packed outcomes that are not in the notes file yet, so that each database commit must store them."""
         self._rejected: set[tuple[int, int, int]] = set()
         """The commands whose rejection was in the notes at the start."""
         self._expiries: dict[ExpiryPlace, tuple[ExpiryArguments, LogIndex]] = {}
-        """Each with the last command that had changed ``next_expiry``."""
+        """The recorded ``expire`` calls, each with the index of the last command that had changed ``next_expiry``."""
         self._noted_through = LogIndex(0)
-        """No expiry up to this entry runs without a note."""
+        """The index up to which every call of ``expire`` is recorded in the notes file."""
         self._room = 0
         """Bytes that may be appended until a rewrite is due."""
         self._may_append = False
-        """Not at the start and after a failure, because the last note may be torn."""
+        """Is it safe to append to the file?  Not at the start or after a failure, as the last note may be torn."""
         self._is_synced = True
         self.has_failed = False
         """Has a write ever failed?  Otherwise a StorageError is the machine's own (X4)."""
         self.applied_index = LogIndex(0)
-        """What the machine said at the start."""
+        """The applied index that the state machine reported at the start."""
         self.stored_through = LogIndex(0)
-        """The last entry that its state included then."""
+        """The last entry that the machine's stored state included at the start."""
 
     def load(self, applied_index: LogIndex, next_expiry: float) -> LogIndex:
-        """Read the notes, given the machine's answers.  Returns the last entry that has affected its state."""
+        """Read the notes file at the start.  Returns the last entry that has affected the machine's stored state.
+
+        The arguments are what the machine's methods of the same names have returned.
+        """
         history = self._history
         for kind, key, value in self._notes.read(appended=True):
             if kind == _OUTCOME:
@@ -101,7 +107,7 @@ class MachineNotes:
         return key in self._rejected and not is_rejection(carried)
 
     def _reached(self, applied: LogIndex, next_expiry: float) -> tuple[LogIndex, LogIndex]:
-        """The last entry that the state includes, and the last that has affected it, perhaps only by its time."""
+        """The last entry that the stored state includes, and the last that affected it, if only by an expiry."""
         done = [
             (index, entry)
             for (entry, _), ((index, _, time), changed_at) in self._expiries.items()
@@ -121,7 +127,10 @@ class MachineNotes:
         return self._history.has_expiry or self._history.has_sessions
 
     def rewrite(self) -> None:
-        """Compact the notes.  Raises StorageFull if descriptors are lacking.  On a full disk, a later write does it."""
+        """Compact the notes file.  If the disk is full, that is left to a later write.
+
+        Raises StorageFull if no file descriptor is available.
+        """
         self._may_append = False
         try:
             self._write(sync=False)
@@ -130,7 +139,7 @@ class MachineNotes:
                 raise
 
     def begin_batch(self, applied: LogIndex, last: LogIndex) -> None:
-        """The entries after ``applied``, up to ``last``, are applied next."""
+        """Prepare the notes for a batch of the entries after ``applied``, up to ``last``."""
         if applied >= self.stored_through:
             self._outcomes.clear()
         if self._history.has_expiry and last > self.stored_through:
@@ -140,19 +149,22 @@ class MachineNotes:
                 self._write(self._range(), sync=False)
 
     def note_outcome(self, command_id: tuple[int, int, int, int], outcome: bytes) -> None:
-        """A command of a session was applied.  After StorageFull, a later write makes up for this one."""
+        """Append a session command's outcome, without a sync.  If the disk is full, a later write includes it."""
         self._is_synced = False
         with suppress(StorageFull):
             self._write((_OUTCOME, command_id[:3], outcome), sync=False)
 
     def carry_outcome(self, key: tuple[int, int, int], outcome: bytes) -> None:
-        """In place of ``note_outcome``, if the storage ``carries_outcomes``."""
+        """Queue a command's outcome to be stored by the database's next commit, instead of in the notes file."""
         self._carried[key] = msgpack.packb((_OUTCOME, key, outcome))
         if self._is_outranked(key, outcome):
             self._is_synced = False  # Changed code accepts the command in a replay, so the notes must say so too.
 
     def before_commit(self, room: int) -> bytes:
-        """What the transaction must carry.  More than ``room`` bytes only if the disk of the notes is full."""
+        """Return the packed command outcomes that the database must store in its next commit.
+
+        They exceed ``room`` bytes only if the disk of the notes file is full.
+        """
         if self._carried_bytes() > room:
             self._carried = {key: note for key, note in self._carried.items() if self._is_needed(key)}
         if self._carried_bytes() > room or not self._is_synced:
@@ -161,7 +173,10 @@ class MachineNotes:
         return b"".join(self._carried.values())
 
     def before_early_commit(self, key: tuple[int, int, int], outcome: bytes, room: int) -> bytes:
-        """The same, with the outcome that the running command has if this commit succeeds.  No later one carries it."""
+        """Return the packed outcomes for a database commit that comes before the running command has returned.
+
+        They include ``outcome``, which that command has if this commit succeeds.  No later commit stores it.
+        """
         self.carry_outcome(key, outcome)
         try:
             return self.before_commit(room)
@@ -175,7 +190,7 @@ class MachineNotes:
         return key in self._outcomes or self._server.sessions.is_unacknowledged(*key)
 
     def note_expiry(self, place: ExpiryPlace, arguments: ExpiryArguments, changed_at: LogIndex) -> None:
-        """``expire`` is about to be called.  Raises StorageFull; then it must not be."""
+        """Durably record that ``expire`` is about to be called.  If this raises StorageFull, do not call it."""
         self._write((_EXPIRY, place, (arguments, changed_at)), sync=True)
         self._keep_expiry(place, arguments, changed_at)
 
@@ -226,7 +241,7 @@ class MachineNotes:
 
 
 def _unpacked(carried: bytes) -> list[tuple[int, tuple[int, int, int], bytes]]:
-    """The last note may be cut off, and is then left out."""
+    """Decode the packed outcomes from a database.  A truncated last one is left out."""
     unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=0)
     unpacker.feed(carried)
     return list(unpacker)

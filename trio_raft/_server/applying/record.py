@@ -24,30 +24,36 @@ from trio_raft._types.entry import LogIndex, LogPosition
 RECORD_SECONDS = 1.0
 
 DIGEST_SHARE = 0.005
-"""Digests take this share of the CPU time.  Those at marks count too, and take over as a cluster's state grows."""
+"""The share of CPU time for hashing the state, so that the next replay can be checked.
+
+The digests that members compare count too, and take over as a cluster's state grows.
+"""
 
 SPARE_BYTES = 256 << 10
-"""The notes are compacted when they have doubled, and grown by this much more."""
+"""The notes file is compacted once it has doubled in size and grown by this many bytes more."""
 
 
 class Recorder:
-    """These tasks keep the record up to date.  A write that fails is left out, so the next replay is checked less."""
+    """Saves checksums and state digests to verify the next replay.  A failed write only means fewer checks."""
 
     def __init__(self, server: Server, notes: Notes, earlier: ReplayRecord, *, has_digests: bool) -> None:
-        """``earlier``: what is still valid of the notes."""
+        """``earlier``: the checksums and the digest from before the start that are still valid."""
         self._server = server
         self._notes = notes
         self._earlier: ReplayRecord | None = earlier
-        """Until the first write."""
+        """The checksums and the digest from before the start; kept until the first write."""
         self._has_digests = has_digests
         self._changes_through = earlier.last.index if earlier.changes else 0
         self._state_at = 0 if earlier.state is None else earlier.state.position.index
         self._digest_due_at = 0.0
         self._room = 0
-        """Bytes that may be appended.  None at the start and after a failure, because the last note may be torn."""
+        """Bytes that may still be appended before the file is rewritten.
+
+        0 at the start and after a failure, because the last note may be torn.
+        """
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Periodically save the checksums of newly applied entries, until cancelled."""
         server = self._server
         while True:
             await server.environment.clock.sleep(RECORD_SECONDS)
@@ -55,12 +61,12 @@ class Recorder:
                 await self._record_changes(server.state.last_applied)
 
     async def run_digests(self) -> None:
-        """Runs until cancelled.  A task of its own, because hashing may take long."""
+        """Periodically save a digest of the state, until cancelled.  A separate task, as hashing may take long."""
         server = self._server
         clock = server.environment.clock
         while self._has_digests:
             await clock.sleep(RECORD_SECONDS)
-            # The digest at a mark has cost its time already.
+            # A digest that was taken to compare members costs nothing more.
             index, digest = server.digests.newest()
             if digest is not None and self._has_state():
                 await self._record_digest(index, digest)
@@ -84,17 +90,20 @@ class Recorder:
         return is_checked and server.outcomes.has_state and not server.snapshots.restore_due and server.trust.may.apply
 
     async def begin_anew(self) -> None:
-        """The operator has accepted a replay that differs from the record.  Raises StorageError and StorageFull."""
+        """Erase the saved checksums and digests, because the operator has accepted a replay that differs from them.
+
+        Raises StorageError and StorageFull.
+        """
         await self._server.environment.run_blocking(Worker.PREPARE, self._notes.clear)
         self._changes_through = 0
         self._state_at = 0
 
     async def at_close(self, index: LogIndex) -> None:
-        """The machine has the state of this entry, and no task runs any more."""
+        """Save the remaining checksums, up to the final state at ``index``, after all tasks have ended."""
         await self._record_changes(index)
 
     async def digest_at_close(self, index: LogIndex) -> None:
-        """After ``at_close``."""
+        """Save a digest of the final state, at ``index``.  Call this after ``at_close``."""
         if self._has_digests and index > self._state_at:
             state = await capture_now(self._server)
             await self._record_digest(index, await hash_state(self._server, state, share=1.0))
@@ -129,7 +138,7 @@ class Recorder:
         return False
 
     def _store(self, note: object, log_base: LogIndex) -> None:
-        """Runs in a thread."""
+        """Durably add ``note`` to the file, compacting the file if that is due.  Runs in a thread."""
         room = self._room
         self._room = 0
         if room > 0:

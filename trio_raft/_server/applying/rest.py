@@ -4,26 +4,26 @@ from trio_raft._server.raft.core.server import Server
 
 
 class Rest:
-    """This class holds the pause that a batch has asked for.  A batch cannot wait itself, because it is synchronous."""
+    """The pause that the apply task takes before its next batch.  A batch is synchronous, so it cannot sleep itself."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self.seconds = 0.0
-        """0 if the next batch may begin at once."""
+        """The length of the pending pause; 0 if the next batch may begin at once."""
 
     def after_blocking(self, seconds: float) -> None:
-        """A call has blocked the event loop so long, and the next may too.  First let heartbeats pass (K1)."""
+        """Request a pause that lets heartbeats pass, after a call blocked the event loop for ``seconds`` (K1)."""
         self.seconds = min(seconds / 10, self._server.config.timeouts.heartbeat_interval / 4)
 
     def for_disk_space(self) -> None:
-        """The disk has no room for a note that the next entry needs.  Try again later."""
+        """Request a pause before retrying the next entry, whose note could not be written to the full disk."""
         self.seconds = self._server.config.timeouts.heartbeat_interval
 
     def to_gather(self, seconds: float) -> None:
-        """Nobody waits for this member.  So let entries gather, and apply more of them in one batch."""
+        """Request a pause in which entries accumulate into a larger batch, while no caller waits for them."""
         self.seconds = max(self.seconds, seconds)
 
     async def take(self) -> None:
-        """Sleep for the pause, which is then over."""
+        """Sleep for the requested pause, and clear the request."""
         await self._server.environment.clock.sleep(self.seconds)
         self.seconds = 0.0

@@ -21,7 +21,7 @@ from trio_raft.events import StateRestored
 
 
 class Restorer:
-    """The restorer loads a snapshot for the apply task, and moves that task's other parts to the snapshot's entry."""
+    """Restores the state machine from a snapshot, so that the apply task continues after the snapshot's last entry."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class Restorer:
                     error.add_note("The restored data was left as it is. Perhaps another state machine has written it")
                 raise
             except (StorageError, SnapshotCorrupt):
-                # If there is a newer one, this one may have been removed, and is no longer needed.
+                # If there is a newer snapshot, this one may have been removed, and is no longer needed.
                 if is_from_close or server.snapshots.newest is snapshot:
                     raise
                 return
@@ -88,7 +88,7 @@ class Restorer:
                 await thread.run("restore", self._time.continue_at, position)
         is_new_replay = index > self._stored_through and self._batches.restart_replay(index)
         if is_new_replay and thread is not None:
-            thread.reached = index  # Whatever became of the last batch.
+            thread.reached = index  # Even if the last batch failed.
         server.note_restored(index)
         if index > self._stored_through:
             server.events.publish(StateRestored(index, server.environment.clock.now() - began))

@@ -28,7 +28,7 @@ class ErrorOutcome(Exception):
 
 
 class Results:
-    """This class tells callers what became of their commands, and raises what ends the node.  It runs on the loop."""
+    """Delivers the outcomes of commands to their callers, and raises fatal errors.  Runs on the event loop."""
 
     def __init__(
         self, server: Server, host: MachineHost, notes: MachineNotes | None, replay: ReplayCheck | None
@@ -92,17 +92,17 @@ class Results:
         raise failure
 
     def _is_disk_to_blame(self, error: StorageError) -> bool:
-        """Otherwise the program's own code has raised it."""
+        """Did this StorageError come from a real disk failure, rather than from the application's own code?"""
         return is_fault_of_storage(self._host, error) or (self._notes is not None and self._notes.has_failed)
 
 
 def is_failure(problem: Exception | None) -> bool:
-    """Does it end the node?"""
+    """Is ``problem`` an error that stops the node, rather than an outcome for the command's caller?"""
     return problem is not None and not isinstance(problem, Rejected | ErrorOutcome)
 
 
 def wrong_ticket(ticket: Ticket[Any], term: Term) -> RaftInternalError:
-    """A ticket has outlived its leadership, and would get the result of another command (X1)."""
+    """The error for a caller's ticket from another term, which would get the result of another command (X1)."""
     return RaftInternalError(
         f"the ticket for index {ticket.index} is of term {ticket.term}, but the entry is of term {term}"
     )

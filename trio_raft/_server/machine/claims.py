@@ -29,6 +29,6 @@ def claim_machine(host: MachineHost) -> None:
 
 
 def release_machine(host: MachineHost) -> None:
-    """Another node may have it: this one did not start, or the machine stores its state itself."""
+    """Let another node use this state machine, because this node did not start, or the machine has its own storage."""
     for each in host.machines:
         _claimed.pop(id(each), None)

@@ -9,18 +9,21 @@ from typing import TypeVar
 T = TypeVar("T")
 
 Steps = Generator[Callable[[], None] | None, None, T]
-"""Short steps.  One may yield a slow function that never raises, to be called off the event loop before the next."""
+"""A generator that works in short steps.
+
+A step may yield a slow function that never raises, to be called off the event loop before the next step.
+"""
 
 
 class Copier:
-    """This copier suits a machine that captures its state in one call.  ``_classes/copier.py`` has one that copies."""
+    """Captures a machine's state for a snapshot or digest: here in one call, in ``_classes/copier.py`` in steps."""
 
     snapshot_cost = 2
-    """A whole snapshot takes about so many times as long as its capture."""
+    """Roughly how many times as long a whole snapshot takes as capturing the state for it."""
     finds_unsaveable = False
     """Does ``in_steps`` find every value that would make a snapshot fail?"""
     why_unsaveable = ""
-    """Then: which one the last copy has found, without the program's data.  Empty if there was none."""
+    """Describes the unsaveable value that the last copy found, without application data.  Empty if there was none."""
 
     def in_steps(self, capture: Callable[[], T]) -> Generator[None, None, T]:
         """Call a function that captures the state, for a snapshot or a digest.  Raises what it raises.
@@ -35,5 +38,5 @@ class Copier:
         return self.in_steps(capture)
 
     def inexact_values(self) -> Sequence[tuple[str, str]]:
-        """Those of the last copy that a restore would change slightly: a text and a remedy for each kind."""
+        """A description and a remedy for each kind of value in the last copy that a restore would change slightly."""
         return ()

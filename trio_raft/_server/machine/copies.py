@@ -10,16 +10,16 @@ from trio_raft.events import SnapshotFailed
 
 @attrs.define
 class Copies:
-    """This tells the tasks of a server whether a copy is running, and what the last one has cost."""
+    """Tracks whether the machine's state is being copied, and how long the last copy took."""
 
     running: int = 0
-    """While there is one, nothing is applied or restored."""
+    """How many copies of the state are in progress.  Nothing is applied or restored until this is 0."""
     index: LogIndex = LogIndex(0)
-    """The entry whose state the last one has."""
+    """The log index of the state that was copied last."""
     seconds: float = 0.0
-    """That its steps took."""
+    """How long the last copy of the state took, not counting the pauses between its steps."""
     ended_at: float = -math.inf
     delayed_through: LogIndex = LogIndex(0)
-    """The last entry that had to wait for one."""
+    """The last entry that had to wait for a copy of the state before it could be applied."""
     reported: SnapshotFailed | None = None
     """The last event about a value that cannot be saved."""

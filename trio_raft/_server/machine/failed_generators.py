@@ -1,4 +1,4 @@
-"""The generators of a failed command or hook end with it, on every member.
+"""Releases the generators that a failed command or hook left suspended, so that they end at once on every member.
 
 The error's traceback keeps the command's variables alive, on each member for a different time.  A suspended generator
 among them would run its ``finally`` or ``__exit__`` during a later command, and might roll that command back.
@@ -16,11 +16,14 @@ from typing import Any
 from trio_raft._errors import linked_errors, traceback_of
 
 SEARCHED_FRAMES = 40
-"""The number of a traceback's frames that are searched in any case, even if they are from an earlier raise."""
+"""How many frames of a traceback are always searched for generators, even if they are from an earlier raise."""
 
 
 def end_generators(error: BaseException) -> None:
-    """If the error's frames hold a suspended generator, drop their variables.  The traceback keeps its lines."""
+    """Release the suspended generators that the traceback of ``error`` keeps alive, so that their cleanup runs now.
+
+    If there are any, the traceback loses its frames' variables, but keeps its lines.
+    """
     errors = linked_errors(error)
     frames = [place.tb_frame for each in errors for place in _places_of(each)]
     if not _hold_generator(frames):
@@ -37,8 +40,8 @@ def end_generators(error: BaseException) -> None:
 def _places_of(error: BaseException) -> list[TracebackType]:
     """Return the entries of an error's traceback, outermost first.
 
-    An exception that a module keeps has the frames of all its raises.  So a long traceback ends at the first frame that
-    the one before has not called.
+    An exception object that is raised repeatedly collects the frames of all its raises.  So beyond ``SEARCHED_FRAMES``
+    entries, the list stops at the first frame that has a caller other than the previous frame.
     """
     places: list[TracebackType] = []
     place = traceback_of(error)
@@ -74,7 +77,7 @@ def _detach_frames(error: BaseException) -> None:
 
 
 def _empty_frame_like(frame: FrameType) -> Any:
-    """Return a frame that has the same name and source, and never runs."""
+    """Return a stand-in for ``frame`` in a traceback: it has the same function name and file, but no variables."""
     names = "co_filename", "co_name", "co_qualname", "co_firstlineno"
     code = _never_started.__code__.replace(**{name: getattr(frame.f_code, name) for name in names})
     return FunctionType(code, frame.f_globals)().gi_frame

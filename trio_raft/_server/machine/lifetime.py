@@ -25,7 +25,7 @@ class MachineInfo:
 
     host: MachineHost
     snapshots: bool
-    """Does it define ``snapshot`` and ``restore``?"""
+    """Does the state machine define ``snapshot`` and ``restore``?"""
     applied_index: LogIndex | None
     """``StateMachine.applied_index``: the last entry in the state that the machine itself keeps on disk, or None.
     It is known only once the node has its directory."""
@@ -37,7 +37,7 @@ class MachineInfo:
 
 
 def describe_machine(host: MachineHost) -> MachineInfo:
-    """What its class says.  Raises ConfigurationError."""
+    """Describe the state machine from its class alone, without opening its storage.  Raises ConfigurationError."""
     code = host.code()
     if host.guards_state and not defines_digest(host.machine):
         raise ConfigurationError("", f"{code.name} sets guards_state, so it must define state_digest")
@@ -45,7 +45,7 @@ def describe_machine(host: MachineHost) -> MachineInfo:
 
 
 async def ask_next_expiry(host: MachineHost, version: int, environment: Environment) -> float:
-    """Of a machine with its own storage, whose state has this version.  Raises what stops the node."""
+    """The next expiry time of a machine with its own storage, whose state has ``version``.  Errors stop the node."""
     machine = host.machine
     host.set_version(version)
     if not hooks_of(machine).expiry:
@@ -53,7 +53,7 @@ async def ask_next_expiry(host: MachineHost, version: int, environment: Environm
     if not machine.runs_in_thread:
         return host.next_expiry()
     time = await environment.run_blocking(Worker.MACHINE, host.next_expiry)
-    return -math.inf if host.is_expiry_held_up() else time  # A failure proves no expiry to be stored.
+    return -math.inf if host.is_expiry_held_up() else time  # A failure is no proof of a stored expiry.
 
 
 def next_expiry_of(machine: StateMachine[Any, Any]) -> float:
@@ -70,7 +70,7 @@ def is_fault_of_storage(host: MachineHost, error: Exception) -> bool:
 def machine_failure(
     error: Exception, index: int, term: int, doing: str = "entry", *, command: str = ""
 ) -> StateMachineError:
-    """What ends the node after this exception of the machine.  ``command``: the operator's, to reject the entry."""
+    """Wrap a machine's exception in the error that stops the node.  ``command``: the CLI call to reject the entry."""
     failure, logged = (
         StateMachineError(index=index, term=term, problem=problem_of(error, text), doing=doing, command=command)
         for text in (error_text, foreign_log_text)

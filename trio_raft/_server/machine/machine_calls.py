@@ -16,7 +16,7 @@ from trio_raft.events import MachineResumed, MachineStalled
 
 READ = "a query or a read function"
 TRIAL = "the trial of the migration"
-"""The names of two such calls."""
+"""``READ`` and ``TRIAL`` are the names by which stall reports refer to a read and to a migration's trial run."""
 
 
 @attrs.frozen(eq=False)
@@ -34,14 +34,14 @@ class MachineCalls:
         self._clock = clock
         self._timeouts = timeouts
         self._awaited: list[MachineCall] = []
-        """The oldest comes first."""
+        """The calls of the state machine that the server is waiting for, oldest first."""
         self.running_read: MachineCall | None = None
-        """Set by the thread, because a read goes on when its caller has given up."""
+        """The read that the machine's thread is running.  The thread sets this, as a read may outlast its caller."""
         self.stall_of_watchdog: Callable[[], MachineStalled | None] | None = None
 
     @contextmanager
     def waiting_for(self, name: str) -> Iterator[MachineCall]:
-        """The block waits for this method of the machine."""
+        """Register a pending call of the machine's method ``name`` for the duration of the block."""
         call = MachineCall(name, self._clock.now())
         self._awaited.append(call)
         try:
@@ -71,7 +71,7 @@ class MachineCalls:
                 events.publish(MachineResumed(call.name, clock.now() - call.began))
 
     def oldest(self) -> MachineCall | None:
-        """Any thread may ask."""
+        """The running read, or else the oldest pending call of the state machine, if any.  Thread-safe."""
         return self.running_read or next(iter(self._awaited), None)
 
     def _stall_due(self) -> float:

@@ -5,5 +5,5 @@ from pathlib import Path
 
 
 def reject_command(directory: Path, index: int, term: int) -> str:
-    """For the member with this data directory."""
+    """The shell command that rejects a log entry on the member with this data directory."""
     return shlex.join(["trio-raft", "reject", str(directory.absolute()), "--index", str(index), "--term", str(term)])

@@ -4,7 +4,7 @@
     new         ``trio-raft reject`` has written it       the operator may still remove it
     used        the member has reached the entry          the entry is committed, and followers get a snapshot instead
 
-A mark names the term, so it does not hold for an entry that replaces an uncommitted one.
+A *mark* is the stored rejection.  It names the term, so it does not hold for an entry that replaces an uncommitted one.
 
 House rule: a mark is noted as used before the state passes its entry.  So a machine that has stored the entry of a new
 mark has applied it.
@@ -29,11 +29,11 @@ from trio_raft.abc import Committed
 REJECTED_NOTES = "rejected"
 
 Marks = Mapping[LogPosition, bool]
-"""For each marked entry, whether its mark is used."""
+"""The log entries that the operator has rejected, each with whether this member has already skipped it."""
 
 
 def marks_in(data: bytes, incarnation: Incarnation, path: Path) -> dict[LogPosition, bool]:
-    """Of the bytes of the notes.  Raises LogCorrupt."""
+    """Decode the contents of the file that lists the rejected entries.  Raises LogCorrupt."""
     if data == encode_notes([], incarnation):
         raise LogCorrupt(path, offset=len(data), index=0, problem="the file ends before its marks")
     notes = notes_in(data, incarnation, path)
@@ -41,12 +41,12 @@ def marks_in(data: bytes, incarnation: Incarnation, path: Path) -> dict[LogPosit
 
 
 def note_of(marks: Marks) -> object:
-    """One note has them all, so that a file that was cut short is noticed."""
+    """Encode all rejected entries as a single record, so that a truncated file is noticed."""
     return [(position.index, position.term, is_used) for position, is_used in marks.items()]
 
 
 def refuse(entry: Committed[Any]) -> NoReturn:
-    """In place of the machine's ``apply``."""
+    """Raise RejectedByOperator.  Replaces the machine's ``apply`` for an entry that the operator has rejected."""
     raise RejectedByOperator(entry.index, entry.term)
 
 
@@ -54,21 +54,24 @@ class RejectedEntries:
     """This holds the entries that the operator has marked on one server, so that the apply task rejects them."""
 
     def __init__(self, notes: Notes | None = None, marks: Marks | None = None, directory: Path | None = None) -> None:
-        """``directory``: None if the log store is the program's own."""
+        """``directory``: the data directory; None if the application supplies its own log store."""
         self._notes = notes
         self._directory = directory
         self.marks = dict(marks or {})
         self.last_marked = max((position.index for position in self.marks), default=LogIndex(0))
         self.last_used = LogIndex(0)
-        """Of the entries that the log had at the start, or has got since."""
+        """The highest index of a rejected entry that was skipped, among those in the log at or since the start."""
 
     def find_in(self, log: Log) -> None:
-        """At the start.  A recovery may have lost the entry of a used mark."""
+        """Set ``last_used`` at the start, from the skipped entries that ``log`` has: a recovery may have lost some."""
         used = (position.index for position, is_used in self.marks.items() if is_used and _is_in(log, position))
         self.last_used = max(used, default=LogIndex(0))
 
     def require_unapplied(self, log: Log, *, snapshot_index: int, stored_through: int) -> None:
-        """For a machine with its own storage, which the operator's command cannot read.  Raises ConfigurationError."""
+        """Raise ConfigurationError if a newly rejected entry is already in the machine's own storage.
+
+        ``trio-raft reject`` cannot read that storage.
+        """
         for position, is_used in self.marks.items():
             if not is_used and snapshot_index < position.index <= stored_through and _is_in(log, position):
                 command = reject_command(self._directory or Path(), position.index, position.term)
@@ -83,12 +86,15 @@ class RejectedEntries:
         return index <= self.last_marked and LogPosition(LogIndex(index), Term(term)) in self.marks
 
     def batch_size(self, first: LogIndex, term: Term, most: int) -> int:
-        """Of so many entries of one term.  A marked entry is alone in its batch."""
+        """How many of ``most`` entries from ``first`` on form the next batch.  A rejected entry gets its own batch."""
         distances = (each.index - first for each in self.marks if each.term == term and each.index >= first)
         return max(1, min([most, *distances]))
 
     async def use(self, position: LogPosition, environment: Environment, pause: float) -> None:
-        """This marked entry comes next.  Waits while the disk is full, ``pause`` seconds each.  Raises StorageError."""
+        """Durably record that this rejected entry is about to be skipped.  Raises StorageError.
+
+        While the disk is full, retries every ``pause`` seconds.
+        """
         while self._notes is not None and not self.marks[position]:
             with suppress(StorageFull):
                 note = note_of({**self.marks, position: True})
@@ -99,11 +105,11 @@ class RejectedEntries:
         self.last_used = max(self.last_used, position.index)
 
     def command_for(self, index: int, term: int) -> str:
-        """The operator's command for this entry; empty if there is no directory to run it on."""
+        """The shell command that rejects this entry; empty if there is no data directory to run it on."""
         return "" if self._directory is None else reject_command(self._directory, index, term)
 
     def report_exit(self, error: BaseException, index: int, term: int) -> None:
-        """A command has raised something like SystemExit, which leaves ``open_node`` as it is."""
+        """Log how to reject an entry whose command raised SystemExit or the like, which ``open_node`` does not wrap."""
         if command := self.command_for(index, term):
             logging.getLogger("trio_raft").error(
                 "the state machine has raised %s on entry %d of term %d, so the node stops. If no member has applied "

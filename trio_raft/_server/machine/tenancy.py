@@ -25,16 +25,16 @@ class Tenancy:
         keep_locked: Callable[[], AbstractContextManager[None]] = nullcontext,
         close_machine: Callable[[], object] = bool,
     ) -> None:
-        """Without arguments, it is for a machine in memory."""
+        """The default arguments do nothing, which suits a state machine that lives only in memory."""
         self._keep_locked = keep_locked
         self._close_machine = close_machine
         self._closing = threading.Lock()
         """Taken by the one call that closes the machine, and never released."""
         self.is_over = False
-        """Set when the node waits no longer.  A call that still runs closes the machine when it returns."""
+        """Has the node stopped waiting for the machine?  A call that still runs then closes it on returning."""
 
     def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-        """Call the machine from a thread.  Raises ``trio.ClosedResourceError`` if that comes too late."""
+        """Call ``function`` with the directory locked.  Raises ``trio.ClosedResourceError`` if the node has closed."""
         with self._keep_locked():  # First: the node releases the directory only after it has set ``is_over``.
             self._require_node()
             try:
@@ -48,6 +48,6 @@ class Tenancy:
             raise trio.ClosedResourceError("the node was closed before its state machine was called")
 
     def close_machine(self) -> None:
-        """Idempotent."""
+        """Close the state machine, unless that was done already."""
         if self._closing.acquire(blocking=False):
             self._close_machine()

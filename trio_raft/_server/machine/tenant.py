@@ -32,12 +32,12 @@ class Tenant:
         self._close_timeout = close_timeout
         self.tenancy = Tenancy(keep_locked, self._close)
         self.is_opened = not _may_have_storage(host.machine)
-        """Until then, ``node_closed`` may miss what ``applied_index`` would have opened."""
+        """Was the machine's storage opened, if it has one?  Before that, ``node_closed`` may find it missing."""
         self.failure: Exception | None = None
         """What ``node_closed`` has raised."""
 
     async def open(self, claim: Claim) -> LogIndex | None:
-        """Ask for ``applied_index``, once the directory is locked.  Raises what the machine raises."""
+        """Open the machine once the directory is locked, and return its ``applied_index``.  Raises what it raises."""
         self.is_opened = True
         if self._host.storage is not None:
             await self._host.storage.claim(claim, self._in_thread)

@@ -13,14 +13,14 @@ from trio_raft._types.messages import ServerId
 T = TypeVar("T")
 
 MOST_KEPT = 256
-"""Members, present and former, whose values outlast a restart."""
+"""The most members, present and former, whose handshake values are saved across a restart."""
 
 
 class MemberFacts(Generic[T]):
-    """Keeps what each member has told last, and saves it in notes so that it outlasts a restart."""
+    """Keeps the value that each member last reported in a handshake, and saves it to disk to outlast a restart."""
 
     batches_writes = False
-    """Wait before each write, so that one serves several handshakes?"""
+    """Whether to pause before each write to disk, so that one write covers several handshakes."""
 
     def __init__(self) -> None:
         self.told: dict[ServerId, T] = {}
@@ -28,22 +28,22 @@ class MemberFacts(Generic[T]):
         self._change_lot = trio.lowlevel.ParkingLot()
 
     def note(self, member: ServerId, value: T) -> None:
-        """A member told this in a handshake."""
+        """Record the ``value`` that ``member`` reported in a handshake."""
         self.told[member] = value
         self.save_soon()
 
     def save_soon(self) -> None:
-        """Wake ``keep`` if there is news.  Decoding an entry cannot, because it may run in a thread."""
+        """Wake the saving task if a value has changed.  Decoding an entry cannot do that, as it may run in a thread."""
         if self._change_lot and self.told != self._saved:
             self._change_lot.unpark_all()
 
     async def keep(self, notes: Notes, environment: Environment, interval: float) -> None:
-        """``load``, then ``save_changes``."""
+        """Load the members' saved values, and then save every change until cancelled."""
         await self.load(notes, environment)
         await self.save_changes(notes, environment, interval)
 
     async def load(self, notes: Notes, environment: Environment) -> None:
-        """Add what was known before the start."""
+        """Load the members' values that were saved before the start.  Values reported since then take precedence."""
         # Safety does not need the notes: without them a command may be refused, or a member may need a snapshot.
         with suppress(RaftError):
             self._saved = dict(await environment.run_blocking(Worker.READ, notes.read))
@@ -51,7 +51,7 @@ class MemberFacts(Generic[T]):
             self.note(member, value)
 
     async def save_changes(self, notes: Notes, environment: Environment, interval: float) -> None:
-        """Runs until cancelled."""
+        """Write the members' values to disk whenever they change, until cancelled."""
         failed = False
         while True:
             if self.told == self._saved:

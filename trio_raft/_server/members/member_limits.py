@@ -18,10 +18,10 @@ class MemberLimits(MemberFacts[int]):
     """Remembers the other members' ``max_frame_body``, and refuses an entry that one of them would not accept."""
 
     safe_bytes = sys.maxsize
-    """An entry with no more data fits everywhere, and needs no ``check``."""
+    """An entry with up to this many bytes of data is within every member's known limit, and needs no ``check``."""
 
     def note(self, member: ServerId, value: int) -> None:
-        """A member told its limit in a handshake."""
+        """Record the frame size limit that ``member`` reported in a handshake."""
         super().note(member, value)
         self.safe_bytes = min(self.told.values()) - record_size(1)
 
@@ -34,7 +34,7 @@ class MemberLimits(MemberFacts[int]):
 
 
 def too_large_for(member: ServerId, size: int, limit: int) -> ValueError:
-    """The refusal of a command whose entry has ``size`` bytes."""
+    """The error for a command whose entry of ``size`` bytes exceeds the frame size ``limit`` of ``member``."""
     return ValueError(
         f"the command needs a message of {size} bytes, but limits.max_frame_body of {member} is {limit}. First start "
         f"{member} with larger limits"

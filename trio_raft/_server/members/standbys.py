@@ -35,29 +35,32 @@ class Standby:
     answered_at: float = -math.inf
     """When the voter was last known to read this connection."""
     reply: RequestVoteReply | None = None
-    """To the last request; None if the connection failed instead."""
+    """The voter's reply to the last vote request; None if the connection failed instead."""
     due: trio.Event | None = None
-    """Present while it is busy."""
+    """An event that is set when the request in flight has ended; None while the connection is idle."""
 
 
 class Standbys:
-    """Holds at most one standby to each voter, and lends it to a candidate or hands it over to the heartbeats."""
+    """Keeps one connection open to each other voter, ready for vote requests, and then for heartbeats."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._open: dict[ServerId, Standby] = {}
         self.nursery: trio.Nursery | None = None
-        """Where replies are awaited.  None if this server keeps no standbys."""
+        """The nursery of the tasks that await vote replies; None if this server keeps no standby connections."""
 
     def to(self, voter: ServerId, configuration: Configuration) -> Standby | None:
-        """The configuration may have changed since the handshake.  Only votes of those that it names count (M6)."""
+        """The open connection to ``voter``; None if there is none, or if ``configuration`` lacks its peer.
+
+        The configuration may have changed since the handshake, and only the votes of its members count (M6).
+        """
         standby = self._open.get(voter)
         if standby is None or not configuration.names(voter, standby.channel.peer_incarnation):
             return None
         return standby
 
     async def keep(self, standby: Standby) -> None:
-        """Use this connection from now on, in place of the last one."""
+        """Keep ``standby`` as the connection to its voter, and close the previous one."""
         if self.nursery is None:
             await standby.channel.drop()
             return
@@ -83,7 +86,7 @@ class Standbys:
         return standby.reply
 
     async def _receive(self, standby: Standby, request_id: int, due: trio.Event) -> None:
-        """A task of its own, because a cancelled receive would close the connection."""
+        """Receive the reply to a vote request.  A separate task, as a cancelled receive would close the connection."""
         standby.reply = None
         try:
             standby.reply = await standby.channel.receive_reply(request_id, RequestVoteReply)
@@ -96,7 +99,10 @@ class Standbys:
             due.set()
 
     async def take(self, voter: ServerId, *, answered_within: float) -> Standby | None:
-        """Hand over the connection if it is idle, and has worked in the last so many seconds.  Otherwise drop it."""
+        """Remove and return the connection to ``voter``, for the heartbeats to use.
+
+        If it is busy, or has not worked in the last ``answered_within`` seconds, close it and return None.
+        """
         standby = self._open.pop(voter, None)
         if standby is None:
             return None
@@ -111,7 +117,7 @@ class Standbys:
             await standby.channel.drop()
 
     async def drop_all(self, *, but: Collection[ServerId] = ()) -> None:
-        """Close the connections to all other voters than these."""
+        """Close the connections to all voters except those in ``but``."""
         for voter in [*self._open]:
             if voter not in but:
                 await self.drop(voter)

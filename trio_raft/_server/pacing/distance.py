@@ -17,10 +17,10 @@ class Distance:
     _shortest: float | None = attrs.field(init=False, default=None)
 
     def note_round_trip(self, seconds: float, *, was_idle: bool = False) -> None:
-        """If the link ``was_idle``, the request met no queue, so a longer round trip shows a longer route."""
+        """Record a round trip.  If the link ``was_idle``, nothing queued, so even a longer one is the new baseline."""
         if was_idle or self._shortest is None or seconds < self._shortest:
             self._shortest = seconds
 
     def is_late(self, waited: float) -> bool:
-        """Has a request waited longer for its reply than the distance explains?"""
+        """Has a request ``waited`` longer for its reply than the shortest round trip plus the tolerance?"""
         return waited > (self._shortest or 0.0) + self._tolerance

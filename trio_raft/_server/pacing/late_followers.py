@@ -6,7 +6,7 @@ leader a send and a reply for each entry.
 An entry is held back only while the stream flows, and never beyond ``PAUSE_SECONDS`` after the newest one.  So if a
 follower falls silent, one commit waits that long, and the next entries go to all.  A second caller ends the stream.
 
-House rule: this only chooses when a request leaves.  What commits is decided as always.
+House rule: this only chooses when a request is sent.  What commits is decided as always.
 """
 
 import math
@@ -17,13 +17,16 @@ from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
 
 PAUSE_SECONDS = 0.003
-"""Entries that follow each other within this time are a stream."""
+"""The longest gap between two entries that still count as one caller's steady stream.
+
+No entry is held back from a follower for longer than this after the newest one.
+"""
 
 LATE_ENTRIES = 16
-"""One in so many entries goes to all followers, with those that were held back."""
+"""Every Nth entry is sent to all followers at once, together with the entries that were held back."""
 
 QUIET_ENTRIES = 10_000
-"""After a caller at another member has waited for the log, no follower is late for so many entries."""
+"""For how many entries nothing is held back from any follower, after a caller at another member waited for the log."""
 
 
 class LateFollowers:
@@ -33,11 +36,11 @@ class LateFollowers:
         self._node_id = node_id
         self._state = state
         self._index = LogIndex(0)
-        """The last entry at the start of the last write."""
+        """The log's last index when the previous disk write began."""
         self._stream_ends = -math.inf
 
     def send(self, leadership: Leadership, now: float) -> bool:
-        """``Leadership.send_now`` at the start of a write."""
+        """Send new entries like ``Leadership.send_now``, but in a single caller's stream only to a majority."""
         index = self._state.log.last_index
         is_stream = now < self._stream_ends and index - 1 == self._index == self._state.commit_index
         self._index = index
@@ -47,7 +50,7 @@ class LateFollowers:
         return self._send_to_majority(leadership, index)
 
     def _send_to_majority(self, leadership: Leadership, index: LogIndex) -> bool:
-        """It is made of the followers that were the first to acknowledge the entry before."""
+        """Send entry ``index`` now to the majority that acknowledged the previous one first, and to the rest later."""
         is_quorum = self._state.configuration.is_quorum
         majority = [self._node_id]
         late = list(leadership.idle_senders)
@@ -64,6 +67,6 @@ class LateFollowers:
 
 
 def _is_awaited(leadership: Leadership, index: LogIndex) -> bool:
-    """Do other members have callers, which a late log would delay?"""
+    """Do other members have callers that would be delayed if entries were held back from those members?"""
     awaited = leadership.awaited_index
     return bool(leadership.eager_members) or awaited > max(0, index - QUIET_ENTRIES)

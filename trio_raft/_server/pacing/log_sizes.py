@@ -11,20 +11,23 @@ from operator import itemgetter
 from trio_raft._types.entry import LogIndex
 
 MARK_BYTES = 256 << 10
-"""Bytes between two marks, at least.  Answers are exact to this much and one batch of entries."""
+"""The fewest bytes between two samples of the log's size.  Results are exact to this much plus one batch of entries."""
 
 _INDEX, _TOTAL = itemgetter(0), itemgetter(1)
 
 
 class LogSizes:
-    """Keeps the sizes of one unbroken run of applied entries, and finds how far back so many bytes reach."""
+    """Tracks the sizes of consecutive applied entries, to find how many of the newest fit into a number of bytes."""
 
     def __init__(self) -> None:
         self._marks = [(0, 0)]
-        """Ascending.  The last one is at the last applied entry, and moves with it until it is far enough."""
+        """Samples of the log's size, ascending: an index, and the total bytes applied up to it.
+
+        The last sample moves with the last applied entry, until it is ``MARK_BYTES`` beyond the one before.
+        """
 
     def add(self, after: LogIndex, entries: int, size: int) -> None:
-        """So many entries after this index were applied, of ``size`` bytes together."""
+        """Record that ``entries`` entries after index ``after`` were applied, with ``size`` bytes in all."""
         marks = self._marks
         if marks[-1][0] != after:
             marks[:] = [(after, 0)]  # The state was restored.
@@ -46,5 +49,5 @@ class LogSizes:
         return LogIndex(max(last - (last_index - first_index) * size // counted, 0))
 
     def forget(self, up_to: LogIndex) -> None:
-        """The entries up to this one have left the log."""
+        """Drop the sizes of the entries up to index ``up_to``, which were compacted out of the log."""
         del self._marks[: max(bisect_left(self._marks, up_to, key=_INDEX) - 1, 0)]

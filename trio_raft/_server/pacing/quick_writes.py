@@ -2,7 +2,7 @@
 
 On a quick disk, waking a thread and being woken by it takes as long as the write.  That pays only if the loop has other
 work meanwhile.  So the loop waits for an *unbatched* write (``lone`` in names) while the disk has been quick.  Such a
-write has only a few entries, and no other entry and no linearizable read is under way.
+write has only a few entries, and no other entry and no linearizable read is in flight.
 
 * By default the thread still writes, and the loop blocks for a bounded moment (``Environment.start_briefly``).
 * With ``Config.inline_writes`` the loop itself writes, for however long that takes (``Environment.start_inline``).
@@ -14,16 +14,16 @@ from trio_raft._runtime.environment import BRIEF_SECONDS, Environment, Rest
 from trio_raft.abc import Append, JournalItem, SaveVote
 
 INLINE_WRITE = "a write of the log (inline_writes)"
-"""What has blocked the event loop."""
+"""How reports of a blocked event loop name a log write that the loop made itself."""
 
 SHORT_BYTES = 16 << 10
-"""A longer write is left to the thread."""
+"""The largest log write that the event loop may block for; a larger one runs in the background."""
 
 INLINE_SECONDS = 0.002
-"""The mean of a quick disk for ``inline_writes``.  It has room for the GIL, which a busy thread returns late."""
+"""The mean write time up to which ``inline_writes`` is used.  It allows for a busy thread releasing the GIL late."""
 
 SMOOTHING = 1 / 16
-"""Weight of the newest write in the mean."""
+"""The weight of the newest write in the moving average of write times."""
 
 
 class QuickWrites:
@@ -34,11 +34,14 @@ class QuickWrites:
         self.is_inline = inline
         self._limit = INLINE_SECONDS if inline else BRIEF_SECONDS / 2
         self._mean_seconds = self._limit
-        """The mean of the unbatched writes.  The disk must first prove to be quick."""
+        """The moving average of unbatched write times.  It starts at the limit, so the disk must first prove quick."""
         self.is_open = False
-        """Does the event loop wait for the next unbatched write?  Only after another one."""
+        """Will the event loop block for the next unbatched write?  Only if the previous write was unbatched too."""
         self.expects_one = False
-        """It does, and the last one had one entry.  So a leader need not wait for further callers."""
+        """Will the event loop block for the next unbatched write, and did the last write have exactly one entry?
+
+        Then a leader need not wait for further callers.
+        """
         self.inline_since: float | None = None
         """The stopwatch at the start of the write that the event loop itself is making.  Any thread may read it."""
 
@@ -54,7 +57,10 @@ class QuickWrites:
             self.inline_since = None
 
     def note_write(self, seconds: float, *, entries: int, was_lone: bool, was_slow: bool) -> None:
-        """The disk took so long for so many entries, whoever waited.  ``was_slow``: for any write of late."""
+        """Record a write's duration, and decide whether the event loop will block for the next one.
+
+        ``was_lone``: this write was unbatched.  ``was_slow``: any recent write was slow.
+        """
         self.is_open = False
         if was_lone and (self.is_inline or self._environment.start_briefly is not None):
             self._mean_seconds += SMOOTHING * (seconds - self._mean_seconds)
@@ -63,7 +69,7 @@ class QuickWrites:
 
 
 def is_short(batch: Sequence[JournalItem]) -> bool:
-    """Has it only a few entries?  The commit index may come with them, in a repeated vote."""
+    """Is ``batch`` a single small append?  It may follow a repeated vote, which carries the commit index."""
     if len(batch) > 2 or (len(batch) == 2 and not isinstance(batch[0], SaveVote)):
         return False
     last = batch[-1]

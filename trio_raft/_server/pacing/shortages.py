@@ -16,7 +16,10 @@ from trio_raft._runtime.environment import Clock
 T = TypeVar("T")
 
 QUIET_ATTEMPTS = 10
-"""They share the first pause.  A lack of descriptors that ends within it costs no election."""
+"""How often work is retried before a lack of file descriptors is reported.
+
+These retries together take one normal pause, so a shortage that ends within it causes no election.
+"""
 
 
 class Shortages:
@@ -30,13 +33,13 @@ class Shortages:
         self._by_waiter: dict[object, StorageFull] = {}
 
     def begin(self, waiter: object, shortage: StorageFull) -> None:
-        """Idempotent."""
+        """Record that ``waiter`` is waiting for disk space or file descriptors.  Idempotent."""
         if waiter not in self._by_waiter:
             self._by_waiter[waiter] = shortage
             self._report_oldest()
 
     def end(self, waiter: object) -> None:
-        """Idempotent."""
+        """Record that ``waiter`` no longer waits for disk space or file descriptors.  Idempotent."""
         if self._by_waiter.pop(waiter, None) is not None:
             self._report_oldest()
 

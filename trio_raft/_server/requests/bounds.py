@@ -3,8 +3,9 @@
 A sender checks its commands too (``_calls/command_encoder.py``), but by its own settings, and earlier versions check
 nothing.
 
-House rule: what has more than ``QUICK_BYTES`` is weighed before it is decoded, and waits for its turn to do either.
-Fewer bytes cannot hold too many values.  Few values in up to ``LIGHT_BYTES`` need no turn while they prove quick.
+House rule: data of more than ``QUICK_BYTES`` is *weighed* (its values are counted) before it is decoded, and waits for
+its turn to do either.  Fewer bytes cannot hold too many values.  Few values in up to ``LIGHT_BYTES`` need no turn while
+they prove quick.
 """
 
 from functools import partial
@@ -19,14 +20,14 @@ from trio_raft._transport.frames import MAX_CLIENT_BATCH
 from trio_raft._values.plain import Exhausted
 
 SLICE_SECONDS = 0.02
-"""Other tasks run after the smaller calls of one connection have taken this long."""
+"""How many seconds one connection's small calls may occupy the event loop before other tasks get to run."""
 
 LIGHT_BYTES = 8 * QUICK_BYTES
-"""So many bytes are weighed quickly, whatever they hold."""
+"""The size in bytes up to which the values in an encoded command or query can always be counted quickly."""
 
 
 class Share:
-    """A share is what one connection gets of one turn of the event loop: a full batch of calls, or ``SLICE_SECONDS``.
+    """One connection's work budget for one turn of the event loop: a full batch of calls, or ``SLICE_SECONDS``.
 
     It counts calls and not frames, so a client whose calls begin one by one gets as much as one that sends batches.
     """
@@ -36,18 +37,21 @@ class Share:
         self._calls, self._ends = 0, self._stopwatch() + SLICE_SECONDS
 
     def spend(self, calls: int = 1) -> bool:
-        """Count calls that were taken.  Returns whether the share is used up."""
+        """Charge ``calls`` to the connection's budget for this turn of the event loop.  True if it is used up."""
         self._calls += calls
         return self._calls >= MAX_CLIENT_BATCH or self._stopwatch() > self._ends
 
     async def renew(self) -> None:
-        """Let other tasks run, and begin the share of the next turn."""
+        """Let other tasks run, and then reset the connection's work budget."""
         await trio.lowlevel.checkpoint()
         self._calls, self._ends = 0, self._stopwatch() + SLICE_SECONDS
 
 
 class Bounds:
-    """Weighs and decodes large values one at a time, so that they delay no heartbeat.  All methods raise ValueError."""
+    """Checks and decodes large commands and queries one at a time, so that they delay no heartbeat.
+
+    All methods raise ValueError for data that they refuse.
+    """
 
     def __init__(self, server: Server) -> None:
         timeouts = server.config.timeouts
@@ -56,16 +60,16 @@ class Bounds:
         self._turns = Turns(server.environment.clock, timeouts, server.note_blocked, server.stalls.begin)
 
     async def check_command(self, codec: CommandCodec[Any], data: bytes) -> None:
-        """Refuse a command that this member's own ``propose`` would refuse for its values."""
+        """Raise ValueError if the encoded command has more values than this member's own ``propose`` allows."""
         if not _is_light(codec, data):
             await self._check("command", codec, data, self._most_steps)
 
     async def decode_command(self, codec: CommandCodec[Any], data: bytes) -> Any:
-        """The command, if it is within the bound."""
+        """Decode a command.  Raises ValueError if it has so many values that decoding would delay heartbeats."""
         return await self._decode("command", codec, data, self._most_steps)
 
     async def decode_query(self, codec: CommandCodec[Any], data: bytes) -> Any:
-        """The query.  It may have twice the values of a command, which is decoded again when it is applied."""
+        """Decode a query.  It may have twice as many values as a command, which is decoded again when applied."""
         return await self._decode("query", codec, data, 2 * self._most_steps)
 
     async def _decode(self, subject: str, codec: CommandCodec[Any], data: bytes, steps: int) -> Any:
@@ -85,7 +89,10 @@ class Bounds:
 
 
 def _is_light(codec: CommandCodec[Any], data: bytes) -> bool:
-    """Has it as few values as a small command?  A busy member has only a few turns in each second to give."""
+    """Is ``data`` at most ``LIGHT_BYTES`` long, with as few values as a small command?
+
+    Such data need not queue with large data to be decoded, for which a busy member has only a few turns each second.
+    """
     if len(data) > LIGHT_BYTES:
         return False
     try:

@@ -1,4 +1,4 @@
-"""This module refuses what a limited client may not do, before its call is logged, forwarded or answered (A7).
+"""This module refuses calls that a client's certificate forbids, before they are logged, forwarded or answered (A7).
 
 The state machine decides about commands and queries.  This module adds what holds for every machine: a client that may
 only read sends no command, a session belongs to the namespace that opened it, and a blocked namespace is not served.
@@ -25,9 +25,10 @@ class Guard:
         self._has_written = False
 
     def require(self, call: object) -> None:
-        """Raises PermissionDenied for this command or query, or what the machine raises.
+        """Raise PermissionDenied unless the state machine permits the client this command or query.
 
-        Raises NoLeader for a blocked namespace, because then a client waits and tries again.
+        The machine's own errors propagate.  Raises NoLeader for a blocked namespace, because then a client waits and
+        tries again.
         """
         if problem := self._server.roster.why_blocked(self._rights.namespace):
             raise NoLeader(0.0, problem)
@@ -35,9 +36,10 @@ class Guard:
             raise self._rights.denial()
 
     def in_own_session(self, data: bytes) -> bytes | None:
-        """What to submit for these bytes of a command.  None if they close a session that the client does not have.
+        """Check that an encoded command uses a session of the client's namespace, and return the bytes to submit.
 
-        Raises PermissionDenied, SessionExpired and NoLeader.
+        Returns None if the command closes a session that the client does not have.  Raises PermissionDenied,
+        SessionExpired and NoLeader.
         """
         server = self._server
         namespace, may_write = self._rights
@@ -56,16 +58,16 @@ class Guard:
             return data
         if self._may_begin_later(command_id):
             raise NoLeader(0.0, f"{server.node_id} has not applied the beginning of this client's session yet")
-        # Another's session looks like one that has expired, after which an honest client opens the next.
+        # Another namespace's session is reported as expired, after which an honest client opens a new one.
         if command_id.sequence:
             raise SessionExpired(f"the namespace {namespace!r} has no such session: it may be closed or expired")
         return None
 
     def _may_begin_later(self, command_id: CommandId) -> bool:
-        """Can an entry that this member has not applied yet open that session?
+        """Could the command's session be opened by an entry that this member has not applied yet?
 
-        Not if it has applied one of a later term.  That is how a session looks that a recovery or a restore has lost:
-        its index may be far beyond the end of the new log.
+        Not if the member has applied an entry of a later term.  That identifies a session lost in a recovery or a
+        restore, whose index may be far beyond the end of the new log.
         """
         log = self._server.state.log
         applied = self._server.state.last_applied

@@ -16,15 +16,18 @@ from trio_raft._settings.config import Timeouts
 from trio_raft._types.entry import LogIndex, sequence_of
 
 LATE = 0.25
-"""In heartbeat timeouts.  A healthy follower has applied a command long before, so it asks for nothing."""
+"""How long a follower waits, in heartbeat timeouts, before it asks the leader for an urgent command's outcome.
+
+A healthy follower has applied the command long before.
+"""
 
 
 class Watched(NamedTuple):
-    """This is one watched command, with the time from which it is late."""
+    """An urgent forwarded command, with the time at which to ask the leader for its outcome."""
 
     ticket: ForwardedTicket
     data: bytes
-    """The data of its entry."""
+    """The encoded command, as it is stored in its log entry."""
     late_at: float
 
     @property
@@ -34,26 +37,29 @@ class Watched(NamedTuple):
 
 @protected_from_ctrl_c
 class LateCommands:
-    """Queues the urgent commands that this server has forwarded, and hands out each one that becomes late."""
+    """Queues the urgent commands that this server has forwarded, and hands out each one whose outcome is overdue."""
 
     def __init__(self, clock: Clock, timeouts: Timeouts) -> None:
         self._clock = clock
         self._patience = LATE * timeouts.heartbeat_timeout
         self._watched = deque[Watched]()
-        """Oldest first."""
+        """The urgent forwarded commands that are watched for an overdue outcome, oldest first."""
         self._lot = trio.lowlevel.ParkingLot()
         self.newest_fetched = LogIndex(0)
-        """The newest of the entries whose outcomes have come from the leader."""
+        """The highest log index of a command whose outcome was fetched from the leader."""
 
     def watch(self, ticket: Ticket[Any] | None, data: bytes) -> None:
-        """For a command of a session.  What opens a session is left out: a client's guard looks it up here."""
+        """Watch a forwarded session command, so that its outcome is fetched from the leader if it is overdue.
+
+        A command that opens a session is left out, because a client's ``Guard`` looks the session up on this server.
+        """
         if isinstance(ticket, ForwardedTicket) and sequence_of(data):
             ticket.is_watched = True
             self._watched.append(Watched(ticket, data, self._clock.now() + self._patience))
             self._lot.unpark_all()
 
     async def next_late(self) -> Watched:
-        """Wait until a command is late, and watch it no longer.  For one task."""
+        """Wait until a watched command's outcome is overdue; remove and return it.  Only one task may call this."""
         while True:
             while self._watched and not self._watched[0].is_awaited:
                 self._watched.popleft()

@@ -4,7 +4,7 @@ A follower computes the outcome of a forwarded command itself, when it applies t
 backlog, that may take longer than a lease lasts.  But the leader's table of sessions has the same outcome until the
 caller has acknowledged it.  Whichever comes first settles the ticket.
 
-House rule: if the leader has no outcome, for whatever reason, the ticket is left to its link.
+House rule: if the leader has no outcome, for whatever reason, the ticket's ``LeaderLink`` settles it as usual.
 """
 
 import zlib
@@ -25,25 +25,25 @@ from trio_raft._server.requests.leader_link import MOST_CALLS
 from trio_raft._types.entry import EntryKind, split_session_command
 
 MOST_REQUESTS = MOST_CALLS // 2
-"""Under way at once.  So they neither crowd out other calls, nor add much to the load of a leader that is late."""
+"""The most requests for outcomes in flight, so that they neither crowd out other calls nor burden a slow leader."""
 
 
 def submit_watched_now(server: Server, data: bytes, kind: EntryKind) -> Ticket[Any] | None:
-    """``Proposals.submit_if_possible`` for an urgent command whose outcome may come from the leader."""
+    """Submit an urgent command without waiting, or return None.  An overdue outcome is fetched from the leader."""
     ticket = server.proposals.submit_if_possible(data, kind, urgent=True)
     server.late_commands.watch(ticket, data)
     return ticket
 
 
 async def submit_watched(server: Server, data: bytes, kind: EntryKind) -> Ticket[Any]:
-    """The same for ``submit``."""
+    """Submit an urgent command, waiting for a leader and capacity.  An overdue outcome is fetched from the leader."""
     ticket = await submit(server, data, kind, urgent=True)
     server.late_commands.watch(ticket, data)
     return ticket
 
 
 async def fetch_late_outcomes(server: Server, results: OutcomeCodec[Any]) -> None:
-    """Runs until cancelled."""
+    """Ask the leader for the outcome of each urgent command that this server is slow to apply, until cancelled."""
     places = trio.Semaphore(MOST_REQUESTS)
 
     async def fetch(late: Watched) -> None:

@@ -24,10 +24,17 @@ NATIVE = "native"
 LOOK_SECONDS = 0.25
 
 ENDED_PER_TURN = 16
-"""Connections that are ended in one turn of the event loop (X5).  A whole fleet may have one certificate."""
+"""The most blocked or expired connections that are closed in one turn of the event loop (X5).
+
+Many may be due at once, because a whole fleet may share one certificate.
+"""
 
 RESERVE_FILES_DIVISOR = 16
-"""The reserve takes its descriptors from the quarter for unauthenticated connections, and leaves them most of it."""
+"""The reserve of client connections is at most the open-file limit divided by this number.
+
+The reserve admits clients of other namespaces when ``max_clients`` is reached.  Its descriptors come out of the quarter
+that is set aside for unauthenticated connections, which keep most of that quarter.
+"""
 
 
 @attrs.define(eq=False)
@@ -39,10 +46,10 @@ class Listed:
     protocol: str
     began: float
     expires: float
-    """Seconds since 1970."""
+    """When the client's certificate expires, in seconds since 1970."""
     end: Callable[[], object]
     watches: Callable[[], int] = int
-    """How many it has now.  Whoever serves the connection may set this."""
+    """Returns the connection's current number of watches.  Whoever serves the connection may set this."""
 
 
 class Roster:
@@ -58,9 +65,9 @@ class Roster:
         self._places = Places(0, most_reserve=open_file_limit() // RESERVE_FILES_DIVISOR)
         self._gateway_limits: dict[str, Places] = {}
         self._listed: dict[Listed, None] = {}
-        """The oldest comes first."""
+        """All client connections that are being served, oldest first."""
         self._watched: dict[Listed, None] = {}
-        """Those that may have to be ended, and have not been."""
+        """The connections to check regularly, as their namespace may be blocked or their certificate may expire."""
         self._first_lot = trio.lowlevel.ParkingLot()
 
     # ------------------------------------------------------------------------------------ admission
@@ -71,7 +78,7 @@ class Roster:
 
     @property
     def places(self) -> Places:
-        """The places for native connections."""
+        """The connection slots for clients that use trio_raft's own protocol, and not the etcd gateway."""
         self._places.limit = self._most_clients()  # The program may have raised its limit of open files.
         return self._places
 
@@ -79,19 +86,22 @@ class Roster:
         return self.places.has_room(namespace)
 
     def admits(self, namespace: str, expires: float) -> bool:
-        """May this native client be served now?"""
+        """May a client connect now?  Its certificate must be valid, its namespace not blocked, and a slot free."""
         if expires <= self._clock.wall_time() or self.is_blocked(namespace):
             return False
         return self.has_room(namespace)
 
     def why_blocked(self, namespace: str) -> str:
-        """For the client; empty unless the namespace is blocked."""
+        """The message that tells a client that its namespace is blocked; empty if it is not."""
         if self.is_blocked(namespace):
             return f"the namespace {namespace!r} is blocked. {ASK_TO_LIFT}"
         return ""
 
     def largest_user(self) -> str:
-        """For this member's log, never for a client.  Empty unless a limited client is connected."""
+        """A phrase that names the namespace with the most connections, for this member's log and never for a client.
+
+        Empty unless a client that is limited to a namespace is connected.
+        """
         held = self._places.held
         if not any(namespace for namespace in held):
             return ""
@@ -104,7 +114,10 @@ class Roster:
     def listed(
         self, namespace: str, address: str, *, protocol: str, expires: float = math.inf, end: Callable[[], object]
     ) -> Iterator[Listed]:
-        """A connection is served in this block.  ``end`` is called at most once, and must not wait."""
+        """Keep a client's connection in this member's list of clients for the duration of a ``with`` block.
+
+        ``end`` is called to close the connection, at most once, and must not block.
+        """
         entry = Listed(namespace, address, protocol, self._clock.now(), expires, end)
         self._listed[entry] = None
         if namespace or expires < math.inf:
@@ -136,11 +149,11 @@ class Roster:
     # ------------------------------------------------------------------------------------ for the operator
 
     def add_limit(self, name: str, places: Places) -> None:
-        """Report a limit of the gateway from now on."""
+        """Include one of the etcd gateway's limits in ``usage`` from now on."""
         self._gateway_limits[name] = places
 
     def usage(self) -> tuple[ClientUsage, ...]:
-        """See ``Statistics.usage``."""
+        """How many connections, watches and gateway resources the clients use.  See ``Statistics.usage``."""
         gateway = [_usage(name, each.held, each.limit) for name, each in self._gateway_limits.items()]
         places = self.places
         if not places.limit:
@@ -152,7 +165,7 @@ class Roster:
         return _usage("connections", places.held, places.limit), _usage("watches", watches, None), *gateway
 
     def connections(self) -> list[ClientConnection]:
-        """The oldest comes first."""
+        """Describe each client connection of this member, oldest first."""
         now = self._clock.now()
         return [
             ClientConnection(

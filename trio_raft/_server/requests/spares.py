@@ -5,7 +5,7 @@ A client that moves here then needs no handshake.  ``_client/spare.py`` is the o
 A spare is no client.  It can make no call, and counts in no limit or list of clients until it is activated.  Then it is
 admitted like a client that has just dialled.
 
-House rule: a spare only borrows a free place of ``max_clients``, and gives it up to any client.  It also goes
+House rule: a spare only borrows a free slot of ``max_clients``, and gives it up to any client.  It is also closed
 when the process is short of descriptors.
 """
 
@@ -22,17 +22,17 @@ from trio_raft._types.rights import namespace_of
 
 
 class Spares:
-    """Holds the spare connections to one member until they are activated, or must give way."""
+    """Holds clients' idle failover connections to this member until they are activated, or their slots are needed."""
 
     def __init__(self, server: Server, free_places: Callable[[], int]) -> None:
         """``free_places``: how many more clients this member could take."""
         self._server = server
         self._free_places = free_places
         self._held: dict[trio.CancelScope, None] = {}
-        """The oldest comes first."""
+        """The cancel scope of each idle failover connection, oldest first."""
 
     async def hold(self, channel: Channel, scope: trio.CancelScope) -> bool:
-        """Wait in this scope until the client activates the connection.  False if it has ended instead.
+        """Keep an idle connection open, inside ``scope``, until its client activates it.  False if it ends instead.
 
         Raises ProtocolError.
         """
@@ -43,7 +43,7 @@ class Spares:
                 with scope:
                     is_active = await self._wait_for_activation(channel)
         except ChannelBroken:
-            pass  # The client needs it no more.
+            pass  # The client no longer needs the connection.
         finally:
             self._held.pop(scope, None)
             if not is_active:
@@ -51,7 +51,7 @@ class Spares:
         return is_active
 
     def give_way(self) -> None:
-        """A client has taken a place."""
+        """Close the oldest spare connections until the rest fit into the free client slots."""
         while len(self._held) > max(self._free_places(), 0):
             oldest = next(iter(self._held))
             del self._held[oldest]

@@ -26,7 +26,10 @@ from trio_raft._types.entry import LogIndex
 
 
 def read_trust(notes: Callable[[str], Notes], *, is_alone: bool) -> Saved:
-    """Also removes what a kill has left of an attempt to keep a state.  Blocks.  Raises LogCorrupt and StorageError."""
+    """Load the saved verdict on this member's state, and remove any half-written backup of that state.
+
+    Blocks.  Raises LogCorrupt and StorageError.
+    """
     saved = Saved.of(notes(FENCE_NOTES).read())
     kept = saved.kept
     # Release 0.7.0 has not counted its file.
@@ -44,14 +47,17 @@ def read_trust(notes: Callable[[str], Notes], *, is_alone: bool) -> Saved:
 
 
 def _is_whole(data: bytes) -> bool:
-    """A custom snapshot store has a format of its own, so any file of another kind may be whole."""
+    """Is ``data`` a complete snapshot file?  An unknown format counts as complete: it may be a custom store's."""
     if data.startswith(HEADER_MAGIC):
         return data[-FOOTER.size :].startswith(FOOTER_MAGIC)
     return bool(data)
 
 
 async def keep_state(server: Server, notes: Notes) -> bool:
-    """False if the log store has no notes.  Raises SnapshotUnavailable, StorageError and StorageFull."""
+    """Back up the machine's state into ``notes``, as a snapshot file.  False if the log store has no such files.
+
+    Raises SnapshotUnavailable, StorageError and StorageFull.
+    """
     while server.snapshots.restore_due or (server.is_behind and server.trust.may.apply):
         await server.change_lot.park()
     await let_commands_pass(server)
@@ -83,7 +89,7 @@ def _reached(server: Server) -> LogIndex:
 
 
 async def _next_step(server: Server, pieces: Iterator[bytes]) -> list[bytes]:
-    """A machine's own connection may work only in its thread."""
+    """Get the next snapshot chunks, in the machine's thread if it has one, as its connection may work only there."""
     stopwatch = server.environment.clock.stopwatch
     if server.machine_thread is None:
         return await server.snapshots.io.run(Worker.SNAPSHOT, next_step, pieces, stopwatch)
@@ -92,7 +98,7 @@ async def _next_step(server: Server, pieces: Iterator[bytes]) -> list[bytes]:
 
 @attrs.define
 class _File:
-    """Writes one kept state into notes, and clears them if the attempt fails.  Its methods block."""
+    """Writes a backup of the state into a file, and clears the file if that fails.  Its methods block."""
 
     _notes: Notes
     _encoder: SnapshotEncoder

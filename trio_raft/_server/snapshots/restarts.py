@@ -11,10 +11,10 @@ from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import NO_TIME, LogIndex, LogTime, seconds_of, times_in
 
 CLOSING_SHARE = 0.25
-"""The share of ``close_timeout`` for that wait, from the close's beginning.  The rest is for the closing snapshot."""
+"""The initial share of ``close_timeout`` that may be spent on a due compaction; the rest is for the final snapshot."""
 
 FIRST_ENTRIES = 100
-"""So many are searched for a log time.  A cluster's first entries may have none."""
+"""How many entries at the log's beginning are searched for a timestamp.  A cluster's first entries may have none."""
 
 
 async def continue_interval(server: Server) -> None:
@@ -35,7 +35,10 @@ async def _first_time(server: Server) -> LogTime:
 
 
 async def count_skipped(server: Server, last: LogIndex) -> None:
-    """The machine starts from a closing snapshot of this entry.  Raises LogCorrupt and StorageError."""
+    """Count the entries up to ``last``, which a snapshot from shutdown skips, towards the next regular snapshot.
+
+    Raises LogCorrupt and StorageError.
+    """
     snapshots = server.snapshots
     first = LogIndex(1 if snapshots.newest is None else snapshots.newest.position.index + 1)
     snapshots.timing.count(last - first + 1, 0, 0.0)
@@ -46,14 +49,17 @@ async def count_skipped(server: Server, last: LogIndex) -> None:
 
 
 async def _next_records(server: Server, first: LogIndex, last: LogIndex) -> list[bytes]:
-    """At least one."""
+    """Read a batch of at least one log record, from ``first`` up to at most ``last``, from memory or from disk."""
     max_bytes = server.config.limits.max_batch_bytes
     in_memory = server.state.log.records(first, last, max_bytes=max_bytes)
     return in_memory or await server.journal.read_records_back(first, last, max_bytes=max_bytes)
 
 
 async def compact_before_closing(server: Server, since: float) -> None:
-    """``since``: when the close began, in seconds on the node's clock.  No checkpoint if there is nothing to do."""
+    """At shutdown, wait briefly for this run's first log compaction, if one is due.  Otherwise no checkpoint.
+
+    ``since``: when the close began, in seconds on the node's clock.
+    """
     clock = server.environment.clock
     with clock.move_on_at(since + CLOSING_SHARE * server.config.timeouts.close_timeout):
         while _is_compacting_first(server):
@@ -61,7 +67,7 @@ async def compact_before_closing(server: Server, since: float) -> None:
 
 
 def _is_compacting_first(server: Server) -> bool:
-    """Is the first compaction since the start due or under way, and can it succeed?"""
+    """Is the first log compaction since the start due or in progress, and can it succeed?"""
     snapshots = server.snapshots
     if server.closed or server.journal.full or snapshots.has_failed or not snapshots.supported:
         return False

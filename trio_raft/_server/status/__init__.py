@@ -9,5 +9,5 @@ Only the comparison of states changes what a server does (``trust/``).  Reading 
 * ``refusals`` finds who is at fault for a failed handshake, and ``client_limits`` which limit clients have reached.
 * ``listing`` asks all members for their clients.
 * ``verifying`` lets all members hash their states, and ``comparing`` says whose differs.
-* ``early_comparison`` asks for that soon after a restart with later code.
+* ``early_comparison`` asks for a comparison soon after a restart with a later state version.
 """

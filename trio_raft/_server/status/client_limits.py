@@ -16,7 +16,7 @@ _RAISING = {"connections": ". If the use is right, raise max_clients, and the li
 
 
 def problems_of_clients(member: MemberStatus) -> Iterator[Problem]:
-    """Each names the limit and its largest user."""
+    """Yield a problem for each limit that the member's clients have reached, or nearly, naming its largest user."""
     for usage in member.usage:
         if not usage.limit or usage.used < NEARLY_FULL * usage.limit:
             continue

@@ -1,9 +1,10 @@
-"""A member that restarts with a later version of a small class asks for two early comparisons of the members' states.
+"""A member that restarts with a later state version asks for two early comparisons of the members' states.
 
-If a deploy has neither a pause nor a branch, its first member is then fenced while the others are still right.  The
-regular comparisons (``verifying.py``) may come only after the last member has the new code.
+If a deploy changes a command with neither a write pause nor a branch on the version, the first upgraded member is then
+fenced while the others are still right.  The regular comparisons (``verifying.py``) may come only after the last member
+has the new code.
 
-House rule: a comparison makes every member copy its state, so a costly state gets none.
+House rule: a comparison makes every member copy its state, so a state that is costly to hash is not compared early.
 """
 
 from collections.abc import Callable, Generator
@@ -22,19 +23,24 @@ from trio_raft._settings.config import Timeouts
 from trio_raft._values.digest_parts import StateInParts, parts_of
 
 EARLY_TIMEOUTS = (1, 3)
-"""Heartbeat timeouts for which a member with later code waits before each of its early comparisons."""
+"""How long a newly upgraded member waits before each request to compare the members' states, in heartbeat timeouts."""
 
 CHEAP_SECONDS = 0.1
-"""The longest that a digest may take if the state is to be compared early."""
+"""The longest that copying and hashing the state may take for an early comparison of the members' states."""
 
 CHEAP_STEPS = 120
-"""The most steps of such a digest, about a millisecond each.  They decide in a simulation, where code takes no time."""
+"""The most steps, of about a millisecond each, that copying and hashing the state may take for an early comparison.
+
+This limit decides in a simulation, where code takes no time.
+"""
 
 
 def may_compare_early(server: Server) -> bool:
-    """Has this member restarted with later code than the cluster's, and do its class and settings allow more digests?
+    """May this member ask for the members' states to be compared soon after its start?
 
-    A database gets none.  Nor does a program's own ``state_digest``, which cannot be interrupted if it proves costly.
+    Only if it has restarted with a later state version than the cluster's, and ``verify_interval`` is not above its
+    default.  Never for a database, nor for a program's own ``state_digest``, which cannot be interrupted if it proves
+    costly.
     """
     is_interval_raised = server.config.timeouts.verify_interval > Timeouts().verify_interval
     is_upgraded = server.start_index > 0 and server.versions.is_ahead
@@ -43,7 +49,7 @@ def may_compare_early(server: Server) -> bool:
 
 
 async def compare_early(server: Server) -> None:
-    """Ask for comparisons soon after the start, so that wrong code is fenced before a rolling deploy goes on."""
+    """Ask to compare the members' states soon after the start, to fence wrong code before a rolling deploy goes on."""
     for timeouts in EARLY_TIMEOUTS:
         await server.environment.clock.sleep(timeouts * server.config.timeouts.heartbeat_timeout)
         with suppress(RaftError, trio.ClosedResourceError):
@@ -57,7 +63,10 @@ async def compare_early(server: Server) -> None:
 
 
 async def _is_digest_cheap(server: Server) -> bool:
-    """Can the present state be hashed within the budget?  This tries it, unless the last digest took too long."""
+    """Hash the state as a trial, and return whether that succeeded within ``CHEAP_SECONDS`` and ``CHEAP_STEPS``.
+
+    False without a trial if the last digest took too long, a restore is due, or this member may not apply entries.
+    """
     async with machines_turn(server):
         was_costly = server.digests.capture_seconds + server.digests.seconds > CHEAP_SECONDS
         if was_costly or server.snapshots.restore_due or not server.trust.may.apply:
@@ -68,7 +77,7 @@ async def _is_digest_cheap(server: Server) -> bool:
 
 
 def _within_budget(steps: Generator[None, None, None], spent_seconds: Callable[[], float]) -> Steps[bool]:
-    """Run the steps of a digest until they prove costly.  Returns whether they have all succeeded."""
+    """Run ``steps``, and return whether they all succeeded within ``CHEAP_STEPS`` and ``CHEAP_SECONDS``."""
     with suppress(Exception), closing(steps):  # The regular digests report a state that cannot be hashed.
         for count, _ in enumerate(steps):
             yield None

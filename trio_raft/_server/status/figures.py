@@ -1,4 +1,4 @@
-"""This module asks the machine for its figures (``StateMachine.status_figures``), and finds the problems in them.
+"""This module collects the machine's gauges, or *figures* (``StateMachine.status_figures``), and finds their problems.
 
 A machine on the event loop is asked whenever somebody wants its figures.  One in a thread is asked once a second, and
 for each status report; ``Node.statistics`` cannot wait for it.
@@ -31,21 +31,24 @@ LONGEST_TEXT = 300
 
 LONGEST_NAMESPACE = 63
 MOST_WITH_SHARES = 5
-"""Later figures lose their shares, so that a report fits into a message."""
+"""The most gauges that keep their breakdown by namespace, so that a status report fits into a message."""
 
 LOOK_SECONDS = 1.0
 
 TURN_SECONDS = 0.1
-"""A report waits so long for the machine's thread, and then has the figures of the last look."""
+"""How many seconds a status report waits for the state machine's thread, before it uses the previous gauges."""
 
 QUICK_SECONDS, REST = 0.005, 20
-"""After a call that took longer than the first, the hook rests so many times as long."""
+"""After a ``status_figures`` call slower than ``QUICK_SECONDS``, the next waits ``REST`` times that call's duration."""
 
 LONG_REST = 1000
-"""The same after two calls in a row that blocked the event loop.  One may be a pause of the whole process."""
+"""The backoff of ``status_figures``, as a multiple of its duration, after it blocked the event loop twice in a row.
+
+A single slow call may only mean that the whole process was suspended.
+"""
 
 QUIET_SECONDS = 60.0
-"""A problem is logged again only after it was absent so long, because a value may swing around its limit."""
+"""How many seconds a problem must be absent before it is logged again, as a value may swing around its limit."""
 
 _NAME = re.compile(r"[a-z][a-z0-9_]{0,63}")
 
@@ -53,23 +56,23 @@ logger = logging.getLogger("trio_raft.node")
 
 
 class Figures:
-    """Asks one machine for its figures, and rests a slow hook so that it cannot hold up the node."""
+    """Collects a state machine's gauges from ``status_figures``, backing off if it is slow, to protect the node."""
 
     def __init__(self, server: Server, hook: Callable[[float], Iterable[object]]) -> None:
         self.failure = ""
-        """Why some figures of the last call are missing."""
+        """Why gauges are missing from the last call of ``status_figures``; empty if none are."""
         self._server = server
         self._hook = hook
         self._clock = server.environment.clock
         self._last: tuple[Figure, ...] = ()
         self._rests_until = -math.inf
         self._blocked_for = 0.0
-        """Seconds, if the last call blocked the event loop."""
+        """The seconds for which the last call of ``status_figures`` blocked the event loop; 0 if it did not."""
         self._is_wanted = trio.Event()
         self._has_looked = trio.Event()
 
     def current(self) -> tuple[Figure, ...]:
-        """Never waits."""
+        """Return the state machine's gauges without waiting; the cached ones if it cannot be asked right now."""
         if not self._has_state():
             return ()
         if self._server.machine_thread is None and self._is_rested():
@@ -78,16 +81,16 @@ class Figures:
         return self._last
 
     async def fresh(self) -> tuple[Figure, ...]:
-        """Takes at most ``TURN_SECONDS``."""
+        """Return the state machine's gauges, waiting at most ``TURN_SECONDS`` for its thread to refresh them."""
         if self._server.machine_thread is not None:
-            # The task makes the call, so that a slow one is measured although nobody waits for its end.
+            # ``run`` makes the call, so that a slow one is measured although nobody waits for its end.
             self._is_wanted.set()
             with self._clock.move_on_after(TURN_SECONDS):
                 await self._has_looked.wait()
         return self.current()
 
     async def run(self) -> None:
-        """Look regularly.  The leader logs each problem when it begins; a follower's state may be out of date."""
+        """Poll the state machine's gauges.  Only the leader logs new problems, as a follower's state may be stale."""
         seen: dict[tuple[str, str], float] = {}
         while True:
             await self._ask_thread()
@@ -112,7 +115,11 @@ class Figures:
                     self._note(*await thread.run("status_figures", self._call, self._log_time()))
 
     def _has_state(self) -> bool:
-        """Not during a restore.  Nor while a new leader replays its log, because alerts rely on the leader."""
+        """May the state machine's gauges be reported now?
+
+        Not if the node is closed, quarantined or restoring a snapshot.  Nor while a new leader replays its log, because
+        alerts rely on the leader's gauges.
+        """
         server = self._server
         state = self._server.state
         if server.closed or server.snapshots.restore_due or server.standing.quarantined_for:
@@ -123,11 +130,14 @@ class Figures:
         return self._clock.now() >= self._rests_until
 
     def _log_time(self) -> float:
-        """Reads Trio's clock, which the machine's thread cannot."""
+        """Estimate the cluster's log time.  This reads Trio's clock, so the machine's thread cannot call it."""
         return sum(self._server.log_clock.last_known()) or self._clock.wall_time()
 
     def _call(self, time: float) -> tuple[tuple[Figure, ...], str, float]:
-        """The figures, the failure, and the seconds taken.  Runs where the machine is called."""
+        """Call ``status_figures``, and return the gauges, a text about any failure, and the seconds taken.
+
+        Runs in the thread in which the state machine is called.
+        """
         found: dict[str, Figure] = {}
         failure = ""
         began = self._clock.stopwatch()
@@ -172,7 +182,7 @@ class Figures:
 
 
 def _checked(item: Any) -> Figure | None:
-    """A copy that can be sent and shown; None for nonsense."""
+    """A sanitised copy of the gauge ``item`` that is safe to send and show; None if it is no valid ``Figure``."""
     with suppress(Exception):
         if isinstance(item, Figure) and _NAME.fullmatch(item.name):
             value = item.value
@@ -193,12 +203,12 @@ def _checked_share(namespace: str, amount: float) -> tuple[str, float]:
 
 
 def _text(text: str) -> str:
-    """A plain ``str``, also for a subclass."""
+    """Cut ``text`` to one short line, and return it as a plain ``str`` even if it was a subclass."""
     return "".join([*one_line(text, longest=LONGEST_TEXT)[: LONGEST_TEXT + 1]])
 
 
 def problems_of(figures: Iterable[Figure], host: MachineHost) -> Iterator[Problem]:
-    """They concern the whole cluster, because every member has the same state."""
+    """Yield the problems that the gauges show.  They name no member, because every member has the same state."""
     for each in figures:
         what = words_of(each.name)
         amount = amount_text(each.name, each.value)
@@ -216,7 +226,7 @@ def problems_of(figures: Iterable[Figure], host: MachineHost) -> Iterator[Proble
 
 
 def _largest_user(figure: Figure) -> str:
-    """The end of a problem's text."""
+    """A sentence, to append to a problem's text, that names the namespace with the largest share of ``figure``."""
     if not figure.shares:
         return ""
     namespace, amount = figure.shares[0]

@@ -18,30 +18,35 @@ from trio_raft._values.digest_parts import Parts, Topic, packed, without_topic, 
 MARK = b"digest"
 
 KEPT = 4
-"""Digests that a server can tell, so that several comparisons may overlap."""
+"""How many recent state digests a server keeps, so that several comparisons may overlap."""
 
 FRESH_SECONDS = 60.0
-"""Nobody waits for the digest at an older mark, such as one that is replayed at a start."""
+"""The age after which a log entry's request for a digest is ignored, as in a replay: nobody waits for it any more."""
 
 
 MOST_PARTS = 400
-"""Parts of one digest in a status report.  It may have as many again for its declared types.  Its traits get
-the room that these leave."""
+"""The most partial hashes of data that one digest may have in a status report.
+
+As many again are allowed for declared types.  Its traits (facts about how data is held) get the space that is left.
+"""
 
 
 class Digest(NamedTuple):
     """A digest is a hash of the whole state after one entry, with the hashes of its parts."""
 
     scheme: str
-    """Only digests of one scheme are compared."""
+    """Identifies the version and the rules by which the state was hashed.  Only digests of one scheme are compared."""
     hash: str
     parts: Parts = {}
     names: str = ""
-    """A hash of those that the parts depend on."""
+    """A hash of the names of the attributes, classes and fields on which the hashes in ``parts`` depend."""
 
     @property
     def text(self) -> str:
-        """For a report.  Without its parts, it can be compared only with those of the same names."""
+        """The digest as text for a status report.
+
+        If its parts are too many to send, the text includes ``names``, as only digests with equal names are comparable.
+        """
         names = f"/{self.names}" if self._is_large else ""
         return f"{self.scheme}{names}:{self.hash}"
 
@@ -61,12 +66,12 @@ class Digest(NamedTuple):
 
 
 def report_key(index: int) -> str:
-    """The key of a digest in a status report.  A member finds only the digests that were made by its own rules."""
+    """The key of the digest at ``index`` in a status report.  It names the hashing rules, so only equal rules match."""
     return f"{index}/{RULES}"
 
 
 def indexes_in(keys: Iterable[str]) -> list[LogIndex]:
-    """The indexes of which these keys are the ``report_key``."""
+    """The log indexes in those ``keys`` that ``report_key`` could have made; other keys are ignored."""
     parts = (key.partition("/") for key in keys)
     return [LogIndex(int(index)) for index, _, rules in parts if index.isdecimal() and rules == str(RULES)]
 
@@ -76,25 +81,25 @@ class Digests:
 
     def __init__(self) -> None:
         self.by_index: dict[LogIndex, Digest | None] = {}
-        """The newest ones, oldest first; None while one is being computed."""
+        """The newest state digests by log index, oldest first; None for one that is being computed."""
         self.captured: deque[tuple[LogIndex, object]] = deque(maxlen=1)
-        """What the machine has returned or raised at the newest mark, until it is hashed."""
+        """The newest captured state (or the capture's exception) with its log index, waiting to be hashed."""
         self.copying_at = LogIndex(0)
-        """The mark at which the state is being copied in steps, or 0."""
+        """The log index at which the state is being copied incrementally for a digest, or 0."""
         self.failure = ""
         """Why the last digest has failed; empty if it has not."""
         self.seconds = 0.0
         """CPU time of hashing the last state."""
         self.capture_seconds = 0.0
-        """CPU time of capturing it."""
+        """The CPU time that it took to capture the last state for hashing."""
         self.lot = trio.lowlevel.ParkingLot()
         """Where the task that hashes waits."""
         self.diverged: dict[ServerId, tuple[int, bool]] = {}
-        """Who differed when this server last compared it, at which index, and whether that was a tie."""
+        """Each member whose state differed at its last comparison: the log index, and whether no majority agreed."""
 
     @property
     def is_busy(self) -> bool:
-        """Is one being computed, or about to be?"""
+        """Is a digest being computed, or about to be?"""
         return bool(self.copying_at or self.captured) or None in self.by_index.values()
 
     def newest(self) -> tuple[LogIndex, Digest | None]:

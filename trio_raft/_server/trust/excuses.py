@@ -25,13 +25,16 @@ from trio_raft._values.digest_parts import Parts, Topic, place_of, prefix_of, re
 K = TypeVar("K")
 
 _Place = tuple[bytes, bytes]
-"""The prefix of an attribute, and the hash of a place in it."""
+"""A location in the state: an attribute's short hash (its prefix), and the hash of a position inside the attribute."""
 
 _Traits = dict[_Place, set[bytes]]
 
 
 def comparable_groups(states: Mapping[K, Parts], *, may_skip: bool = True) -> list[dict[K, Parts]]:
-    """The data to compare.  All are in one group, unless a skipped attribute would hide a difference without excuse."""
+    """Group the digests that can be compared, leaving out attributes whose differences a deploy can explain.
+
+    All are in one group, unless leaving out an attribute would hide an unexplained difference.
+    """
     data = dict(zip(states, comparable_parts(states.values()), strict=True))
     if len({*totals(data).values()}) <= 1:
         return [data]
@@ -51,7 +54,7 @@ def comparable_groups(states: Mapping[K, Parts], *, may_skip: bool = True) -> li
 
 
 def skipped_attributes(other: Parts, own: Parts, *, is_replay: bool) -> set[str]:
-    """Those that differ with an excuse.  Only a member's own parts have names."""
+    """The names of the attributes whose hashes differ in a way that a deploy explains.  Only ``own`` has names."""
     skipped = _differing(*comparable_parts([other, own]))
     if skipped:
         skipped &= _excused(other, own, is_replay=is_replay) | {*map(prefix_of, _retyped_without_traits(other, own))}
@@ -70,7 +73,11 @@ def log_skipped(check: str, owner: str, attributes: Iterable[str]) -> None:
 
 
 def comparable_parts(states: Collection[Parts], *, without: Iterable[str] = ()) -> list[Parts]:
-    """Leaves out traits, types that differ, parts whose scopes differ, and the attributes with these names."""
+    """Reduce each digest in ``states`` to the partial hashes that can be compared with the others'.
+
+    Leaves out traits (facts about how data is held), types that differ, parts whose scopes differ, and the attributes
+    in ``without``.
+    """
     types = {(key, part.hash) for parts in states for key, part in parts.items() if part.is_of_type}
     variants = Counter(key for key, _ in types)
     scopes = [_traits_in(each, Topic.SCOPE) for each in states]
@@ -87,7 +94,7 @@ def comparable_parts(states: Collection[Parts], *, without: Iterable[str] = ()) 
 
 
 def _excused(one: Parts, other: Parts, *, is_replay: bool) -> set[bytes]:
-    """The prefixes of the attributes in which equal data may have different hashes."""
+    """The attributes, as key prefixes, in which a change of code can give equal data different hashes."""
 
     def both(topic: Topic) -> tuple[_Traits, _Traits]:
         return _traits_in(one, topic), _traits_in(other, topic)
@@ -113,7 +120,7 @@ def _retyped_without_traits(one: Parts, other: Parts) -> set[str]:
 
 
 def _differing(one: Parts, other: Parts) -> set[bytes]:
-    """The prefixes of the attributes whose data differs."""
+    """The attributes, as key prefixes, whose data differs between two digests."""
     changed = [key for key in one.keys() & other.keys() if one[key].hash != other[key].hash]
     lacking = [key for key in one.keys() ^ other.keys() if not (one.get(key) or other[key]).is_optional]
     return {key[:2] for key in changed + lacking}
