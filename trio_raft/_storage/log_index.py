@@ -24,28 +24,31 @@ from trio_raft._types.term_runs import TermRun, TermRuns, term_runs_of
 from trio_raft.abc import SaveBootstrap, SaveSnapshot, SaveVote
 
 MAX_SEGMENT_BYTES = 1 << 32
-"""Offsets must fit into four bytes."""
+"""Upper bound for the size of a segment file, because offsets must fit into four bytes."""
 
 
 @attrs.define
 class WrittenEntries:
-    """Contiguous entries that were written to one segment.  The first removes what is at and above its index."""
+    """Contiguous entries that were written to one segment.
+
+    They replace all earlier entries from ``first_index`` on.
+    """
 
     first_index: LogIndex
     segment: int
     """The segment's number."""
     offsets: "array[int]"
     term_runs: Sequence[TermRun]
-    """Never empty."""
+    """The entries' terms, as (first index, term) for each run of equal terms; never empty."""
     configurations: Sequence[LogIndex]
-    """Indexes of the configuration entries among them."""
+    """Indexes of the configuration entries among the written entries."""
 
 
 def locate_entries(
     entries: Sequence[Entry], records: Sequence[bytes], *, segment: int, offset: int
 ) -> tuple[WrittenEntries, int]:
     """Where these records are stored if the first begins at ``offset``; also returns the offset after the last."""
-    # That offset may be the end of the largest segment, which four bytes do not hold.
+    # The end offset stays out of the array: in the largest segment it may not fit into four bytes.
     offsets = array("I", accumulate(map(len, records[:-1]), initial=offset))
     end = offsets[-1] + len(records[-1])
     kind = EntryKind.CONFIGURATION
@@ -54,26 +57,26 @@ def locate_entries(
 
 
 class EntryMap:
-    """The entries on disk, from ``base.index + 1`` to ``last_index``."""
+    """The location and term of each log entry on disk, from ``base.index + 1`` to ``last_index``."""
 
     def __init__(self) -> None:
         self.base = LOG_START
         """The position just below the first entry.  Its term is 0 while it is not known."""
         self.locations = Locations()
-        """Slot 0 is the first entry.  Always the same object."""
+        """The segment and offset of each entry; slot 0 is the first entry.  This object is never replaced."""
         self._term_runs = TermRuns(LOG_START)
         self._configurations: list[LogIndex] = []
         self.configuration_below = LogIndex(0)
-        """Index of the last configuration entry at or below the base; 0 if there is none, or if it is not known."""
+        """Index of the last configuration entry at or below ``base``; 0 if there is none, or if it is not known."""
 
     @property
     def last_index(self) -> LogIndex:
-        """``base.index`` if there is no entry."""
+        """The index of the last entry; ``base.index`` if there is no entry."""
         return LogIndex(self.base.index + len(self.locations))
 
     @property
     def last_term(self) -> Term:
-        """The base's term if there is no entry."""
+        """The term of the last entry; ``base.term`` if there is no entry."""
         return self._term_runs.last_term
 
     @property
@@ -88,15 +91,15 @@ class EntryMap:
 
     @property
     def term_runs(self) -> tuple[TermRun, ...]:
-        """The runs of all entries."""
+        """The terms of all entries, as (first index, term) for each run of equal terms."""
         return tuple(self.term_runs_between(LogIndex(self.base.index + 1), self.last_index)) if self.locations else ()
 
     def term_runs_between(self, first: LogIndex, last: LogIndex) -> list[TermRun]:
-        """The runs of the entries ``first`` to ``last``; the first run begins at ``first``."""
+        """The terms of the entries ``first`` to ``last``, as (first index, term) runs, starting at ``first``."""
         return self._term_runs.between(first, last)
 
     def term_at(self, index: LogIndex) -> Term | None:
-        """The term of the entry at ``index``, or of the base; None outside."""
+        """The term of the entry at ``index``; None unless the index is between ``base.index`` and ``last_index``."""
         return self._term_runs.term_at(index) if self.base.index <= index <= self.last_index else None
 
     def add(self, written: WrittenEntries) -> None:
@@ -112,7 +115,7 @@ class EntryMap:
             if term < term_before:
                 raise ValueError(f"entry {first} or one after it has a lower term than the entry before it")
             term_before = term
-        # Before any change: this refuses an older segment.
+        # ``offsets_in`` refuses an older segment, so it is called before anything changes.
         offsets = self.locations.offsets_in(written.segment)
         if first <= last:
             self._truncate_from(first)
@@ -139,7 +142,7 @@ class EntryMap:
         self.configuration_below = configuration
 
     def compact(self, up_to: LogIndex) -> None:
-        """Remove the entries up to this one, which becomes the base; nothing at or below the base."""
+        """Remove the entries through ``up_to``, which becomes the base.  Does nothing if that entry is not held."""
         term = self.term_at(up_to)
         if up_to <= self.base.index or term is None:
             return
@@ -151,7 +154,10 @@ class EntryMap:
         self._set_base(LogPosition(up_to, term))
 
     def begin_above(self, base: LogPosition) -> None:
-        """Remove the entries up to ``base``, an entry or the present base, which may get to know its term here."""
+        """Remove the entries up to and including ``base``, so that the log begins just after it.
+
+        ``base`` is the position of an entry, or the current base, whose term may have been unknown until now.
+        """
         self.compact(base.index)
         self._set_base(base)
 
@@ -160,7 +166,7 @@ class EntryMap:
         self._term_runs.compact(base)
 
     def apply_marker(self, marker: SaveSnapshot) -> None:
-        """A snapshot replaced the log up to its index.
+        """Remove the entries that a snapshot replaced: those up to its index if ``marker.keep``, or else all.
 
         Raises ValueError, and changes nothing, if the log is to be kept and does not hold the snapshot's last entry.
         """
@@ -178,7 +184,7 @@ class EntryMap:
         return self.locations.segment_at(slot) if slot < len(self.locations) else active
 
     def drop_segments_before(self, number: int) -> None:
-        """Remove the entries that are stored in older segments."""
+        """Remove the entries that are stored in segments older than segment ``number``."""
         self.compact(LogIndex(self.base.index + self.locations.first_slot_in(number)))
 
     def entries_in(self, number: int) -> tuple[LogIndex, LogIndex] | None:
@@ -201,15 +207,15 @@ class Locations:
     def __init__(self) -> None:
         self._offsets = array("I")
         self._numbers: list[int] = []
-        """The segments, ascending.  The last one may hold no record."""
+        """The segments' numbers, ascending.  The last segment may hold no record."""
         self._starts: list[int] = []
-        """The first slot of each."""
+        """For each segment in ``_numbers``, the position of its first record in ``_offsets``."""
 
     def __len__(self) -> int:
         return len(self._offsets)
 
     def offsets_in(self, number: int) -> "array[int]":
-        """The array to which to append the offsets of records in this segment, the last one or a later one.
+        """The array to append the offsets of new records in segment ``number`` to; an older segment is refused.
 
         It is always the same array, and valid until this is called for another segment, whatever is removed meanwhile.
         """
@@ -233,23 +239,23 @@ class Locations:
         return self._offsets[first:end], list(zip(starts, self._numbers[run:last_run], strict=True))
 
     def segment_at(self, slot: int) -> int:
-        """The number of the segment there."""
+        """The number of the segment that holds the record at position ``slot``."""
         return self._numbers[bisect_right(self._starts, slot) - 1]
 
     def first_slot_in(self, number: int) -> int:
-        """The first slot in this segment or a later one; the number of slots if there is none."""
+        """The position of the first record in segment ``number`` or a later one; ``len(self)`` if there is none."""
         run = bisect_left(self._numbers, number)
         return self._starts[run] if run < len(self._starts) else len(self._offsets)
 
     def drop_before(self, slot: int) -> None:
-        """Remove all slots before this one, which becomes slot 0."""
+        """Remove the locations before position ``slot``, which becomes position 0."""
         del self._offsets[:slot]
         gone = max(bisect_right(self._starts, slot) - 1, 0)
         del self._starts[:gone], self._numbers[:gone]
         self._starts = [max(start - slot, 0) for start in self._starts]
 
     def truncate_from(self, slot: int) -> None:
-        """Remove this slot and all after it."""
+        """Remove the location at position ``slot`` and all after it."""
         del self._offsets[slot:]
         if self._starts and self._starts[-1] > slot:
             number = self._numbers[-1]
@@ -267,10 +273,10 @@ class DurableState:
     vote: SaveVote = NO_VOTE
     bootstrap: SaveBootstrap | None = None
     batch_number: int = 0
-    """Number of the last batch."""
+    """The sequence number of the last batch written to the log."""
 
     def describe(self, like: SegmentHeader) -> SegmentHeader:
-        """The header of a segment that begins now: ``like``, with this state."""
+        """The header for a segment that begins now: a copy of ``like``, updated with the log's current state."""
         return attrs.evolve(
             like,
             first_index=LogIndex(self.entries.last_index + 1),

@@ -34,13 +34,13 @@ from trio_raft._types.entry import (
 from trio_raft._types.term_runs import TermRun
 
 CHUNK_BYTES = 64 << 10
-"""Read at a time, plus the rest of the last record."""
+"""The most bytes read from a segment at a time, except that a read is extended to the end of its last record."""
 
 LEAST_BYTES = 4 << 10
-"""Read for the last record of a chunk, whose length is not known yet."""
+"""The fewest bytes to read for the last record of a chunk, whose length is not known yet."""
 
 _ONE_BY_ONE = 64
-"""Records that are decoded one by one before the reader tries ``decode_uniform`` again."""
+"""The most records decoded one by one before the reader tries bulk decoding (``decode_uniform``) again."""
 
 
 @attrs.frozen(eq=False)
@@ -50,11 +50,11 @@ class ReadPlan:
     first: LogIndex
     offsets: "array[int]"
     segments: Sequence[tuple[int, int]]
-    """(where the segment begins among the offsets, its number), never empty."""
+    """The segments to read, each as (position of its first entry in ``offsets``, segment number); never empty."""
     term_runs: Sequence[TermRun]
     """The terms that the entries must have."""
     max_bytes: int
-    """Upper bound for the records after the first one."""
+    """Upper bound for the total size of the records read, not counting the first."""
 
     @property
     def first_segment(self) -> int:
@@ -74,7 +74,10 @@ def plan_entries(entries: EntryMap, first: LogIndex, last: LogIndex, *, max_byte
 
 
 def read_entries(plan: ReadPlan, files: Files, directory: Path) -> list[Entry]:
-    """The entries of the plan, at least the first.  Raises LogCorrupt, StorageError."""
+    """Read the planned entries that fit into ``plan.max_bytes``, at least the first.
+
+    Raises LogCorrupt, StorageError.
+    """
     records = read_records(plan, files, directory)
     entries: list[Entry] = []
     ends = [first for first, _ in plan.term_runs[1:]] + [LogIndex(plan.first + len(records))]
@@ -85,14 +88,14 @@ def read_entries(plan: ReadPlan, files: Files, directory: Path) -> list[Entry]:
 
 
 def read_records(plan: ReadPlan, files: Files, directory: Path) -> list[bytes]:
-    """The records of the plan, at least the first.  Raises LogCorrupt, StorageError."""
+    """Like ``read_entries``, but return the entries' encoded records.  Raises LogCorrupt, StorageError."""
     records: list[bytes] = []
     room = plan.max_bytes
     reader = _Reader(plan, files, directory)
     try:
         while len(records) < len(plan.offsets):
             found = reader.records(len(records))
-            # The first entry of the plan does not count.
+            # The first entry of the plan does not count against ``max_bytes``.
             room += 0 if records else len(found[0])
             room -= sum(map(len, found))
             if room < 0:
@@ -116,11 +119,14 @@ class _Reader:
         self._path = directory
         self._descriptor: int | None = None
         self._segments = list(reversed(plan.segments))
-        """In reverse order: the present one is last."""
+        """The segments still to be read, in reverse order: the current one is last."""
         self._runs = list(reversed(plan.term_runs))
 
     def records(self, place: int) -> list[bytes]:
-        """The records of one chunk, from this place of the plan on, at least one.  Raises LogCorrupt, StorageError."""
+        """Read a chunk of one or more records, from position ``place`` of the plan.
+
+        Raises LogCorrupt, StorageError.
+        """
         offsets, start = self._plan.offsets, self._plan.offsets[place]
         number, end = self._segment_at(place)
         if number != self._number:
@@ -172,10 +178,10 @@ class _Reader:
             return self._files.read(self._descriptor, size=size, offset=offset)
 
     def _decode(self, chunk: bytes, start: int, place: int, stop: int) -> list[bytes]:
-        """The next of these records, at least one; the chunk begins at ``start``.  Raises BadRecord.
+        """Decode one or more of the plan's records, from position ``place`` and before ``stop``.  Raises BadRecord.
 
-        Uniform records are decoded together, because a restart reads the whole log.  If that fails, they are decoded
-        one by one, which also finds what is wrong.
+        ``chunk`` begins at the file offset ``start``.  Records of equal size are decoded together, because a restart
+        reads the whole log.  If that fails, they are decoded one by one, which also finds what is wrong.
         """
         offsets, index = self._plan.offsets, LogIndex(self._plan.first + place)
         term, next_run = self._term_at(index)
@@ -189,7 +195,10 @@ class _Reader:
         return decode_records_at(chunk, within, index, term)
 
     def _segment_at(self, place: int) -> tuple[int, int]:
-        """The number of the segment that holds this entry, and the place at which the next segment begins."""
+        """Find the segment that holds the entry at position ``place`` of the plan.
+
+        Returns the segment's number, and the position in the plan just after the segment's last entry.
+        """
         segments = self._segments
         while len(segments) > 1 and segments[-2][0] <= place:
             segments.pop()
@@ -204,10 +213,10 @@ class _Reader:
 
 
 def _end_of_run(offsets: "array[int]", place: int, stop: int) -> int:
-    """The place after the last record with the distance to its neighbour that the record at ``place`` has.
+    """The position in ``offsets`` just after the run of evenly spaced records that begins at ``place``.
 
-    All are in one segment.  Bisection finds it, because every record after the end of a batch is further away.  Where
-    sizes differ the result may be wrong; then ``decode_uniform`` fails.
+    All the records are in one segment.  Bisection works because every record after the end of a batch lies further on
+    than even spacing predicts.  Where sizes differ the result may be wrong; then ``decode_uniform`` fails.
     """
     if place + 1 >= stop:
         return stop

@@ -118,7 +118,7 @@ def begin(
 
 
 def lacks_room(files: Files, directory: Path, *, needed: int) -> bool:
-    """False if the file system does not tell; then a write finds out."""
+    """Has the disk fewer than ``needed`` bytes free?  False if that is unknown; then a write will find out."""
     with contextlib.suppress(OSError):
         free = files.free_bytes(directory)
         return free is not None and free < needed

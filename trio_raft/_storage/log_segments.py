@@ -1,6 +1,6 @@
 """The files of the log: their names, how one is prepared before the writer needs it, and how one is removed.
 
-A segment is prepared beside the writer: it is created, its name is made durable, and it is filled with zeros in slices,
+A segment is prepared in the background: it is created, its name is made durable, and it is filled with zeros in slices,
 each synced before the next.  Writes to blocks that were written before have cheap syncs: only data changes, not the
 length or layout of the file.  And a full disk is noticed here, where it is not a failure yet (S2).  Slices are small,
 so that the writer's sync never waits behind a large one.
@@ -29,10 +29,10 @@ from trio_raft._storage.open_files import OpenFiles
 from trio_raft._storage.snapshot_files import sync_data_directory
 
 SLICE_BYTES = 1 << 20
-"""Zeros written and synced at a time."""
+"""Bytes of zeros that are written and synced at a time while a new segment is prepared."""
 
 FEW_BATCHES = 32
-"""A segment that holds fewer batches than this is allocated instead of filled with zeros."""
+"""If fewer average batches than this fit into a new segment, its space is allocated instead of filled with zeros."""
 
 SEGMENTS_READY = 2
 """Number of prepared segments that are kept ahead of the writer."""
@@ -60,28 +60,28 @@ class Segment:
     path: Path
     descriptor: int
     length: int
-    """Bytes of the file."""
+    """The size of the file in bytes."""
 
 
 @attrs.define
 class Preparation:
-    """One slice of the work of preparing a segment."""
+    """One step ("slice") in preparing a new segment: creating its file, or filling a part of the file."""
 
     path: Path
     number: int
     length: int
     descriptor: int | None
-    """None before the first slice, which creates the file."""
+    """The segment's file descriptor; None until the first step has created the file."""
     offset: int = 0
     size: int = 0
     """Bytes to fill at ``offset``."""
     allocate: bool = False
-    """Allocate these bytes instead of writing zeros."""
+    """Whether to only allocate the ``size`` bytes at ``offset``, instead of writing zeros there."""
 
 
 @attrs.define
 class Removal:
-    """The removal of a segment, in one slice."""
+    """The background job of removing one old segment file."""
 
     path: Path
     number: int
@@ -90,11 +90,11 @@ class Removal:
 
 
 Upkeep = Preparation | Removal
-"""One slice of the work that is done beside the writer."""
+"""One step of the log's background work: preparing a new segment, or removing an old one."""
 
 
 def run_slice(upkeep: Upkeep, files: Files, open_files: OpenFiles) -> None:
-    """Do one slice.  Raises StorageError, or StorageFull, after which the same slice can be repeated."""
+    """Do one step of preparing or removing a segment.  Raises StorageError, or StorageFull, which permits a retry."""
     match upkeep:
         case Preparation():
             with storage_errors(upkeep.path, "preparing", needed=upkeep.length - upkeep.offset):
@@ -119,14 +119,14 @@ def _fill(descriptor: int, upkeep: Preparation, files: Files) -> None:
         files.write(descriptor, bytes(SECTOR_BYTES), offset=upkeep.offset)
         files.sync(descriptor)
         return
-    # At most one slice, unless the rest was to be allocated and could not be.
+    # This loop runs at most once, unless allocating the rest of the file was not possible.
     for offset in range(upkeep.offset, upkeep.offset + upkeep.size, SLICE_BYTES):
         write_zeros(files, descriptor, start=offset, end=min(offset + SLICE_BYTES, upkeep.offset + upkeep.size))
         files.sync(descriptor)
 
 
 def next_slice(done: Preparation, *, batch_bytes: float = 0) -> Preparation | None:
-    """The slice after this one; None if the segment is ready.  ``batch_bytes`` is the average size of a batch."""
+    """The next step in preparing a segment; None if it is ready.  ``batch_bytes`` is the average size of a batch."""
     offset = done.offset + done.size
     rest = done.length - offset
     if not rest:
@@ -136,7 +136,7 @@ def next_slice(done: Preparation, *, batch_bytes: float = 0) -> Preparation | No
 
 
 def as_segment(done: Preparation) -> Segment:
-    """The prepared segment, after its last slice."""
+    """The ``Segment`` that a finished preparation has produced."""
     if done.descriptor is None or done.offset + done.size != done.length:
         raise AssertionError(f"{done.path} is not prepared completely")
     return Segment(done.number, done.path, done.descriptor, done.length)

@@ -53,11 +53,11 @@ _NOWHERE = Path("(in memory)")
 
 @attrs.frozen
 class MemoryPlan:
-    """Items to store."""
+    """The journal items that one write stores in a ``MemoryLogStore``."""
 
     items: tuple[JournalItem, ...]
     opening: int
-    """Number of the ``open`` after which the plan was made."""
+    """The store's count of opens and closes when the plan was made; the plan is refused once that count changes."""
 
 
 class MemoryLogStore(LogStore[MemoryPlan, tuple[Entry, ...], None]):
@@ -72,11 +72,11 @@ class MemoryLogStore(LogStore[MemoryPlan, tuple[Entry, ...], None]):
         self._bootstrap: SaveBootstrap | None = None
         self._base = LOG_START
         self._entries: list[Entry] = []
-        """Those above the base."""
+        """The log's entries after ``_base``, the position up to which it was compacted."""
         self._notes: dict[str, bytearray] = {}
 
     def open(self, identity: StoreIdentity, *, memory_bytes: int, snapshot: LogPosition | None = None) -> Recovered:
-        """Recover what was executed.  Plans that were made before are refused from now on.
+        """Open the store, and return what earlier writes stored.  Writes planned before this call are refused.
 
         Raises DirectoryMismatch if the store belongs to another node or cluster, and LogCorrupt if the snapshot does
         not cover the entries that were removed, or if there is a snapshot but no log.
@@ -230,7 +230,7 @@ class _Stored:
 
 @attrs.frozen
 class _Session:
-    """The time between an ``open`` and the next one, or ``close``.
+    """One period in which a ``MemorySnapshotStore`` is open: from ``open`` until ``close`` or the next ``open``.
 
     Writers, receivers and readers of an earlier session raise ClosedResourceError.
     """
@@ -253,7 +253,7 @@ class MemorySnapshotStore(SnapshotStore):
         self._session: _Session | None = None
 
     def open(self, identity: StoreIdentity) -> SnapshotsFound:
-        """Find the snapshots that were finished.  Writers, receivers and readers of before are closed from now on."""
+        """Open the store and find the newest finished snapshot.  Earlier writers, receivers and readers are closed."""
         with self._mutex:
             self._session = _Session(identity.cluster_id, lambda session: session is self._session, self._keep)
             positions = sorted_newest_first(self._stored)
@@ -363,7 +363,7 @@ class _Receiver(SnapshotReceiver):
         return stored.snapshot
 
     def _whole(self) -> _Stored:
-        """Raises if the bytes are not the announced ones."""
+        """Verify and return the received snapshot.  Raises unless it has the size and digest that were announced."""
         session, parser, data = _check(self._session), SnapshotParser(), bytes(self._data)
         with snapshot_errors(_NOWHERE):
             parser.feed(data)

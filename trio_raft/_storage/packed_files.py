@@ -1,4 +1,7 @@
-"""Backups are often compressed or archived.  The tools unpack none, but say how, so that nobody suspects damage."""
+"""Recognise backups that are compressed or archived.
+
+The tools do not unpack such a file, but say how to, so that nobody suspects damage.
+"""
 
 from pathlib import Path
 from typing import NamedTuple
@@ -6,7 +9,7 @@ from typing import NamedTuple
 from trio_raft._errors import RaftError, SnapshotCorrupt
 
 LONGEST_BEGINNING = 512
-"""Bytes that tell all packings apart."""
+"""How many of a file's first bytes suffice to recognise each known compression or archive format."""
 
 
 class Packing(NamedTuple):
@@ -14,7 +17,7 @@ class Packing(NamedTuple):
     magic: bytes
     description: str
     unpack: str
-    """The command that writes the contents of a file to standard output."""
+    """The shell command that unpacks a file of this format to standard output."""
 
 
 _PACKINGS = (
@@ -29,7 +32,7 @@ _PACKINGS = (
 
 
 class NotASnapshot(SnapshotCorrupt):
-    """The file is something else, and may well be intact.  ``problem`` says what it is, and what to do."""
+    """The file is not a snapshot, though it may well be intact.  ``problem`` says what it is, and what to do."""
 
     def __init__(self, path: Path, *, problem: str) -> None:
         RaftError.__init__(self, f"{path} {problem}")
@@ -39,5 +42,5 @@ class NotASnapshot(SnapshotCorrupt):
 
 
 def packing_of(beginning: bytes) -> Packing | None:
-    """Of a file that begins with these bytes."""
+    """The compression or archive format of a file that begins with these bytes; None if none is recognised."""
     return next((each for each in _PACKINGS if beginning.startswith(each.magic, each.offset)), None)

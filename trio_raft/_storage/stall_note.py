@@ -3,7 +3,7 @@
 ``trio-raft status`` prints it when the node cannot answer, or no longer runs.  The file, ``trio-raft.stalled``, stays
 until the call ends or the node starts again.
 
-House rule: it is only a help, so no function here raises, and none syncs.
+House rule: the note is only an aid, so no function here raises, and none syncs.
 """
 
 from contextlib import suppress
@@ -14,11 +14,11 @@ from trio_raft._storage.files import OsFiles, removed_after_failure
 
 NAME = "trio-raft.stalled"
 LONGEST_NOTE = 16 << 10
-"""Bytes."""
+"""The most bytes that are read from the note's file."""
 
 
 def write_stall_note(directory: Path, text: str) -> None:
-    """An empty text removes the note."""
+    """Write the file that tells the operator which call of the state machine hangs.  An empty text removes it."""
     files = OsFiles()
     with suppress(OSError):
         files.remove(directory / NAME)
@@ -33,7 +33,7 @@ def write_stall_note(directory: Path, text: str) -> None:
 
 
 def read_stall_note(directory: Path) -> str:
-    """Empty if there is no whole one."""
+    """Read the note that says which call of the state machine hangs; empty if it is missing or incomplete."""
     files = OsFiles()
     try:
         descriptor = files.open(directory / NAME, write=False)
@@ -43,5 +43,5 @@ def read_stall_note(directory: Path) -> str:
             files.close(descriptor)
     except OSError:
         return ""
-    # A part of a command might name another entry.
+    # An incomplete note is ignored: a command that is cut short might name another entry.
     return one_line(data[:-1].decode(errors="replace"), longest=LONGEST_NOTE) if data.endswith(b"\n") else ""
