@@ -12,7 +12,10 @@ _callback = ContextVar[Callable[[], object]]("when_accepted", default=lambda: No
 
 @contextmanager
 def when_accepted(callback: Callable[[], object]) -> Generator[None, None, None]:
-    """For the dials of this task within the block.  One dial may call back more than once."""
+    """Within the block, call ``callback`` whenever a peer's host accepts a connection that this task dials.
+
+    One dial may call it more than once.
+    """
     token = _callback.set(callback)
     try:
         yield

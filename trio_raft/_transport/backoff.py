@@ -13,7 +13,7 @@ class Backoff:
         self._next = min(self._first, self._longest)
 
     def next_pause(self) -> float:
-        """Seconds to wait now."""
+        """Return the seconds to wait before the next attempt, and double the following pause, up to the limit."""
         pause, self._next = self._next, min(2 * self._next, self._longest)
         return pause
 

@@ -16,7 +16,10 @@ from typing import Any
 import attrs
 
 CURVE = "prime256v1"
-"""A stranger must not choose the way to exchange keys: one step with ffdhe8192 blocks the event loop for 0.1 s (A3)."""
+"""The only curve that is allowed for the TLS key exchange.
+
+An unauthenticated peer must not choose: one handshake step with ffdhe8192 blocks the event loop for 0.1 s (A3).
+"""
 
 DAY = 86400
 
@@ -25,7 +28,7 @@ WARNINGS = ((4, 20 * DAY), (10, 3 * DAY), (math.inf, 0))
 when it has expired.  Programs that renew certificates do it when a third is left, or 30 days: that needs no warning."""
 
 Certificate = Mapping[str, Any]
-"""In the form of ``ssl.SSLSocket.getpeercert``."""
+"""A decoded certificate, as ``ssl.SSLSocket.getpeercert`` returns it."""
 
 
 @attrs.frozen
@@ -39,12 +42,12 @@ class Validity:
 
     @property
     def overdue_at(self) -> float:
-        """When the first of ``WARNINGS`` is due."""
+        """When the first warning of this certificate's expiry is due."""
         part, seconds = WARNINGS[0]
         return self.ends - min((self.ends - self.begins) / part, seconds)
 
     def warnings_due(self, now: float) -> int:
-        """How many of ``WARNINGS`` are due."""
+        """How many of the successive expiry warnings in ``WARNINGS`` are due at ``now``."""
         lifetime, left = self.ends - self.begins, self.ends - now
         return sum(left <= min(lifetime / part, seconds) for part, seconds in WARNINGS)
 
@@ -52,7 +55,7 @@ class Validity:
 def chain_of(
     presented: Certificate, sources: Sequence[tuple[Path, ssl.SSLContext]], is_trusted_by: Callable[[bytes], bool]
 ) -> tuple[Validity, ...]:
-    """A certificate, and the CAs above it.
+    """The validity periods of a certificate and of the CAs above it.
 
     ``sources``: files, each with a context that has loaded its CAs.  The first one that has an issuer counts.
     ``is_trusted_by``: would a peer that trusts only this CA, in DER format, accept the certificate now?

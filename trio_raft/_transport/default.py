@@ -10,7 +10,7 @@ from trio_raft.abc import Transport
 
 
 async def own_transport(config: Config, environment: Environment) -> Transport:
-    """TCP, with TLS if the settings have certificates.
+    """Create the default transport: TCP, with TLS if the settings have certificates.
 
     Raises ConfigurationError if these cannot be used, or if the settings name an address that needs them (A1).  Host
     names are looked up later, whenever the transport dials or listens.

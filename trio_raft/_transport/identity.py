@@ -37,9 +37,9 @@ from trio_raft._types.rights import Rights
 ONLY_ID = "trio-raft://member/"
 
 SHOWN_NAMES = 4
-"""Names of a certificate that a message contains."""
+"""The most names of a certificate that an error message shows."""
 SHOWN_CHARACTERS = 80
-"""Characters of each of them."""
+"""The most characters of each certificate name that an error message shows."""
 
 
 def why_not_proven(names: Collection[str], member: ServerId, addresses: Mapping[ServerId, str]) -> str:
@@ -67,13 +67,16 @@ def why_not_proven(names: Collection[str], member: ServerId, addresses: Mapping[
 
 
 def is_limited(names: Collection[str]) -> bool:
-    """Is one of these names meant to limit a client?  It need not be readable."""
+    """Does one of a certificate's names look meant to limit a client to a namespace, even if it is malformed?"""
     names_client = any(CLIENT in _ids_in(name) for name in names)
     return any(_resembles_rights(name, names_client=names_client) for name in names)
 
 
 def _resembles_rights(name: str, *, names_client: bool) -> bool:
-    """``names_client``: would the certificate have all rights if this name were ignored?"""
+    """Does this certificate name look like a URI that limits a client to a namespace, perhaps misspelt?
+
+    ``names_client``: would the certificate have all rights if this name were ignored?
+    """
     if not re.search(r"[:/?]", name):
         return False  # A host may have any name.
     text = re.sub(r"^\W*(ur[iln]:)*", "", unquote(name).lower())
@@ -91,13 +94,16 @@ def _resembles_rights(name: str, *, names_client: bool) -> bool:
 
 
 def _is_like(word: str, right: str) -> bool:
-    """Do they differ in at most about two letters, apart from punctuation?"""
+    """Does ``word`` differ from ``right`` in at most about two letters, apart from punctuation?"""
     letters = re.sub(r"[\W_]", "", word)[: 2 * len(right)]
     return letters == right or SequenceMatcher(None, letters, right).ratio() >= 0.75
 
 
 def rights_in(names: Collection[str]) -> Rights | None:
-    """None if the certificate is not limited.  Raises ValueError if its rights cannot be read."""
+    """The rights to which a certificate with these names limits a client; None if it sets no limit.
+
+    Raises ValueError if the rights are malformed.
+    """
     if not is_limited(names):
         return None
     found = re.fullmatch(r"trio-raft://namespace/(.*)\?access=(read|write)", next(iter(names)))
@@ -142,7 +148,7 @@ def host_of(address: str) -> str:
 
 
 def _as_host(name: str) -> str:
-    """The same text for all spellings of a DNS name or of an IP address."""
+    """Normalise a DNS name or an IP address, so that all its spellings compare equal."""
     # A link-local address may have its interface, which no certificate names.
     return canonical_host(name.partition("%")[0] if ":" in name else name)
 

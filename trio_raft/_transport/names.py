@@ -30,7 +30,7 @@ PATIENCE = 0.75
 ``dial_timeout``, so that the error names the name server."""
 
 PATIENCE_IF_KNOWN = 0.1
-"""The same if an address is known from before.  Most lookups take less."""
+"""Seconds to wait for a DNS lookup if an address of the host is already known.  Most lookups take less."""
 
 LookUp = Callable[[str, int], Awaitable[Iterable[str]]]
 """Find the IP addresses of a host.  Raises any exception if there are none."""
@@ -38,7 +38,7 @@ LookUp = Callable[[str, int], Awaitable[Iterable[str]]]
 
 @attrs.define(eq=False)
 class _Lookup:
-    """One lookup that runs or has ended."""
+    """One DNS lookup, running or finished."""
 
     began: float
     ended: trio.Event = attrs.field(factory=trio.Event)
@@ -48,21 +48,21 @@ class _Lookup:
 
 @attrs.define(eq=False)
 class HostName:
-    """A ``host:port``, and what is known about it."""
+    """A ``host:port``, with the results of its DNS lookups and the IP addresses that were used for it."""
 
     host: str
     port: int
     _look_up: LookUp
     found: tuple[str, ...] = ()
-    """The IP addresses of the newest answer.  The host itself if it is an IP address."""
+    """The IP addresses from the last successful lookup; the host itself if it is an IP address."""
     worked: str = ""
     """The IP address of the last successful connection."""
     bound: tuple[str, ...] = ()
     """The IP addresses on which a node of this program listens."""
     missing: tuple[str, ...] = ()
-    """The others, on which it could not listen, each with the reason."""
+    """The host's IP addresses on which the node could not listen, each with the reason."""
     is_unknown: bool = False
-    """Did the newest answer say that there is no such host?"""
+    """Did the last DNS lookup say that there is no such host?"""
     _lookup: _Lookup | None = None
     """The lookup that runs, or that ended after all calls had given up.  The next call uses its result."""
 
@@ -106,7 +106,7 @@ class HostName:
         return tuple(dict.fromkeys([*self.found, self.worked or self.found[0]]))
 
     async def _run(self, lookup: _Lookup) -> None:
-        """Never raises, because that would end the whole Trio run."""
+        """Look up the host and record the result.  Never raises: in a system task, that would end the Trio run."""
         try:
             found = tuple(dict.fromkeys(await self._look_up(self.host, self.port)))
             self.found = found or self.found
@@ -125,7 +125,7 @@ _names: trio.lowlevel.RunVar[dict[tuple[str, int], HostName]] = trio.lowlevel.Ru
 
 
 def host_name(address: str) -> HostName:
-    """What this program knows about a ``host:port``.  There is one object for each address in the settings."""
+    """The ``HostName`` that caches the lookups of a ``host:port``.  A Trio run has one for each address."""
     host, port = split_address("address", address)
     try:
         names = _names.get()
@@ -138,7 +138,10 @@ def host_name(address: str) -> HostName:
 
 
 def is_unknown(address: str) -> bool:
-    """Did the last lookup of this address find no such host?  It may be any text, as of a program's own transport."""
+    """Did the last lookup of this address find no such host?
+
+    Accepts any text, such as a custom transport's address.
+    """
     with suppress(LookupError, ConfigurationError):
         return _names.get()[split_address("address", address)].is_unknown
     return False
@@ -152,9 +155,10 @@ def addresses_behind(address: str) -> list[str]:
 
 
 def _check_spelling(host: str) -> None:
-    """Other servers tell addresses, too: a wrong one must fail like one that does not answer.
+    """Raise OSError if ``host`` cannot be encoded as a host name.
 
-    Python encodes IP addresses in the same way, and the interface in ``fe80::1%eth0`` may be any text.
+    Addresses also come from other servers, so a wrong one must fail like one that does not answer.  Python encodes IP
+    addresses in the same way, and the interface in ``fe80::1%eth0`` may be any text.
     """
     try:
         host.encode("idna")
@@ -164,7 +168,7 @@ def _check_spelling(host: str) -> None:
 
 
 def _is_ip_address(host: str) -> bool:
-    """Does the host need no lookup?"""
+    """Is the host an IP address, which needs no lookup?"""
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -173,8 +177,8 @@ def _is_ip_address(host: str) -> bool:
 
 
 async def ask_system(host: str, port: int) -> Iterable[str]:
-    """Ask the system's resolver in a thread, or the one that the program has given to Trio."""
-    # Trio has no function that only returns it.
+    """Look up the host's IP addresses with Trio's custom resolver, if one is set, or else the system's, in a thread."""
+    # Trio has no function that only returns the custom resolver.
     resolver = trio.socket.set_custom_hostname_resolver(None)
     trio.socket.set_custom_hostname_resolver(resolver)
     if resolver is not None:

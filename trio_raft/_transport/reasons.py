@@ -23,7 +23,7 @@ _TLS_REASONS = {
     "NO_SHARED_CIPHER": "TLS found no shared cipher; perhaps this server has no certificate",
     **dict.fromkeys(_NO_TLS, "it does not speak TLS"),
 }
-"""What OpenSSL's reason means here."""
+"""A plain explanation for each of these OpenSSL error reasons."""
 
 
 _ALERTS = {
@@ -32,24 +32,24 @@ _ALERTS = {
     "certificate required": ", which means that this server has sent none",
     "certificate expired": ", which refers to this server's certificate. If that is still valid, compare the clocks",
 }
-"""What a peer means by these words."""
+"""The explanation to append to each of these TLS alerts when a peer sends it."""
 
 
 class Cause(enum.IntEnum):
-    """Why a peer is of no use, with the most telling kind first."""
+    """Why a peer could not be reached or used, with the most informative kind first."""
 
     REFUSED = enum.auto()
     """One side does not accept the other's certificate or settings.  Waiting does not help."""
     ANSWERED = enum.auto()
     """The peer has said why it cannot serve now."""
     HUNG_UP = enum.auto()
-    """It accepted the connection, and ended it without a word.  Only one side uses TLS, or the peer is stopping."""
+    """The peer accepted the connection, then closed it without a reply: it is stopping, or only one side uses TLS."""
     UNKNOWN_NAME = enum.auto()
     UNREACHABLE = enum.auto()
 
 
 def reason(error: BaseException) -> str:
-    """The cause of a failed connection.  "It" is the peer."""
+    """Describe in words why a connection failed.  In the text, "it" is the peer."""
     if isinstance(error, ssl.SSLError):
         return _tls_reason(error)
     if isinstance(error, socket.gaierror):
@@ -102,5 +102,5 @@ def _is_silent_end(error: ssl.SSLError) -> bool:
 
 
 def may_be_health_check(error: BaseException | None) -> bool:
-    """Does the peer not even claim to be a member?  It speaks no TLS, or has no certificate."""
+    """Could this TLS error come from a health check?  True if the peer speaks no TLS, or sent no certificate."""
     return isinstance(error, ssl.SSLError) and getattr(error, "reason", None) in (*_NO_TLS, _NO_CERTIFICATE)

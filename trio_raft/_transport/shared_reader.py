@@ -18,19 +18,19 @@ from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.forks import close_in_children
 
 READ_PER_TURN = 256
-"""Connections, each with one small frame (A3)."""
+"""The most connections that are read in one pass of the event loop, each for one small frame (A3)."""
 
 
 @runtime_checkable
 class PolledStream(Protocol):
-    """A stream on a socket."""
+    """A socket stream that ``SharedReader`` can poll, and read without waiting."""
 
     def descriptor_to_poll(self) -> int | None:
-        """It is readable whenever there is data.  None while that is not so, because the stream holds some."""
+        """The descriptor to poll for new data; None while polling would miss data that the stream has buffered."""
         ...
 
     def receive_nowait(self) -> bytes | None:
-        """As ``receive_some``; None if that would wait."""
+        """Return the bytes that have arrived, like ``receive_some``, or None instead of waiting."""
         ...
 
 
@@ -43,10 +43,10 @@ class _Served:
 
 @protected_from_ctrl_c
 class SharedReader:
-    """It needs Linux's epoll, and serves only while ``run`` runs."""
+    """Reads many connections in a single task.  It needs Linux's epoll, and works only while ``run`` runs."""
 
     def __init__(self, after_turn: Callable[[], object]) -> None:
-        """``after_turn`` is called when all that were ready have been read."""
+        """``after_turn`` is called after each pass over the readable connections."""
         self._after_turn = after_turn
         self._served: dict[int, _Served] = {}
         self._register: Callable[[int], object] | None = None
@@ -63,7 +63,7 @@ class SharedReader:
         try:
             self._register(descriptor)
         except (OSError, ValueError):
-            return  # The system limits the number, or the socket is closed.
+            return  # The system's limit of polled descriptors is reached, or the socket is closed.
         served = self._served[descriptor] = _Served(trio.lowlevel.current_task(), read)
 
         def abort(_: object) -> trio.lowlevel.Abort:
@@ -75,7 +75,7 @@ class SharedReader:
             raise served.error
 
     def release(self, descriptor: int) -> None:
-        """End its ``serve``, if there is one.  Call this before the descriptor is closed."""
+        """Stop reading this descriptor, so that its ``serve`` call, if any, returns.  Call this before closing it."""
         if descriptor in self._served:
             trio.lowlevel.reschedule(self._remove(descriptor).task)
 
@@ -86,7 +86,7 @@ class SharedReader:
 
     @trio.lowlevel.enable_ki_protection
     async def run(self) -> None:
-        """Until cancelled."""
+        """Poll and read the connections passed to ``serve``, until cancelled.  Returns at once without epoll."""
         if sys.platform != "linux" or not hasattr(select, "epoll"):  # gevent removes it.
             return
         try:
@@ -112,7 +112,7 @@ class SharedReader:
     def _read(self, descriptor: int) -> None:
         served = self._served.get(descriptor)
         if served is None:
-            return  # An earlier one of this turn has ended it.
+            return  # An earlier read in this pass has released the descriptor.
         try:
             if served.read():
                 return
