@@ -1,7 +1,7 @@
-"""Encoding the answer to a client's query stops at the limit, so that an answer which cannot be sent costs little.
+"""Encoding the answer to a client's query stops at the size limit, so that an oversized answer costs little.
 
-The plain data of many small values takes twenty times as much memory as their bytes.  So an answer with very many is
-first measured, without keeping any, and is encoded only if it fits.
+The plain data of many small values takes twenty times as much memory as their bytes.  So an answer with very many
+values is first measured, without keeping their plain data, and is encoded only if it fits.
 
 House rule: this refuses only what is certainly too large, and changes no byte.  The sender checks the exact size.
 """
@@ -13,21 +13,28 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._values.plain import UNLIMITED, Budget, Exhausted
 
 longest_answer = ContextVar[int]("longest_answer", default=UNLIMITED)
-"""Bytes, while a client's query runs.  A class encodes its answer inside ``query``, which has no parameter for it."""
+"""The most bytes that the answer may have, while a client's query runs.
+
+It is a context variable because a replicated class encodes its answer inside ``query``, which has no parameter for a
+limit.
+"""
 
 SLACK_BYTES = 64 << 10
-"""An answer that exceeds the limit by less is encoded, so that its error has the exact size."""
+"""An answer up to this many bytes over the size limit is still encoded, so that the error can give its exact size."""
 
 UNMEASURED_STEPS = 250_000
-"""The plain data of so many takes about 30 MB at most."""
+"""The most work, in steps of about one value, for which an answer is encoded without first measuring its size.
+
+The intermediate lists and dicts of such an answer take about 30 MB at most.
+"""
 
 
 class AnswerTooLarge(Exception):
-    """Its encoding was given up."""
+    """Raised when the encoding of a query's answer is given up, because the answer exceeds the size limit."""
 
 
 def require_room(size: int, longest: int) -> None:
-    """Raises AnswerTooLarge."""
+    """Raise AnswerTooLarge if ``size`` exceeds the limit ``longest`` by more than ``SLACK_BYTES``."""
     if size > longest + SLACK_BYTES:
         raise AnswerTooLarge
 
@@ -35,9 +42,9 @@ def require_room(size: int, longest: int) -> None:
 def encode_limited(
     codec: CommandCodec[Any], answer: object, longest: int, *, steps: int = UNLIMITED, is_trial: bool = False
 ) -> tuple[bytes, Budget]:
-    """``codec.encode_within``, and what it has found.  Raises AnswerTooLarge, and Exhausted only for the steps.
+    """Encode an answer within a size limit, and return its bytes with the ``Budget`` that tracked the encoding.
 
-    ``is_trial``: see ``Budget``.
+    Raises AnswerTooLarge well above ``longest`` bytes, and Exhausted above ``steps``.  ``is_trial``: see ``Budget``.
     """
     size = longest + SLACK_BYTES
     budget = Budget(size, min(steps, UNMEASURED_STEPS), is_lenient=True, is_answer=True, is_trial=is_trial)

@@ -24,7 +24,10 @@ from trio_raft._values.plain import BULK, SCALARS, Budget
 
 
 def bulk_copy(command: object, steps: int) -> Iterator[Any] | None:
-    """Yields one copy of the command as it is now.  None if it has more steps, or a part that is not known here."""
+    """Capture the command's current value, and return an iterator that builds and yields one copy of it.
+
+    Returns None if the command exceeds the work limit ``steps``, or has a part of an unsupported type.
+    """
     try:
         return BulkCopier(steps).of_all([command])
     except Exception:  # Also for a slot without a value, and for a value that contains itself.
@@ -32,7 +35,7 @@ def bulk_copy(command: object, steps: int) -> Iterator[Any] | None:
 
 
 class BulkCopier:
-    """Its methods raise Exhausted after so many steps, and TypeError for a part that is not known here."""
+    """Copies many values at once.  Raises Exhausted beyond a work limit, and TypeError for an unsupported type."""
 
     def __init__(self, steps: int) -> None:
         self._budget = Budget(steps=steps)
@@ -88,7 +91,7 @@ def is_constant(kind: type) -> bool:
 
 @functools.lru_cache(maxsize=1024)
 def _descriptors(kind: Any) -> list[Any]:
-    """Those of a record's slots and its ``__dict__``.  Raises TypeError if the class may have any other state."""
+    """The descriptors of a record class's slots and ``__dict__``.  Raises TypeError if it may have other state."""
     members = {name: each for base in reversed(kind.__mro__) for name, each in base.__dict__.items()}
     state = {
         name: each for name, each in members.items() if type(each) is types.MemberDescriptorType or name == "__dict__"

@@ -21,22 +21,22 @@ from trio_raft._values.plain import Budget, Exhausted
 T = TypeVar("T")
 
 MOST_STEPS = 1 << 19
-"""Steps of one command, for each second of a ``heartbeat_timeout`` of one second or more."""
+"""The most encoding steps (about one per value) of a command, per second of ``max(heartbeat_timeout, 1)``."""
 
 QUICK_STEPS = 10_000
-"""A command of more steps waits for its turn."""
+"""The most encoding steps (about one per value) of a command that is encoded at once.  Larger commands queue."""
 
 QUICK_BYTES = 32 << 10
-"""A larger command may take long to decode."""
+"""The size in bytes above which a command may take long to decode."""
 
 _SHORTEST_PAUSE = 0.001
-"""Seconds.  No sleep is shorter."""
+"""The shortest pause between slow calls, in seconds.  No sleep is shorter."""
 
 NoteBlocked = Callable[[str, float], object]
-"""``Server.note_blocked``."""
+"""A callback that is told which call has blocked the event loop, and for how many seconds (``Server.note_blocked``)."""
 
 Begin = Callable[[], object]
-"""``Stalls.begin``."""
+"""A callback that marks the start of a call that may block the event loop (``Stalls.begin``)."""
 
 
 class Turns:
@@ -51,14 +51,14 @@ class Turns:
         self._lock = trio.StrictFIFOLock()
 
     async def run(self, function: Callable[[Any], T], argument: object) -> T:
-        """Return ``function(argument)``."""
+        """Wait for the earlier slow calls, and return ``function(argument)``, with a pause before and after it."""
         async with self._lock:
             # The last caller has just submitted its command, and ``check`` has decoded it.
             await self._rest()
             return await self._run_now(function, argument)
 
     async def run_light(self, function: Callable[[Any], T], argument: object) -> T:
-        """``run`` for a call that should be quick.  It takes no turn while calls are, so its caller must yield."""
+        """Like ``run``, but skip the queue if the last call was quick.  It may not yield, so the caller must."""
         return await (self.run if self._pause > _SHORTEST_PAUSE else self._run_now)(function, argument)
 
     async def _run_now(self, function: Callable[[Any], T], argument: object) -> T:
@@ -74,14 +74,14 @@ class Turns:
         return result
 
     async def wait(self, seconds: float) -> None:
-        """Take a turn for a slow call that was made already, and took so long."""
+        """Queue and pause as ``run`` does, for a slow call that was already made and took ``seconds``."""
         async with self._lock:
             await self._rest()
             self._pause = min(seconds / 2, self._timeouts.heartbeat_interval)
             await self._rest()
 
     def report(self, seconds: float) -> None:
-        """A call has blocked the event loop for so long."""
+        """Report that a call blocked the event loop for ``seconds``, if that exceeds ``loop_blocked_threshold``."""
         if self._note_blocked is not None and seconds > self._timeouts.loop_blocked_threshold:
             self._note_blocked("conversion of a large command", seconds)
 
@@ -93,7 +93,7 @@ class Turns:
 
 
 class CommandEncoder:
-    """Encodes commands within their bounds.  All methods raise TypeError and ValueError."""
+    """Encodes commands within limits on size and CPU time.  All methods raise TypeError and ValueError."""
 
     def __init__(
         self,
@@ -112,7 +112,7 @@ class CommandEncoder:
         self._turns = Turns(clock, timeouts, note_blocked, begin)
 
     def if_quick(self, command: object, steps: int = QUICK_STEPS) -> bytes | None:
-        """The bytes of the command; None if it has more steps."""
+        """Encode the command; return None if that takes more than ``steps`` units of work (about one per value)."""
         codec, limit = self._codec, self._most_bytes
         if codec.is_identity:
             data = codec.encode(command)
@@ -143,7 +143,7 @@ class CommandEncoder:
         return data
 
     async def in_turn(self, command: object) -> bytes:
-        """The bytes of a command that is not quick, when it may be submitted."""
+        """Encode a large command, queueing behind other large ones so that the event loop stays responsive."""
         if type(command) is not Encoded:
             if (copy := bulk_copy(command, self._most_steps)) is not None:
                 return await self._turns.run(lambda copies: self.at_once(next(copies)), copy)
@@ -154,7 +154,7 @@ class CommandEncoder:
         return command.data
 
     def take(self, command: object) -> Any:
-        """What the other methods accept in place of the command as it is now.  Any thread may call this."""
+        """Capture the command's current value, in a form that the other methods accept.  Any thread may call this."""
         if self._codec.is_identity:
             return command  # Bytes cannot change.
         data = self.if_quick(command)

@@ -11,10 +11,10 @@ import re
 import attrs
 
 _NUMBER = "([1-9][0-9]{0,18})"
-"""Not 0, which would open or close a session, and below 2^64."""
+"""The pattern of a number in a key's text: below 2^64, and not 0, which would open or close a session."""
 
 ORIGIN_DIGITS = 16
-"""How much of the cluster's origin a key holds."""
+"""How many hex digits a key holds of its cluster's origin, the value that tells clusters with the same id apart."""
 
 
 @attrs.frozen
@@ -36,14 +36,17 @@ class CommandKey:
     """
 
     cluster_id: str
-    """Other clusters refuse the key."""
+    """The id of the cluster that issued the key.  Other clusters refuse the key."""
     session: tuple[int, int]
     """Index and term of the entry that opened the key's session."""
     number: int
     """The number of the command in this session, from 1 on."""
     origin: str = ""
-    """Tells clusters with one id apart.  Empty, and not checked, in a key from before the end of an upgrade from an
-    earlier release, which could not parse it."""
+    """Tells apart clusters that have the same ``cluster_id``.
+
+    Empty, and not checked, in a key issued before the end of an upgrade from an earlier release, which could not parse
+    it.
+    """
 
     def next(self) -> "CommandKey":
         """The key for the next command.  Once that command is applied, the cluster refuses all earlier keys."""

@@ -1,4 +1,4 @@
-"""Names the remedy for ``propose(Counter.add, 1)``, which is how Trio's own functions take a call.
+"""A helpful error for the mistake ``propose(Counter.add, 1)``, which is how Trio's own functions take a call.
 
 Python would refuse it before the method runs.  So such methods collect ``*misplaced``, only to raise this error.  A
 wrapper would cost each correct call another frame.  Type checkers see only the overloads, which lack that parameter.
@@ -6,7 +6,7 @@ wrapper would cost each correct call another frame.  Type checkers see only the 
 
 
 def misplaced_error(method: str, first: object) -> TypeError:
-    """For a call of the method with this name, in which positional arguments follow the command or query."""
+    """Build the error for a call of ``method`` with positional arguments after ``first``, the command or query."""
     if isinstance(first, type):
         name = first.__qualname__
         return TypeError(f"the arguments of {name} go in its own parentheses: write {method}({name}(...))")

@@ -3,7 +3,7 @@
 If a value is not plain JSON, this list names no class and has only the text, which is what earlier versions then show.
 Its one field holds the whole error, with the type of each value (``_values/untyped.py``).
 
-House rule: a value that cannot travel becomes text.  The class and the other values still arrive.
+House rule: a value that cannot be encoded becomes text.  The class and the other values still arrive.
 """
 
 import base64
@@ -25,9 +25,9 @@ _ENCODE = untyped_shape(find_class).encode
 
 
 def encode_rejection(error: Rejected, longest: float = math.inf) -> bytes:
-    """The bytes of the error.  Its largest values become short texts until it has at most ``longest``."""
+    """Encode the error, replacing its largest values with short texts until it fits into ``longest`` bytes."""
     name, fields = class_name(type(error)), fields_of(error)
-    with suppress(Exception):  # A value may have any code of the program in it.
+    with suppress(Exception):  # Encoding a value may run any code of the program.
         if len(data := _JSON.encode([*name, list(error.args), fields])) <= longest:
             return data
     values = [*error.args, *fields.values()]
@@ -51,7 +51,7 @@ def _packed(value: object) -> bytes:
 
 
 def decode_rejection(data: bytes) -> Rejected:
-    """The error; a plain ``Rejected`` if its class is not loaded here.  Raises TypeError and ValueError."""
+    """Decode a rejection, as a plain ``Rejected`` if its class is not loaded here.  Raises TypeError and ValueError."""
     module, name, args, fields = _JSON.decode(data)
     if name or "whole" not in fields:
         kind = find_class(module, name, Rejected)

@@ -19,7 +19,7 @@ class StateReply:
 
     cursor: Cursor
     answer: bytes
-    """As the reply to ``ClientAsks.QUESTION`` has it."""
+    """The answer to the subscriber's query, encoded as in the reply to an ordinary query (``ClientAsks.QUESTION``)."""
 
 
 @attrs.frozen
@@ -40,7 +40,7 @@ class MessagesReply:
 
 @attrs.frozen
 class SubscriberCodecs:
-    """Holds the codecs with which a client and a member write these requests and replies."""
+    """The codecs with which a client and a member encode a subscriber's requests and their replies."""
 
     states: CommandCodec[StateReply]
     requests: CommandCodec[MessagesRequest]
@@ -49,6 +49,6 @@ class SubscriberCodecs:
 
 @functools.cache
 def subscriber_codecs() -> SubscriberCodecs:
-    """Made at the first use, because most programs have no subscriber."""
+    """Return the codecs for subscribers' calls.  They are built at first use, because most programs need none."""
     replies = OutcomeCodec[MessagesReply](MessagesReply, subject="a message")
     return SubscriberCodecs(CommandCodec(StateReply), CommandCodec(MessagesRequest), replies)

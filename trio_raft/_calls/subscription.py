@@ -21,7 +21,7 @@ from trio_raft._runtime.environment import RunBlocking, Worker
 AnswerT_co = TypeVar("AnswerT_co", covariant=True)
 
 YIELD_SECONDS = 0.001
-"""A subscriber that has unread messages lets other tasks run after so long."""
+"""How long a subscriber may consume buffered messages before it lets other tasks run."""
 
 
 class Source(Protocol):
@@ -34,11 +34,11 @@ class Source(Protocol):
     stopwatch: Callable[[], float]
 
     async def read_state(self, topics: tuple[str, ...]) -> tuple[Cursor, Any]:
-        """The answer of the subscriber's query, as the machine returns it, in a linearizable read."""
+        """Run the subscriber's query as a linearizable read.  Returns the state's cursor and the undecoded answer."""
         ...
 
     async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> MessageBatch:
-        """Wait for messages or a gap."""
+        """Wait for the topics' next messages after the cursor, or for the news that some were missed."""
         ...
 
 
@@ -57,9 +57,9 @@ class Subscription(Generic[AnswerT_co]):
         self._codec = codec
         self._topics = topics
         self._cursor: Cursor | None = None
-        """After the last item that was fetched.  None while a state is due."""
+        """The position after the last fetched item.  None if the state must be fetched next."""
         self._decoded: State[AnswerT_co] | Message | None = None
-        """It comes before ``_unread``."""
+        """A fetched item that is already decoded.  It is delivered before the messages in ``_unread``."""
         self._unread = deque[Published]()
         self._fetching: trio.CancelScope | None = None
         self._yields_at = 0.0
@@ -101,7 +101,10 @@ class Subscription(Generic[AnswerT_co]):
             return None
 
     def _skip_unreadable(self) -> None:
-        """During a deploy, a member may publish what this program's class does not know yet.  That is a gap."""
+        """After a message that cannot be decoded, drop the unread messages, so that the state is read again.
+
+        During a deploy, a member may publish what this program's class does not know yet.
+        """
         self._unread.clear()
         self._cursor = None
         if not self._has_warned:
@@ -156,7 +159,7 @@ class Subscription(Generic[AnswerT_co]):
 
 @asynccontextmanager
 async def subscribe(machine: object, source: Source, topics: Sequence[object]) -> AsyncIterator[Subscription[Any]]:
-    """The block begins when the first state is read.  ``machine`` may be a class."""
+    """Open a subscription, and enter the block once its first state is read.  ``machine`` may be a class."""
     codec: MessageCodec = kind_of(machine)._raft_message_codec()  # noqa: SLF001
     subscription = Subscription[Any](source, codec, checked_topics(topics))
     try:

@@ -20,7 +20,7 @@ ScopeT = TypeVar("ScopeT", bound=_Scope)
 async def run_while_leading(
     hold: Callable[[], AbstractAsyncContextManager[ScopeT]], job: Callable[[ScopeT], Awaitable[object]]
 ) -> None:
-    """``Node.run_while_leading``, given ``Node.leadership``."""
+    """Run ``job`` once in each leadership, for ``Node.run_while_leading``.  ``hold`` is ``Node.leadership``."""
     while True:
         scope: ScopeT | None = None
         try:
@@ -30,4 +30,4 @@ async def run_while_leading(
                 await scope.wait_end_of_leadership()
         except LeadershipLost:
             if scope is None or not scope.is_over:
-                raise  # It is about something else, for example another cluster.
+                raise  # The error is about another leadership, for example in another cluster.
