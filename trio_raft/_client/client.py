@@ -59,17 +59,17 @@ MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
 MachineT_co = TypeVar("MachineT_co", covariant=True)
 
 LARGEST_COMMAND = 1 << 30
-"""Bytes.  The members apply their own limit, which a client does not know."""
+"""The most bytes of a command that a client encodes.  The members apply their own limit, unknown to the client."""
 
 Addresses = Mapping[str, str] | Sequence[str]
-"""Ids with their addresses, or only addresses; a string is one address."""
+"""Where a client finds the members: a mapping of ids to addresses, a list of addresses, or one address."""
 
 
 class Client(Generic[MachineT_co]):
     """A connection to a cluster from a program outside it.  Created by ``open_client``.  Many tasks may use it."""
 
     _rights: Rights | None = None
-    """Of its certificate, if that is limited."""
+    """What the client's certificate permits, if it is limited to a namespace; otherwise None."""
 
     def __init__(self, members: Members, codecs: CallCodecs) -> None:
         self._members = members
@@ -97,7 +97,7 @@ class Client(Generic[MachineT_co]):
                 run_blocking=members.run_blocking,
             )
 
-        # Two, because a session limits how far its commands may get ahead of its oldest one.
+        # Urgent commands get their own session, because a session limits how far commands get ahead of its oldest.
         self._session = session(urgent=False)
         self._urgent_session = session(urgent=True)
 
@@ -239,7 +239,7 @@ class Client(Generic[MachineT_co]):
     async def _ask(
         self, data: bytes, began: float, link: Link | None = None, call: PendingCall | None = None, *, asks: int = QUERY
     ) -> Any:
-        """Until the query is answered.  ``link`` and ``call``: if a plain thread has sent it (``direct.py``)."""
+        """Send a query until it is answered.  ``link`` and ``call`` are given if a caller's thread already sent it."""
         members = self._members
         while True:
             try:
@@ -249,7 +249,7 @@ class Client(Generic[MachineT_co]):
                 call._run_blocking = members.run_blocking  # noqa: SLF001
                 return await call.wait()
             except (NoLeader, OutcomeUnknown, ProposalDropped) as error:
-                # It does no harm to ask again.  The time in which it waited at a member is no outage.
+                # Repeating a query does no harm.  The time that it waited at a member does not count as an outage.
                 began = members.clock.now() if call is not None and call.has_waited else began
                 members.give_up_if_late(asks, began, error)
             finally:
@@ -268,7 +268,7 @@ class Client(Generic[MachineT_co]):
     async def _finish_command(
         self, session: tuple[int, int], number: int, data: bytes, call: PendingCall, began: float
     ) -> Any:
-        """The rest of ``propose``, for a command that a plain thread has sent (``direct.py``)."""
+        """Finish ``propose`` for a command that the caller's own thread has already sent (``direct.py``)."""
         try:
             return await self._session._resume(session, number, data, call, began)  # noqa: SLF001
         except SessionExpired as error:
@@ -276,12 +276,12 @@ class Client(Generic[MachineT_co]):
             raise
 
     def _renews_early_by(self, due_in: float) -> float:
-        """For the store's leases: see ``crowd.py``."""
+        """How many seconds early to renew a store's lease, so that many clients renew together (``crowd.py``)."""
         return self._members.renews_early_by(due_in)
 
     @contextmanager
     def _open_query(self, question: object) -> Iterator[OpenQuery | None]:
-        """For the store's mirrors.  None if the present member cannot keep a query open."""
+        """Keep a query open for repeated answers, for the store's mirrors.  Yields None if the member cannot."""
         link = self._members.link
         call = None if link is None else link.open_query(self._codecs.questions.encode(question))
         try:
@@ -292,7 +292,7 @@ class Client(Generic[MachineT_co]):
 
     @contextmanager
     def _on_restore(self, callback: Callable[[], None]) -> Iterator[None]:
-        """For the store: see ``Members.on_restore``."""
+        """Within the block, call ``callback`` whenever this client moves to a cluster restored from a backup."""
         self._members.on_restore.append(callback)
         try:
             yield
@@ -311,12 +311,12 @@ class Client(Generic[MachineT_co]):
 
 
 def take_command(client: Client[Any], command: object) -> Any:
-    """What ``client.propose`` accepts in place of the command as it is now.  Any thread may call this."""
+    """Capture a command's current value, in a form that ``client.propose`` accepts.  Any thread may call this."""
     return command if type(command) in CONSTANTS else client._encoder.take(command)  # noqa: SLF001
 
 
 def take_question(client: Client[Any], question: object) -> Any:
-    """``take_command`` for ``client.query``."""
+    """Capture a query's current value, in a form that ``client.query`` accepts.  Any thread may call this."""
     return question if type(question) in CONSTANTS else Encoded(client._codecs.questions.encode(question))  # noqa: SLF001
 
 
@@ -377,7 +377,7 @@ async def open_client(
 
 
 def settings_of(members: Addresses, cluster_id: str, tls: TLS | None, timeouts: Timeouts, *, insecure: bool) -> Config:
-    """The settings of a node that is no member, and never starts.  Raises ConfigurationError."""
+    """Build a client's ``Config``, as for a node that is no member and never starts.  Raises ConfigurationError."""
     members = [members] if isinstance(members, str) else members
     require("members", members, (Mapping, list, tuple), 'ids with addresses, or addresses: ["10.0.0.1:7000"]')
     if not members:
@@ -389,7 +389,7 @@ def settings_of(members: Addresses, cluster_id: str, tls: TLS | None, timeouts: 
         node_id=CLIENT,
         cluster_id=cluster_id,
         members=members if isinstance(members, Mapping) else {},
-        # Without these two, a node must be one of the members.
+        # Without ``join`` and ``address``, a node must be one of the members.
         join=list(members.values() if isinstance(members, Mapping) else members),
         address=CLIENT_ADDRESS,
         data_directory="client",
@@ -401,7 +401,7 @@ def settings_of(members: Addresses, cluster_id: str, tls: TLS | None, timeouts: 
 
 @asynccontextmanager
 async def _beside(run: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
-    """Run a task beside a block, until the block ends.  No exception is in a group.
+    """Run a background task until the block ends.  Exceptions are not wrapped in an exception group.
 
     If the task fails, the block is cancelled, and this raises what a node would raise.
     """

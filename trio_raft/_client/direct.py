@@ -1,10 +1,10 @@
-"""The short way for a plain thread that makes one call after the other: it uses the client's socket itself.
+"""*Direct calls*: a *plain* (non-Trio) thread that makes one call after another uses the client's socket itself.
 
-That saves waking the client's thread twice.  The client *lends* its own connection and numbers of its own session
+That saves waking the client's thread twice.  The client *lends* its own connection and its session's sequence numbers
 (``loan.py``).  So a member sees nothing new: no further connection or session, and the same frames in the same order.
 
     the connection is   shown by            until
-    the client's        ``_loan`` is None   ``STREAK`` lone calls have followed each other closely: *lent*
+    the client's        ``_loan`` is None   ``STREAK`` unbatched calls have followed each other closely: *lent*
     lent                ``_loan`` is set    the client has something to send, ``LOAN`` has passed, or a thread meets
                                             anything but the plain reply to its call: *recalled*
     recalled            ``loan.is_closed``  no thread is in a call, or the client takes that call over: *the client's*
@@ -47,44 +47,50 @@ T = TypeVar("T")
 Rest = Callable[[], Awaitable[Any]]
 
 STREAK = 8
-"""Calls.  After a loan that served fewer than two, they are counted anew."""
+"""The number of back-to-back calls after which the client lends its socket to callers' threads.
+
+The count restarts after a loan that served fewer than two calls.
+"""
 
 LOAN = 0.2
-"""Seconds, like the next three.  All are shorter in proportion if ``heartbeat_timeout`` is under a second."""
+"""The most seconds for which the client lends its socket to callers' threads at a time.
+
+Like ``LONGEST_GAP``, ``PATIENCE`` and ``STUCK``, it shrinks in proportion if ``heartbeat_timeout`` is under a second.
+"""
 
 LONGEST_GAP = 0.05
-"""Between the ends of two calls of a streak."""
+"""The most seconds between the ends of two calls that still count as back-to-back."""
 
 PATIENCE = 0.025
-"""How long a thread waits for its reply, and how long the client waits for that thread."""
+"""Seconds that a thread waits on the borrowed socket for its reply, and that the client waits for that thread."""
 
 STUCK = 0.25
-"""How long the client waits for a thread that has stopped in the middle of a send or a read.  Then it reconnects."""
+"""Seconds that the client waits for a thread that has stalled in a send or a read, before it reconnects."""
 
 LONGEST_TIMEOUT = 1e9
-"""Seconds.  The usual way knows which larger ones are valid."""
+"""The bound on a direct call's timeout, in seconds.  Calls with larger ones go through Trio, which validates them."""
 
 
 class Way(enum.Enum):
-    """In place of a result."""
+    """A sentinel returned in place of a result, when a call was not sent and must go through Trio's thread."""
 
     USUAL = "nothing was sent: make the call in the usual way"
 
 
 @attrs.frozen
 class Hooks:
-    """What a store adds to the calls of its client.  All are called in Trio's thread."""
+    """Callbacks by which a store takes part in its client's direct socket calls.  All run in Trio's thread."""
 
     may_write: Callable[[], bool] = lambda: True
-    """Asked when a loan begins."""
+    """Returns whether threads may send commands directly, not only queries.  Called each time the socket is lent."""
     finish: Callable[[int, Rest], Awaitable[Any]] = lambda _, rest: rest()
-    """Awaits the rest of a command or a query that the client has taken over."""
+    """Wraps the wait for a command or query that the client finishes on behalf of the thread that sent it."""
     note_in_doubt: Callable[[], object] = bool
-    """A command was interrupted."""
+    """Called when a directly sent command was interrupted, so that its outcome is unknown."""
 
 
 class Direct:
-    """Makes the calls of plain threads for one client in one process."""
+    """Makes the calls of non-Trio threads for one client in one process, directly on its socket when possible."""
 
     def __init__(self, client: Client[Any], bridge: Bridge, hooks: Hooks) -> None:
         self._client = client
@@ -99,22 +105,22 @@ class Direct:
         self._loan: Loan | None = None
         self._until_recall = trio.CancelScope()
         self._callers = 0
-        """How many calls are under way in Trio's thread."""
+        """How many calls are in progress in Trio's thread."""
         self._streak = 0
         self._last_call_at = 0.0
         self.answered = 0
-        """How many calls have got their reply on the short way."""
+        """How many calls got their reply directly on the socket, without Trio's thread."""
 
     # ------------------------------------------------------------------------------------ for plain threads
 
     def is_open_to(self, timeout: object) -> bool:
-        """Is ``attempt`` worth its preparation?  The usual way has the errors for bad calls."""
+        """Might a call with this timeout use the socket directly now?  Invalid calls are left to the normal path."""
         if self._loan is None or trio.lowlevel.in_trio_run():
             return False
         return timeout is None or (isinstance(timeout, int | float) and self._patience < timeout < LONGEST_TIMEOUT)
 
     def attempt(self, asks: int, data: bytes, timeout: float | None) -> Any:
-        """Return the result of an encoded command or query, or ``Way.USUAL``.  Raises what the usual way raises."""
+        """Make an encoded call directly on the socket, with the usual result or errors; ``Way.USUAL`` if not sent."""
         loan = self._loan
         if loan is None:
             return Way.USUAL
@@ -141,7 +147,7 @@ class Direct:
         return for_caller(codec.decode(reply)) if reply else None
 
     def usual(self, timeout: float | None, function: Callable[[], Awaitable[T]]) -> T:
-        """Make a call in Trio's thread.  Later calls of its kind may take the short way."""
+        """Make a call in Trio's thread, which may then lend the socket for later direct calls."""
         return call(self._bridge, self._call_and_lend, timeout, function)
 
     # ------------------------------------------------------------------------------------ lending
@@ -165,7 +171,7 @@ class Direct:
         return result
 
     async def _lend(self, link: Link) -> None:
-        """A cancel does not end this: the caller's result is there already."""
+        """Lend the idle socket to callers' threads.  Ignores cancellation, because the caller's result is ready."""
         stream = _lendable_stream(link)
         if stream is None or not await stream.pause():
             return
@@ -180,7 +186,10 @@ class Direct:
         self._bridge.nursery.start_soon(self._keep, loan, self._until_recall)
 
     async def _keep(self, loan: Loan, until_recall: trio.CancelScope) -> None:
-        """End the loan in time.  Counting the pauses keeps a pause of the whole process from counting as stuck."""
+        """Take the lent socket back when the loan expires or is recalled, by force if a thread is stuck on it.
+
+        This counts sleeps instead of elapsed time, so that a suspension of the whole process does not count as stuck.
+        """
         try:
             with until_recall:
                 await self._clock.sleep(LOAN * self._scale)
@@ -194,14 +203,17 @@ class Direct:
             self._take_back(loan, by_force=True)
 
     def _note_left(self, loan: Loan, made: DirectCall) -> None:
-        """A thread touches the socket no more.  It may not have had a turn."""
+        """Recall the lent socket, because a thread has stopped using it.  The thread may never have sent its call."""
         if self._loan is loan:
             self._until_recall.cancel()
             if loan.close() in (made, None):
                 self._take_back(loan, by_force=True)
 
     def _take_back(self, loan: Loan, *, by_force: bool) -> None:
-        """End the loan.  If a thread is sending or reading, only ``by_force``, which ends the connection, too."""
+        """Take the lent socket back from callers' threads.
+
+        If a thread is sending or reading, that happens only with ``by_force``, which also ends the connection.
+        """
         if self._loan is not loan:
             return
         made = loan.close()
@@ -228,7 +240,7 @@ class Direct:
     # ------------------------------------------------------------------------------------ taking a call over
 
     def _take_over(self, loan: Loan, made: DirectCall) -> int | None:
-        """Returns the number of the session that stays in use."""
+        """Take over a thread's unanswered call.  Returns its session sequence number, if that stays in use."""
         if made.rest.must_end:
             # At once, so that the thread's next command tells the cluster to refuse a late copy of this one.
             loan.link.cancel(loan.ticket)
@@ -251,7 +263,10 @@ class Direct:
 
 
 def _lendable_stream(link: Link) -> LendableStream | None:
-    """Only a client that lends pays for the additional layer."""
+    """Return the link's stream if it is ready to be lent to other threads; otherwise None.
+
+    The first call wraps a TCP stream for later calls, so only a client that lends pays for the additional layer.
+    """
     stream = link.channel.stream
     if isinstance(stream, TCPStream) and hasattr(select, "poll"):
         link.channel.stream = LendableStream(stream)

@@ -1,7 +1,7 @@
 """A client can be told beforehand which cluster it means, because an address and a cluster id do not settle that.
 
 Every store has the same default id, and any process may listen where another one should.  The command line learns the
-cluster from a data directory.  A worker passes it on to its jobs and child processes in a variable.
+cluster from a data directory.  A worker passes it on to its jobs and child processes in an environment variable.
 """
 
 import os
@@ -20,14 +20,17 @@ _VARIABLE = "expected_cluster"
 
 @attrs.frozen(kw_only=True)
 class ExpectedCluster:
-    """The only cluster that may be the first to serve a client."""
+    """Identifies the cluster that a client must reach first.  Until then, the client refuses all others."""
 
     origin: str
     lineage: Lineage
     accepts_restores: bool = False
-    """Whether a later generation of it will do."""
+    """Whether a cluster that was restored or recovered from the expected one is also accepted."""
     boot_ids: dict[str, str] = attrs.field(factory=dict[str, str])
-    """Of the members whose process is known.  Only that tells a member from a copy of its directory."""
+    """The random id of each member's running process, where known.
+
+    Only this tells a member from a copy of its data.
+    """
 
     def is_behind(self, channel: Channel) -> bool:
         if channel.peer_origin != self.origin:
@@ -35,12 +38,18 @@ class ExpectedCluster:
         return self.boot_ids.get(channel.peer, channel.peer_boot_id) == channel.peer_boot_id
 
     def export(self, addresses: Collection[str]) -> None:
-        """Bind later clients of these addresses, also in child processes.  They outlast restarts and restores."""
+        """Make later clients of ``addresses``, also in child processes, expect this cluster, even after a restore.
+
+        The expectation is kept in an environment variable, and also outlasts the members' restarts.
+        """
         os.environ[variable_of(_VARIABLE)] = " ".join((self.origin, str(self.lineage), *addresses))
 
     @classmethod
     def exported_for(cls, addresses: Collection[str]) -> Self | None:
-        """None for other addresses than the exported ones, because a job may use a second store."""
+        """Return the cluster that ``export`` recorded in the environment for these addresses, if any.
+
+        Other addresses get None, because a job may use a second store.
+        """
         match read_variable(_VARIABLE).split():
             case [origin, text, *exported] if exported == [*addresses] and (lineage := Lineage.parse(text)):
                 return cls(origin=origin, lineage=lineage, accepts_restores=True)

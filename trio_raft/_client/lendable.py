@@ -1,6 +1,6 @@
 """A stream whose receiving task can be kept away from the socket, so that another thread may read it (``loan.py``).
 
-A cancel closes a ``Channel``.  Below it, a cancelled receive loses nothing.
+This sits below ``Channel``, because a cancellation closes a channel, while a stream's cancelled receive loses nothing.
 """
 
 import socket
@@ -14,12 +14,12 @@ from trio_raft._transport.tcp import TCPStream
 
 
 class LendableStream(trio.abc.Stream):
-    """Only for Trio's thread.  The borrower uses ``inner``."""
+    """A stream for Trio's thread, whose receiving can be paused while another thread borrows ``inner``."""
 
     def __init__(self, inner: TCPStream) -> None:
         self.inner = inner
         self.before_close: Callable[[], object] = bool
-        """Ends the loan, if there is one."""
+        """Called before the stream closes, to take the socket back from a thread that has borrowed it."""
         self._is_paused = False
         self._is_given_up = False
         self._receiving: trio.CancelScope | None = None
@@ -48,11 +48,11 @@ class LendableStream(trio.abc.Stream):
     def give_up(self, borrower: object) -> None:
         """End the connection, which the borrower may still be using.
 
-        The socket is closed only when the borrower is gone.  Otherwise that might write to a reused descriptor.
+        The socket is closed only when the borrower is gone.  Otherwise it might write to a reused descriptor.
         """
         self._is_given_up = True
         with suppress(OSError):
-            socket.socket.shutdown(self.inner.socket, socket.SHUT_RDWR)  # That of an SSLSocket would switch TLS off.
+            socket.socket.shutdown(self.inner.socket, socket.SHUT_RDWR)  # ``SSLSocket.shutdown`` would switch TLS off.
         weakref.finalize(borrower, self.inner.socket.close)
         self.resume()
 

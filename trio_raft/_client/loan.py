@@ -1,17 +1,17 @@
-"""A client's connection while it is lent to plain threads.  They take turns, and each turn is one blocking call.
+"""A *loan*: a client's connection while non-Trio threads borrow it.  They take *turns* of one blocking call each.
 
 A thread only sends a small call, and takes the plain reply to it.  Anything else it leaves to the client, together with
 the bytes that it has read (``direct.py``).
 
     a call is   shown by               until
-    sending     ``at_socket`` is held  its frame has left: *waiting*
+    sending     ``at_socket`` is held  its frame is sent: *waiting*
     waiting     ``at_socket`` is free  data arrives: *reading*; or the client takes the lock, and finishes the call
     reading     ``at_socket`` is held  the data is its reply: *answered*; or it is something else: *waiting*, for good
     answered    its turn is ``OVER``   -
 
 A call that stays in *sending* or *reading* may have moved a part of a frame.  Then the connection is of no more use.
 
-House rule: a thread may stop between any two steps, for any time.  So the client never depends on one, and each
+House rule: a thread may stop between any two steps, for any time.  So the client never depends on a thread, and each
 decision between them is one atomic step: ``dict.setdefault`` for a turn, and a lock that nobody waits for.
 """
 
@@ -35,14 +35,17 @@ from trio_raft._types.entry import COMMAND_ID_BYTES, encode_command_id
 from trio_raft._types.messages import DONE, ClientCalls, ClientReplies
 
 MOST_TURNS = 1000
-"""Each has a number of the session, which may not get more than ``MOST_IN_FLIGHT`` ahead."""
+"""The most calls that threads may make during one loan of the client's socket.
+
+Each has a sequence number of the session, which may not get more than ``MOST_IN_FLIGHT`` ahead.
+"""
 
 LARGEST_CALL = 8 << 10
-"""Bytes.  An empty socket buffer takes so many at once."""
+"""The most bytes of a call that a thread sends directly.  An empty socket buffer accepts that many at once."""
 
 
 class Turn(enum.Enum):
-    """What a turn has in place of a call."""
+    """Marks a turn at the lent socket that holds no call: its call was answered, or no more calls are allowed."""
 
     OVER = "over"
     CLOSED = "closed"
@@ -50,25 +53,28 @@ class Turn(enum.Enum):
 
 @attrs.define(eq=False)
 class DirectCall:
-    """One call of a plain thread."""
+    """One call that a non-Trio thread makes directly on the client's socket."""
 
     asks: int
     data: bytes
     rest: BridgedCall
-    """What the client does if the thread does not get the reply."""
+    """The task with which the client finishes the call in Trio's thread, if the caller does not get the reply."""
     timeout: float | None
     began: float
-    """On the stopwatch."""
+    """When the call began, on ``Clock.stopwatch``."""
     turn: int = 0
     at_socket: threading.Lock = attrs.field(factory=threading.Lock)
     unread: bytes = b""
 
 
 class Loan:
-    """See the top of this module."""
+    """A client's connection while it is lent to non-Trio threads, which make one blocking call on it at a time."""
 
     def __init__(self, link: Link, stream: LendableStream, ticket: PendingCall, numbers: Reservation | None) -> None:
-        """``ticket`` stands for all calls in the link.  Without ``numbers``, the loan is only for queries."""
+        """Begin a loan.  ``ticket`` stands in ``link`` for all calls that the borrowing threads make.
+
+        ``numbers`` are the sequence numbers reserved for commands.  Without them, only queries may be sent.
+        """
         self.link = link
         self.stream = stream
         self.ticket = ticket
@@ -83,10 +89,10 @@ class Loan:
     # ------------------------------------------------------------------------------------ for plain threads
 
     def take_turn(self, call: DirectCall) -> bool:
-        """False if the call must go the usual way.  Otherwise only ``exchange`` or the client may make it."""
+        """Claim the socket for a call, which only ``exchange`` or the client may then make.  False if unavailable."""
         if len(call.data) > self._largest or (call.asks == COMMAND and self.numbers is None):
             return False
-        # The news may be that the member is gone.  A call that stays here is certainly not applied.
+        # Unread data may say that the member is gone.  An unsent call is certainly not applied.
         if self.link.problem or self.has_data():
             return False
         call.turn = self.next_turn
@@ -117,7 +123,7 @@ class Loan:
         return reply
 
     def _reply_in(self, data: bytes) -> bytes | None:
-        """None unless the data is exactly one reply, which says that the call is done."""
+        """Return the payload if ``data`` is exactly one reply, which says that the call is done; otherwise None."""
         self._decoder.feed(data)
         try:
             frame = self._decoder.next_frame()
@@ -134,21 +140,21 @@ class Loan:
 
     @property
     def is_closed(self) -> bool:
-        """Is there no further turn?"""
+        """Has the loan of the socket ended, so that no thread may begin another call?"""
         return self._turns.get(self.next_turn) is Turn.CLOSED
 
     def has_data(self, seconds: float = 0) -> bool:
-        """Wait so long for data, or for the end of the connection."""
-        poll = select.poll()  # Threads cannot share one.
+        """Wait up to ``seconds``, and return whether the socket has data to read or the connection has ended."""
+        poll = select.poll()  # Threads cannot share a poll object.
         poll.register(self._descriptor, select.POLLIN)
         return bool(poll.poll(1000 * seconds))
 
     def number_of(self, call: DirectCall) -> int | None:
-        """In the session.  None for a query."""
+        """The command's sequence number in the session; None for a query."""
         return self.numbers.first + call.turn if self.numbers is not None and call.asks == COMMAND else None
 
     def sent_data(self, call: DirectCall) -> bytes:
-        """A command gets its id.  All turns before it have their outcomes, so it acknowledges them."""
+        """The bytes to send for a call.  A command gets its id, which acknowledges all earlier, answered commands."""
         number = self.number_of(call)
         if number is None or self.numbers is None:
             return call.data
@@ -157,7 +163,7 @@ class Loan:
     # ------------------------------------------------------------------------------------ for the client
 
     def close(self) -> DirectCall | None:
-        """Allow no further turn.  Returns the call that is not answered yet, if there is one."""
+        """Let no thread begin another call.  Returns the call that is not answered yet, if there is one."""
         turn = self.next_turn
         while self._turns.setdefault(turn, Turn.CLOSED) is not Turn.CLOSED:
             turn += 1

@@ -11,9 +11,9 @@ from trio_raft._runtime.environment import Clock
 
 
 class Outage:
-    """It is *known* when no member has served the client for so many seconds since a failure.
+    """Detects an outage, which is *known* once no member has served the client for ``seconds`` after a failure.
 
-    So a connection that breaks, or a handover, fails no call.  ``why`` is empty while a member serves.
+    The delay keeps a broken connection or a handover from failing calls.  ``why`` returns "" while a member serves.
     """
 
     def __init__(self, clock: Clock, seconds: float, why: Callable[[], str]) -> None:
@@ -22,7 +22,7 @@ class Outage:
         self._scopes: dict[trio.CancelScope, None] = {}
 
     def look(self) -> None:
-        """Call this after each failure, and whenever a member may have begun to serve."""
+        """Start or clear the outage timer.  Call this after each failure, and whenever a member may serve again."""
         known_at = min(self._known_at, self._clock.now() + self._seconds) if self._why() else math.inf
         if known_at != self._known_at:
             self._known_at = known_at

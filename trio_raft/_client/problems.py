@@ -15,10 +15,10 @@ from trio_raft._transport.channel import ChannelBroken, cause_of
 from trio_raft._transport.reasons import Cause
 
 NAMES_CHARACTERS = 80
-"""For the members with one cause; further ones are only counted."""
+"""The most characters for listing the members that share one problem.  Further members are only counted."""
 
 CAUSES_CHARACTERS = 1000
-"""No further cause is added to a text of this length."""
+"""The length of an error text from which further causes are only counted, not described."""
 
 _REFUSED = "the members of the cluster %r do not serve this client, which keeps trying: %.500s"
 
@@ -33,7 +33,7 @@ class WhyNot(NamedTuple):
 
 
 def problem_of(error: ChannelBroken | ProtocolError, address: str) -> WhyNot:
-    """Without the address, so that members with the same problem can be named together."""
+    """Describe a failed connection without its address, so that members with the same problem can be grouped."""
     text = error.reason.replace(f"connecting to {address} failed: ", "connecting failed: ")
     if not isinstance(error, RefusedByPeer) or error.code == "certificate":
         text = re.sub(r"\bthis server\b", "this client", text)
@@ -41,7 +41,7 @@ def problem_of(error: ChannelBroken | ProtocolError, address: str) -> WhyNot:
 
 
 def in_words(problems: Mapping[str, WhyNot]) -> str:
-    """``problems``: by member."""
+    """Summarise each member's problem in one text, grouping members with the same problem."""
     members: dict[WhyNot, list[str]] = {}
     for member, problem in sorted(problems.items(), key=lambda each: (each[1].cause, each[0])):
         members.setdefault(problem, []).append(member)
@@ -61,7 +61,11 @@ def _listed(names: list[str]) -> str:
 
 
 class EarlyWarning:
-    """Logs once that waiting will not help.  A program that runs on its defaults might not notice otherwise."""
+    """Warns once per outage if most members keep refusing the client.
+
+    Until the client is first served, hang-ups and unknown names count too.  With default settings, a program might not
+    notice.
+    """
 
     def __init__(self, cluster_id: str, seconds: float) -> None:
         self._cluster_id, self._seconds = cluster_id, seconds
@@ -71,7 +75,7 @@ class EarlyWarning:
         self._due_at, self._is_logged, self._was_served = math.inf, False, True
 
     def note_failures(self, problems: Mapping[str, WhyNot], now: float) -> None:
-        """All members were tried in vain."""
+        """Record a failed pass over all members, and log the warning if lasting problems have gone on long enough."""
         if not self._is_lasting(problems.values()):
             self._due_at = math.inf
             return
@@ -81,11 +85,11 @@ class EarlyWarning:
             logger.warning(_REFUSED, self._cluster_id, in_words(problems))
 
     def _is_lasting(self, problems: Collection[WhyNot]) -> bool:
-        # Once the settings have worked, the others are signs of a restart: behind a proxy, or of a pod with its name.
+        # Once the settings have worked, a hang-up (behind a proxy) or an unknown name (of a pod) suggests a restart.
         lasting = {Cause.REFUSED} if self._was_served else {Cause.REFUSED, Cause.HUNG_UP, Cause.UNKNOWN_NAME}
         return 2 * sum(problem.cause in lasting for problem in problems) > len(problems)
 
 
 def is_no_early_warning(record: logging.LogRecord) -> bool:
-    """A filter for programs that report the cause themselves."""
+    """A logging filter that drops the warning about a refused client, for programs that report the cause themselves."""
     return record.msg is not _REFUSED

@@ -1,7 +1,9 @@
 """Replacing a client's connection after its certificate was renewed, before the member ends it at the expiry (A8).
 
-The new connection opens first, and the old one ends after its last reply.  So no call fails, and no renewal of a lease
-waits for a handshake.
+The new connection opens first, so no renewal of a lease waits for a handshake.  The old one normally ends after its
+last reply (``Link.retire_for_move``).  It ends earlier if its member has no leader, or if urgent calls sent during the
+move are still unanswered ``URGENT_PATIENCE`` after the last earlier call's reply.  Unanswered calls are then sent again
+on the new connection.
 """
 
 from collections.abc import Awaitable, Callable
@@ -13,7 +15,7 @@ from trio_raft._transport.identity import certificate_names, rights_in
 from trio_raft._types.rights import Rights
 
 LONGEST_PAUSE = 30.0
-"""Seconds over which the clients spread that share a certificate."""
+"""The most seconds over which clients that share a renewed certificate spread their reconnections."""
 
 RETRY_SECONDS = 1.0
 
@@ -24,9 +26,9 @@ async def dial_when_renewed(
     environment: Environment,
     dial: Callable[[], Awaitable[Channel | None]],
 ) -> Channel:
-    """A connection with a certificate that lasts longer than that of ``old``.  ``dial`` returns None if it fails.
+    """Wait for a certificate that outlasts that of ``old``, and connect with it.  ``dial`` returns None on failure.
 
-    One with other rights is meant for the program's next start, since an open store keeps its namespace.
+    A certificate with other rights is meant for the program's next start, since an open store keeps its namespace.
     """
     clock = environment.clock
     rights = _rights_of(credentials.current)

@@ -11,11 +11,11 @@ from trio_raft._calls.subscriber_calls import MessagesReply, MessagesRequest, su
 from trio_raft._client.members import MESSAGES, STATE, Members
 
 _NO_CURSOR = Cursor("", (0, 0, 0))
-"""A member answers it at once, with a gap."""
+"""A cursor that is valid nowhere, so that a member answers at once that messages were missed."""
 
 
 class ClientSource:
-    """Serves a client's subscription as its ``Source``, and reports a gap once it learns of a fenced member."""
+    """Fetches states and messages for a client's subscription.  Reports a gap if its member's state was in doubt."""
 
     def __init__(
         self,
@@ -26,7 +26,7 @@ class ClientSource:
         *,
         is_limited: bool,
     ) -> None:
-        """``ask`` makes a call of this kind, until a member has answered it."""
+        """``ask(kind, data)`` sends a request, and repeats it until a member has answered."""
         self.run_blocking = members.run_blocking
         self.stopwatch: Callable[[], float] = members.clock.stopwatch
         self._answers = codecs.answers
@@ -35,7 +35,7 @@ class ClientSource:
         self._is_limited = is_limited
         self._members = members
         self._fenced_at = members.fenced_at()
-        """As of the last state."""
+        """The value of ``Members.fenced_at`` when the state was last read.  A later value forces a new read."""
 
     async def read_state(self, topics: tuple[str, ...]) -> tuple[Cursor, Any]:
         if self._is_limited:
@@ -46,7 +46,10 @@ class ClientSource:
         return reply.cursor, self._answers.decode(reply.answer)
 
     async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> MessageBatch:
-        """What a member has sent before its fence may be wrong, though its cursor is valid on the others."""
+        """Wait for the next messages.  Report a gap if a member was fenced since the state was read.
+
+        What that member sent earlier may be wrong, although its cursor is valid on the other members.
+        """
         if self._members.fenced_at() > self._fenced_at:
             return GAP
         batch = await self._ask_for_messages(topics, after)

@@ -65,7 +65,7 @@ class SyncClient(Generic[MachineT_co]):
         self._direct: tuple[Opened[Client[Any]], Direct] | None = None
 
     def __enter__(self) -> "SyncClient[MachineT_co]":
-        """Raises ConfigurationError."""
+        """Start the client's thread, and return the client.  Raises ConfigurationError for wrong arguments."""
         self._client.get()
         return self
 
@@ -214,7 +214,7 @@ class _SubscriberCaller:
     """Makes the calls of one subscription, which stays with the process that has made it."""
 
     def __init__(self, on_demand: OpenOnDemand[Client[Any]]) -> None:
-        self._on_demand = on_demand  # The garbage collector would close the client.
+        self._on_demand = on_demand  # Kept, or the garbage collector would close the client.
         self._process = os.getpid()
         opened = on_demand.get()
         self.bridge = opened.bridge
