@@ -1,3 +1,3 @@
-"""The id of every client.  Apart from ``messages``, so that the command line can check ids without loading attrs."""
+"""The id that all clients use.  Kept out of ``messages``, so that the command line checks ids without loading attrs."""
 
 CLIENT_ID = "client"

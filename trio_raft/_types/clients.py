@@ -11,7 +11,10 @@ ASK_TO_LIFT = "Ask the store's operator to lift the block"
 """The advice to a client whose namespace is blocked."""
 
 LISTED_NAMESPACES = 20
-"""A status report must fit into the header of a frame, and each namespace is a series in the metrics."""
+"""The most namespaces whose usage a status report lists.
+
+The report must fit into the header of a frame, and each namespace is a series in the metrics.
+"""
 
 
 @attrs.frozen
@@ -19,13 +22,16 @@ class ClientUsage:
     """How many connections or watches the clients of one member have."""
 
     name: str
-    """``connections`` or ``watches``; for the gateway, ``etcd_connections`` or ``etcd_watches``."""
+    """What is counted: ``connections``, ``watches``, or the etcd gateway's ``etcd_connections`` or ``etcd_watches``."""
     used: int
-    """It can exceed the limit by the reserve for other namespaces."""
+    """How many connections or watches are in use.
+
+    This can exceed ``limit``, by the reserve that keeps one namespace from locking out others.
+    """
     limit: int | None = None
-    """None if the clients share no limit."""
+    """The most connections or watches for all clients together; None if they share no limit."""
     namespaces: Mapping[str, int] = attrs.field(factory=dict[str, int])
-    """The parts of the 20 largest users, the largest first.  The empty name stands for all clients with all rights."""
+    """The usage of the 20 namespaces that use most, largest first.  The empty name stands for unrestricted clients."""
 
 
 @attrs.frozen
@@ -39,15 +45,15 @@ class ClientConnection:
     age: float
     """Seconds since the handshake."""
     protocol: str
-    """``native`` or ``etcd``."""
+    """The protocol that the client speaks: ``native`` or ``etcd``."""
     watches: int = 0
-    """Queries that wait, or the gateway's watches."""
+    """The number of watches on this connection: a native client's waiting queries, or an etcd client's watches."""
 
 
 @attrs.frozen
 class ClientList:
-    """The connections of all members that have answered."""
+    """The client connections of all members that answered the request to list them."""
 
     connections: tuple[ClientConnection, ...]
     missing: Mapping[str, str]
-    """For each other member, why its clients are not listed."""
+    """For each member whose clients are not listed, the reason."""

@@ -1,4 +1,7 @@
-"""How a call of a user's function has ended.  Each style knows its own cancellation, so it says which this is."""
+"""How a call of a user's function ended.
+
+The code that ran the function decides, because only it can recognise its own kind of cancellation.
+"""
 
 from collections.abc import Callable
 from enum import Enum, auto
@@ -9,9 +12,9 @@ class Ending(Enum):
     RAISED = auto()
     """The function has failed."""
     CANCELLED = auto()
-    """By Trio or asyncio, whichever runs it.  No exception counts as that because of its class alone."""
+    """The call was cancelled by Trio or asyncio, whichever runs it.  An exception's class alone does not prove that."""
     EXITED = auto()
-    """By Ctrl-C, ``sys.exit`` or the like, which now ends the program."""
+    """The call was ended by Ctrl-C, ``sys.exit`` or the like, which now ends the program."""
 
 
 Finish = Callable[[Ending, BaseException | None], object]

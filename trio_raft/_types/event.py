@@ -36,7 +36,7 @@ class CertificateExpires(Event, subsystem="transport", level=logging.WARNING):
     """
 
     expires: str
-    """Date and time in UTC."""
+    """When the certificate expires: date and time in UTC."""
     expired: bool
     authority: str = ""
     """The subject and the file of the CA's certificate that expires; empty if it is this node's own."""
@@ -74,9 +74,9 @@ class ProblemsOmitted(Event, subsystem="transport", level=logging.WARNING):
     """A peer caused so many problems of one kind within a minute that only the first ones were published."""
 
     host: str
-    """The host of the connections, or the member's id."""
+    """The peer that caused the problems: the host that it connected from, or its member id."""
     kind: str
-    """The type of the events that were omitted, with the code of a refusal."""
+    """The type of the events that were omitted; for refused connections, also the refusal's code."""
     count: int
 
     def __str__(self) -> str:
@@ -91,8 +91,8 @@ class LoopBlocked(Event, subsystem="node", level=logging.WARNING):
     """
 
     call: str
-    """The state machine's ``apply`` or ``snapshot``, a query, a read function, a log handler or an inline write of
-    the log; or what else took the time: a garbage collection, or a pause of the whole process."""
+    """What blocked the loop: the state machine's ``apply`` or ``snapshot``, a query, a read function, a log handler or
+    an inline write of the log; or what else took the time: a garbage collection, or a pause of the whole process."""
     seconds: float
 
     def __str__(self) -> str:

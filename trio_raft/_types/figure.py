@@ -3,34 +3,40 @@
 import attrs
 
 NEARLY_FULL = 0.8
-"""The share of a limit from which there is a notice.  ``monitoring/alerts.yml`` has it, too."""
+"""The fraction of a limit from which the status reports ``nearly_full``.  ``monitoring/alerts.yml`` has it, too."""
 
 MOST_SHARES = 20
-"""Of one figure."""
+"""The most namespaces that ``Figure.shares`` may list."""
 
 
 @attrs.frozen
 class Figure:
-    """One number of ``StateMachine.status_figures``.  Everybody who sees the status page or the metrics can read it."""
+    """A gauge that ``StateMachine.status_figures`` reports.  Anyone who sees the status page or metrics can read it."""
 
     name: str
-    """Lowercase letters, digits and underscores, at most 64.  It may end with a unit: ``_bytes`` or ``_seconds``."""
+    """The gauge's name: up to 64 lowercase letters, digits and underscores.
+
+    It may end with a unit: ``_bytes`` or ``_seconds``.
+    """
     value: float
     meaning: str = ""
     """One line: the help text of the metric."""
     limit: float | None = None
-    """From 80 % of it, the status has the notice ``nearly_full``.  From 100 %, it has the problem ``full``."""
+    """The limit of ``value``.
+
+    From 80 % of the limit, the status has the notice ``nearly_full``; from 100 %, the problem ``full``.
+    """
     is_full: bool = False
     """Set this if the machine refuses commands although the value is below the limit."""
     remedy: str = ""
-    """What an operator can do about either."""
+    """What an operator can do when the status reports this gauge as ``nearly_full`` or ``full``."""
     shares: tuple[tuple[str, float], ...] = ()
-    """Namespaces, each with its part of the value: at most 20, the largest first.  An empty name stands for all that is
-    in no known namespace.  The problems name the first."""
+    """The value broken down by namespace: at most 20, the largest first.  An empty name stands for all that is
+    in no known namespace.  ``nearly_full`` and ``full`` name the first."""
 
 
 def split_unit(name: str) -> tuple[str, str]:
-    """``("store_size", "_bytes")``."""
+    """Split a name into its stem and its unit, if any: ``"store_size_bytes"`` gives ``("store_size", "_bytes")``."""
     unit = next((each for each in ("_bytes", "_seconds") if name.endswith(each)), "")
     return name.removesuffix(unit), unit
 
@@ -40,12 +46,12 @@ def words_of(name: str) -> str:
 
 
 def share_of(value: float, limit: float) -> float:
-    """Bounded, so that a tiny limit gives no infinity."""
+    """``value`` as a fraction of ``limit``; bounded, so that a tiny limit does not give infinity."""
     return max(min(value / limit, 1e6), 0.0) if limit > 0 else 1.0
 
 
 def percent_text(value: float, limit: float) -> str:
-    """Rounded down, so that 100% is full."""
+    """Format ``value`` as a percentage of ``limit``, rounded down so that 100% means full."""
     return f"{int(100 * share_of(value, limit) + 1e-9)}%"
 
 

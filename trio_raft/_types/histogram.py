@@ -8,7 +8,7 @@ import attrs
 
 @attrs.define
 class Histogram:
-    """How often something took how long."""
+    """A histogram of durations, with fixed buckets."""
 
     BOUNDS: ClassVar[tuple[float, ...]] = (
         *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
@@ -17,7 +17,7 @@ class Histogram:
     """Seconds; the upper bound of each bucket but the last."""
 
     counts: list[int] = attrs.field(factory=lambda: [0] * (len(Histogram.BOUNDS) + 1))
-    """For each bucket; they are not cumulative."""
+    """The number of durations in each bucket; the counts are not cumulative."""
     seconds: float = 0.0
     """The sum of all durations."""
 
@@ -27,5 +27,5 @@ class Histogram:
         self.seconds += seconds
 
     def copy(self) -> "Histogram":
-        """One that does not change any more."""
+        """Return a copy, which later observations do not change."""
         return Histogram(self.counts.copy(), self.seconds)

@@ -18,7 +18,7 @@ import attrs
 from trio_raft._types.messages import Incarnation, ServerId
 
 MOST_FORMER_IDS = 8
-"""The first and the newest ones are kept."""
+"""The most ids of ancestor clusters that a restored cluster remembers.  The first and the newest ones are kept."""
 
 _FAMILY_DIGITS, _ID_DIGITS = 16, 8
 _TEXT = re.compile(r"([0-9a-f]+)\.([0-9]{1,20})((?:\.[0-9a-f]+)*)")
@@ -31,29 +31,32 @@ def origin_of(founders: Mapping[ServerId, Incarnation]) -> str:
 
 @attrs.frozen
 class Lineage:
-    """The place of one cluster in its family."""
+    """A cluster's restore history: the clusters from which it was restored or recovered, if any."""
 
     family: str
-    """The beginning of the first cluster's origin."""
+    """The id that an original cluster shares with all clusters restored or recovered from it.
+
+    It is a prefix of the digest of the original cluster's first configuration.
+    """
     generation: int = 0
-    """0 for the first cluster.  Otherwise the first term, which also orders two restores of one backup."""
+    """0 for an original cluster; for a restored one, its first term, which also orders two restores of one backup."""
     former_ids: tuple[str, ...] = ()
     """Digests of the ancestors' cluster ids, oldest first."""
 
     @classmethod
     def beginning_at(cls, origin: str) -> Self:
-        """Of a cluster without an ancestor."""
+        """The lineage of a cluster that was never restored; ``origin`` is the digest of its first configuration."""
         return cls(origin[:_FAMILY_DIGITS])
 
     @classmethod
     def of(cls, founders: Mapping[ServerId, Incarnation]) -> Self:
-        """Of the cluster with this first configuration."""
+        """The lineage of the cluster whose first configuration has these members."""
         first = next(iter(founders.values()), "")
         return cls.parse(first.partition("+")[2]) or cls.beginning_at(origin_of(founders))
 
     @classmethod
     def parse(cls, text: str) -> Self | None:
-        """The reverse of ``str``.  None for any other text."""
+        """Parse the text that ``str(lineage)`` gives; None for any other text."""
         found = _TEXT.fullmatch(text)
         return cls(found[1], int(found[2]), tuple(found[3].split(".")[1:])) if found else None
 
@@ -61,16 +64,19 @@ class Lineage:
         return ".".join((self.family, str(self.generation), *self.former_ids))
 
     def child(self, own_id: str, term: int) -> "Lineage":
-        """Of a cluster that is made from this one, and begins with this term."""
+        """The lineage of a new cluster that is restored or recovered from this one, and begins at ``term``.
+
+        ``own_id`` is the id of the old cluster.
+        """
         ids = tuple(dict.fromkeys((*self.former_ids, _digest(own_id))))
         return Lineage(self.family, term, ids[:1] + ids[1:][1 - MOST_FORMER_IDS :])
 
     def founder_incarnation(self, number: str) -> Incarnation:
-        """``number`` is random."""
+        """The data directory id for a restored cluster's first member: the random ``number``, then this lineage."""
         return Incarnation(f"{number}+{self}")
 
     def replaces(self, cluster_id: str, family: str) -> bool:
-        """Was this cluster made from one with this id, or of this family?"""
+        """Was this cluster restored or recovered from one with this ``cluster_id``, or with the same ``family``?"""
         return self.generation > 0 and (family == self.family or _digest(cluster_id) in self.former_ids)
 
     def is_after(self, other: "Lineage") -> bool:

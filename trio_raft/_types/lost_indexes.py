@@ -14,13 +14,16 @@ from collections.abc import Iterator
 from trio_raft._types.entry import Entry, EntryKind, LogIndex, LogTime, Term, make_entry, no_op_data_in
 
 PLACEHOLDERS = 1 << 16
-"""How far a survivor may have been behind.  They take 2.5 MiB."""
+"""How many no-op entries pad a recovered log: as many as the surviving member may have missed.  They take 2.5 MiB."""
 
 MOST_KNOWN_LOST = 1 << 22
-"""Further placeholders, for the entries that a damaged log is known to have lost.  They take 224 MiB."""
+"""The most extra no-op entries that stand in for entries which a damaged log is known to have lost (224 MiB)."""
 
 INDEXES_PER_SECOND = 1_000_000
-"""More than a cluster uses, and few enough for an index to be exact as a JSON number, below 2^53."""
+"""A restored snapshot's index is at least the Unix time multiplied by this rate.
+
+The rate is higher than a cluster can use indexes, and low enough for an index to be exact as a JSON number, below 2^53.
+"""
 
 _LOST = b"lost"
 _KNOWN_LOSS = struct.Struct("<4sQQ")
@@ -32,12 +35,12 @@ def was_rebuilt(term: Term) -> bool:
 
 
 def restored_index(index: LogIndex, unix_time: int) -> LogIndex:
-    """The new index of a snapshot.  It depends on the time, because one snapshot may be restored twice."""
+    """The index that a snapshot gets when it is restored.  It depends on the time, since it may be restored twice."""
     return LogIndex(max(index + INDEXES_PER_SECOND, unix_time * INDEXES_PER_SECOND))
 
 
 def placeholders(after: LogIndex, term: Term, time: LogTime, highest_lost: int = 0) -> Iterator[Entry]:
-    """The entries that follow the last one of a survivor."""
+    """The no-op entries that pad a recovered log after its last entry, so that no command reuses a lost index."""
     data = after.to_bytes(8, "little")
     if highest_lost > after:
         data = _KNOWN_LOSS.pack(_LOST, after, highest_lost)
@@ -46,13 +49,16 @@ def placeholders(after: LogIndex, term: Term, time: LogTime, highest_lost: int =
 
 
 def lost_after(last: int, highest_lost: int = 0) -> range:
-    """The indexes of the placeholders that follow this entry, if the log is known to have reached ``highest_lost``."""
+    """The indexes that a recovery fills with no-op entries after ``last``, the last entry that survived.
+
+    ``highest_lost`` is the highest index that the log is known to have reached, or 0.
+    """
     known = min(max(highest_lost - last, 0), MOST_KNOWN_LOST)
     return range(last + 1, last + 1 + known + PLACEHOLDERS)
 
 
 def lost_around(record: bytes) -> range:
-    """The indexes of this placeholder and all others of its recovery.  Empty for any other entry."""
+    """If the record is one of the no-ops with which a recovery padded the log, all their indexes; otherwise empty."""
     data = no_op_data_in(record)
     if len(data) == _KNOWN_LOSS.size and data.startswith(_LOST):
         _, after, highest_lost = _KNOWN_LOSS.unpack(data)

@@ -21,17 +21,20 @@ RESERVE_DIVISOR = 8
 LEAST_RESERVE = 32
 
 LITTLE_DIVISOR = 16
-"""Of the reserve.  So at least four namespaces fit into the quarter that is kept for small ones."""
+"""A namespace counts as small while it holds at most the reserve (the capacity beyond the limit) divided by this.
+
+So at least four namespaces fit into the quarter of the reserve that is kept for small ones.
+"""
 
 
 class Places:
-    """What each namespace holds of one limit: connections, watches or bytes."""
+    """Tracks how much each namespace uses of one shared limit on connections, watches or bytes."""
 
     def __init__(self, limit: int, *, most_reserve: int = sys.maxsize) -> None:
         self.limit = limit
         self.used = 0
         self.held = Counter[str]()
-        """By namespace, without those that hold nothing."""
+        """The amount that each namespace uses; namespaces that use nothing are left out."""
         self._most_reserve = most_reserve
 
     @property
@@ -39,7 +42,7 @@ class Places:
         return min(max(self.limit // RESERVE_DIVISOR, LEAST_RESERVE), self._most_reserve)
 
     def has_room(self, namespace: str, amount: int = 1) -> bool:
-        """May this namespace take so much more?"""
+        """May this namespace use ``amount`` more, within the limit or its part of the reserve beyond the limit?"""
         if self.used + amount <= self.limit:
             return True
         if self.held[namespace] + amount > self.limit:
@@ -56,7 +59,7 @@ class Places:
         return 0 if is_largest else self.reserve // 2
 
     def take(self, namespace: str, amount: int = 1) -> None:
-        """Ask ``has_room`` first."""
+        """Add ``amount`` to the namespace's usage.  This checks no limit: call ``has_room`` first."""
         self.used += amount
         self.held[namespace] += amount
 

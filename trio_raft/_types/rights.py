@@ -6,18 +6,21 @@ from trio_raft._errors import PermissionDenied
 
 
 class Rights(NamedTuple):
-    """A client that has all rights has None in place of this."""
+    """The access rights of a client that is limited to one namespace.  An unrestricted client has None instead."""
 
     namespace: str
     may_write: bool
 
     @property
     def uri(self) -> str:
-        """The certificate's only name.  Earlier releases find no id in a URI with a query, and so refuse it."""
+        """These rights as a URI, which is the only name in the client's certificate.
+
+        Earlier releases find no id in a URI with a query, and so refuse the certificate.
+        """
         return f"trio-raft://namespace/{self.namespace}?access={'write' if self.may_write else 'read'}"
 
     def denial(self) -> PermissionDenied:
-        """The same for every call, so that it tells nothing about what is outside."""
+        """The error for a forbidden call.  It is always the same, so it reveals nothing outside the namespace."""
         return PermissionDenied(
             f"this client's certificate is limited to {'' if self.may_write else 'reading in '}the namespace "
             f"{self.namespace!r}, and does not permit this call. Use a certificate that does"
@@ -25,5 +28,5 @@ class Rights(NamedTuple):
 
 
 def namespace_of(rights: Rights | None) -> str:
-    """Under which name a member counts the client; empty for all rights."""
+    """The namespace under which a client's usage is counted; empty for an unrestricted client."""
     return "" if rights is None else rights.namespace

@@ -12,37 +12,40 @@ from trio_raft._types.messages import LogIndex, Problem, ServerId, Term
 
 @attrs.frozen
 class MemberStatus:
-    """One member.  What is not known is None, or an empty string."""
+    """The status of one member.  A field that is not known is None, or an empty string."""
 
     id: ServerId
     address: str
     membership: str
-    """``voter``, ``learner`` or ``joining``, as ``Member.role``."""
+    """The member's place in the configuration: ``voter``, ``learner`` or ``joining``, as in ``Member.role``."""
     role: str
-    """``leader``, ``follower`` or ``candidate``; ``unknown`` if only the leader hears it; or ``unreachable``."""
+    """``leader``, ``follower``, ``candidate`` or ``unreachable``; ``unknown`` if only the leader reaches the member."""
     term: Term | None = None
     commit_index: LogIndex | None = None
     lag: int | None = None
     """Entries that the leader has committed, and this member has not applied."""
     last_contact_age: float | None = None
-    """Seconds since the leader last heard it."""
+    """Seconds since the leader last heard from this member."""
     disk_used: int | None = None
-    """Bytes in its data directory."""
+    """The size of the member's data directory, in bytes."""
     disk_free: int | None = None
-    """Bytes that are free on that file system."""
+    """Free bytes on the file system of the member's data directory."""
     version: str = ""
-    """Its version of trio_raft."""
+    """The version of trio_raft that the member runs."""
     certificate_expires: float | None = None
-    """The earliest expiry in its certificate chain, in seconds since 1970."""
+    """The earliest expiry in the member's certificate chain, in seconds since 1970."""
     is_down: bool = False
-    """It is unreachable, and its port refuses connections or its host name is unknown.  False if it may be cut off."""
+    """True if the member is unreachable because its port refuses connections or its host name is unknown.
+
+    False if it may only be cut off.
+    """
     usage: tuple[ClientUsage, ...] = ()
-    """The connections and watches of its clients.  Empty if it serves none, or its version does not say."""
+    """The connections and watches of the member's clients.  Empty if it serves none, or its version does not say."""
     state_version: int | None = None
-    """The latest ``StateMachine.state_version`` that it agrees to; 1 if it runs an earlier release than 0.6.0."""
+    """The latest ``StateMachine.state_version`` that the member agrees to switch to; 1 before release 0.6.0."""
     python_version: str = ""
     sqlite_version: str = ""
-    """Only for a ``ReplicatedSQLite``."""
+    """The member's version of SQLite; empty unless its state machine is a ``ReplicatedSQLite``."""
 
 
 @attrs.frozen
@@ -53,7 +56,10 @@ class ClusterStatus:
     node_id: ServerId
     """The member that collected the reports."""
     health: Literal["healthy", "degraded", "unavailable"]
-    """``unavailable``: this member finds no leader with a quorum.  ``degraded``: a problem that ``degrades``."""
+    """The cluster's overall health.
+
+    ``unavailable``: this member finds no leader with a quorum.  ``degraded``: some problem has ``degrades`` set.
+    """
     leader: ServerId | None
     tolerates: int
     """How many more voters may fail; 0 also if the cluster is unavailable."""
@@ -62,13 +68,16 @@ class ClusterStatus:
     commit_seconds: float | None = None
     """The sum of the leader's histogram ``commit`` (``Statistics.timings``).  None if no leader has answered."""
     commits_timed: int | None = None
-    """The count of that histogram.  Both grow from the leader's start: compare only those of one leader."""
+    """How many commits ``commit_seconds`` covers.
+
+    Both count from the leader's start: compare only values from the same leader.
+    """
     figures: tuple[Figure, ...] = ()
     """What ``StateMachine.status_figures`` returns on the member with the newest state."""
     state_version: int = 1
-    """The version in force: see ``Committed.version``.  In a store, that of the program's own machine."""
+    """The state machine's version in force (``Committed.version``).  In a store, that of the program's own machine."""
     store_format: int | None = None
-    """None if the machine is no store."""
+    """The format version of the key-value store; None if the state machine is not a store."""
 
 
 @attrs.frozen
@@ -77,7 +86,7 @@ class Verification:
 
     index: LogIndex
     digests: Mapping[ServerId, str]
-    """Each begins with the machine's ``state_version``.  Only those of one version are compared."""
+    """Each member's state digest, prefixed with its ``state_version``.  Only digests of one version are compared."""
     diverged: tuple[ServerId, ...]
     """The members whose digest differs from the majority's; all of them if no digest has a majority."""
     missing: tuple[ServerId, ...]

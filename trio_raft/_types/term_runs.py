@@ -14,11 +14,11 @@ from itertools import pairwise
 from trio_raft._types.entry import Entry, LogIndex, LogPosition, Term
 
 TermRun = tuple[LogIndex, Term]
-"""The index of the run's first entry, and the term of all its entries."""
+"""A run of consecutive entries with the same term, as (index of its first entry, term)."""
 
 
 def term_runs_of(entries: Sequence[Entry]) -> list[TermRun]:
-    """The runs of contiguous entries."""
+    """The terms of contiguous entries, as (first index, term) for each run of equal terms."""
     if not entries:
         return []
     first, last = entries[0], entries[-1]
@@ -29,7 +29,7 @@ def term_runs_of(entries: Sequence[Entry]) -> list[TermRun]:
 
 
 class TermRuns:
-    """The runs of a log.  The first one begins at the base, the position just below the log's first entry."""
+    """A log's terms, run-length encoded.  The first run begins at the base, the position just below the first entry."""
 
     __slots__ = ("_firsts", "_terms")
 
@@ -42,29 +42,32 @@ class TermRuns:
 
     @property
     def last_term(self) -> Term:
-        """The term of the last entry; the base's term in an empty log."""
+        """The term of the last entry; in an empty log, that of the position just before the log's start."""
         return self._terms[-1]
 
     def term_at(self, index: int) -> Term:
-        """The term of the entry at ``index``, or of the base."""
+        """The term of the entry at ``index``, which may also be the position just before the log's first entry."""
         return self._terms[bisect_right(self._firsts, index) - 1]
 
     def first_of_run(self, index: LogIndex) -> LogIndex:
-        """The first index of the run that holds ``index``; the base's index in the first run."""
+        """The first index with the same term as entry ``index``; it may be the index just before the log's start."""
         return self._firsts[bisect_right(self._firsts, index) - 1]
 
     def next_run(self, index: LogIndex) -> LogIndex | None:
-        """The first index of the run after the one that holds ``index``; None if that is the last run."""
+        """The first index with a later term than entry ``index``; None if there is none."""
         run = bisect_right(self._firsts, index)
         return self._firsts[run] if run < len(self._firsts) else None
 
     def first_above_term(self, term: Term) -> LogIndex | None:
-        """The lowest index, the base included, with a term above ``term``; None if there is none."""
+        """The lowest index with a term above ``term``, or None.
+
+        The position just before the log's start counts too.
+        """
         run = bisect_right(self._terms, term)
         return self._firsts[run] if run < len(self._firsts) else None
 
     def between(self, first: LogIndex, last: LogIndex) -> list[TermRun]:
-        """The runs of the entries ``first`` to ``last``; the first run is cut so that it begins at ``first``."""
+        """The terms of the entries ``first`` to ``last``, as (first index, term) runs, starting at ``first``."""
         start, end = bisect_right(self._firsts, first), bisect_right(self._firsts, last)
         runs = list(zip(self._firsts[start:end], self._terms[start:end], strict=True))
         return [(first, self._terms[start - 1]), *runs]
@@ -72,13 +75,13 @@ class TermRuns:
     # ------------------------------------------------------------------------------------------ changes
 
     def begin(self, index: LogIndex, term: Term) -> None:
-        """Entries from ``index`` on, which follows the last entry, are of ``term``."""
+        """Record that the entries appended from ``index`` on have ``term``.  ``index`` must follow the last entry."""
         if term != self._terms[-1]:
             self._firsts.append(index)
             self._terms.append(term)
 
     def truncate_from(self, index: LogIndex) -> None:
-        """Forget the entries at and above ``index``, which is above the base."""
+        """Forget the entries at and above ``index``, which must not be before the log's first entry."""
         end = bisect_left(self._firsts, index)
         del self._firsts[end:], self._terms[end:]
 
