@@ -3,8 +3,8 @@
 ``EventHub.publish`` writes the event to its logger and puts it into the buffer of each reader.  It never waits and
 never fails.  Buffers are bounded: when one is full, its oldest event is dropped and counted.
 
-Other servers and strangers can cause some events as often as they like.  These go through ``publish_problem``, which
-publishes a few a minute for each host and kind, and counts the others (A4).
+Other servers and unknown hosts can cause some events as often as they like.  These go through ``publish_problem``,
+which publishes a few a minute for each host and kind, and counts the others (A4).
 
 Each log record has the attributes ``node_id`` and ``event``, for handlers that need more than the line.
 
@@ -31,26 +31,27 @@ if TYPE_CHECKING:
 EventT = TypeVar("EventT", bound=Event)
 
 KEPT_FINDINGS = 16
-"""Events of the start that are kept for the first reader; later ones are only logged.  The cut of an unfinished write
-comes before the ignored snapshots, of which a directory may be full."""
+"""How many start-up events are kept for the first subscriber; later ones are only logged.
+
+The event for a truncated write comes before those for ignored snapshots, of which a directory may be full.
+"""
 
 REMEMBERED_REFUSALS = 64
-"""A bound, because strangers may invent any number of names."""
+"""The most refused connections that are remembered.  Bounded, as unauthenticated peers may invent any names."""
 
 REFUSAL_SECONDS = 3600.0
-"""A refusal that lasts is published again after this time.  Otherwise the newest log files would not have it."""
+"""The interval at which a recurring refusal of a connection is published again, so that recent log files have it."""
 
 PROBLEMS_A_MINUTE = 5
-"""Problems of one kind with one host that are published in a minute."""
+"""The most problems of one kind with one host that are published in a minute."""
 
 OBSERVED_HOSTS = 32
-"""Hosts, or rather pairs of a host and a kind of problem, that are counted apart.  All other strangers are counted
-together."""
+"""How many pairs of host and kind of problem are rate-limited separately.  Further unknown hosts share one limit."""
 
 RECENT_EVENTS = 100
 
 LONGEST_LINE = 4000
-"""Characters of an event in the log."""
+"""The most characters of an event's text that are logged."""
 
 
 class EventHub:
@@ -63,20 +64,20 @@ class EventHub:
         # A list, not a set: the order in which readers wake must not depend on addresses in memory.
         self._receivers: list[EventReceiver] = []
         self._refusals: dict[PeerRefused, float] = {}
-        """When each was published."""
+        """When each refusal of a connection was last published."""
         self._problems: dict[tuple[str, str], int] = {}
         """(host, kind) → how often it occurred in this minute."""
         self._tls: dict[tuple[ServerId, bool], Event] = {}
-        """For each member and direction, the last event of ``publish_change``."""
+        """The last event about the use of TLS, for each member and direction of connection."""
         self._problems_lot = trio.lowlevel.ParkingLot()
         """Where ``report_omitted`` waits while there are no problems."""
         self._findings: deque[Event] = deque()
-        """Events of the start, most of them from before there can be a reader."""
+        """Start-up events, kept for the next subscriber, because most occur before anyone can subscribe."""
         self._recent: deque[tuple[float, Event]] = deque(maxlen=RECENT_EVENTS)
         self._last: dict[type[Event], tuple[float, Event]] = {}
-        """The newest of each kind, and when it was published; in that order."""
+        """The time and the newest event of each type, in the order of their publication."""
         self._refused_at: dict[PeerRefused, float] = {}
-        """When each last happened, published or not."""
+        """When each refusal of a connection last occurred, whether it was published or not."""
         self._closed = False
 
     def publish(self, event: Event, *, is_logged: bool = False) -> None:
@@ -147,7 +148,7 @@ class EventHub:
         self._refused_at[refusal] = now
 
     def recent_refusals(self, *, within: float) -> "list[PeerRefused]":
-        """Those that have happened in the last seconds."""
+        """The refusals of connections that have occurred in the last ``within`` seconds."""
         since = self._stopwatch() - within
         return [refusal for refusal, at in self._refused_at.items() if at >= since]
 
@@ -157,7 +158,7 @@ class EventHub:
         return [(now - at, event) for at, event in self._recent]
 
     def last(self, kind: type[EventT], *, within: float, unless: tuple[type[Event], ...] = ()) -> EventT | None:
-        """The newest event of this kind, if it is from the last seconds, and none of the other kinds has followed."""
+        """The newest event of type ``kind`` in the last ``within`` seconds, if no type in ``unless`` has followed."""
         for each, (at, event) in reversed(self._last.items()):
             if each in (kind, *unless):
                 return cast("EventT", event) if each is kind and at >= self._stopwatch() - within else None
@@ -170,14 +171,14 @@ class EventHub:
             self.publish_problem(event, host=member)
 
     def publish_finding(self, event: Event) -> None:
-        """Publish an event of the start, and keep it for the next new reader."""
+        """Publish a start-up event, and keep it for the next new subscriber."""
         self.publish(event)
         if len(self._findings) < KEPT_FINDINGS:
             self._findings.append(event)
 
     @contextmanager
     def subscribe(self, capacity: int, *, findings: bool = True) -> Iterator["EventReceiver"]:
-        """A reader of all events from now on.  The first with ``findings`` gets those of the start before them."""
+        """Subscribe to all future events.  The first subscriber with ``findings`` gets the start-up events first."""
         receiver = EventReceiver(capacity)
         while findings and self._findings:
             receiver._put(self._findings.popleft())  # noqa: SLF001
@@ -191,7 +192,7 @@ class EventHub:
             receiver._close()  # noqa: SLF001
 
     def close(self) -> None:
-        """There will be no more events; readers end after those in their buffers."""
+        """End all subscriptions.  Subscribers still get the events that are in their buffers."""
         self._closed = True
         for receiver in self._receivers:
             receiver._close()  # noqa: SLF001

@@ -22,7 +22,7 @@ from typing import Any, Protocol, TypeVar
 OwnerT = TypeVar("OwnerT")
 
 LONGEST_WAIT = 1.0
-"""Seconds for which a fork waits for other threads.  Their disk may hang."""
+"""The most seconds for which a fork waits for other threads to open or close a file, as their disk may hang."""
 
 
 class Detachable(Protocol):
@@ -62,7 +62,7 @@ def open_descriptor(open_one: Callable[[], int]) -> int:
 
 
 def close_descriptor(descriptor: int) -> None:
-    """Raises OSError; the descriptor is closed anyway."""
+    """Close a descriptor from ``open_descriptor``.  If this raises OSError, the descriptor is closed anyway."""
     with without_fork():
         _descriptors.discard(descriptor)
         os.close(descriptor)
@@ -103,7 +103,7 @@ def _in_child() -> None:
     _gate = threading.Condition()
     _steps.clear()
     _close_all()
-    # Those that had no owner yet, or were open only for a moment.
+    # Close the descriptors that had no owner yet, or were open only for a moment.
     for descriptor in list(_descriptors):
         with suppress(OSError):
             close_descriptor(descriptor)

@@ -17,7 +17,7 @@ from typing import Any
 
 
 def innermost_frames() -> dict[int, FrameType]:
-    """By the ids of their threads."""
+    """The innermost stack frame of every thread, by thread id."""
     frames: dict[int, FrameType] = _uncollected(sys._current_frames)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     return frames
 

@@ -1,4 +1,4 @@
-"""How other threads tell that a Trio event loop is held: it does not answer a ping.
+"""How other threads tell that a Trio event loop is blocked (*held*): it does not answer a ping.
 
 A state machine that runs on the loop can hold it for ever.  Then no timeout of Trio expires, so the threads that wait
 for the loop must give up by themselves.
@@ -15,24 +15,27 @@ import trio
 from trio_raft._runtime.environment import TrioClock
 
 LONGEST_STEP = 0.3
-"""Seconds that count between two looks.  So a stopped process or a garbage collection adds hardly anything."""
+"""The most seconds that are counted between two checks of a blocked event loop or a long call.
+
+So a suspension of the process or a garbage collection adds hardly anything.
+"""
 
 LOOK_SECONDS = 0.25
-"""Between two looks, at most."""
+"""The longest interval between two checks of whether the event loop is blocked."""
 
 GRACE_SECONDS = 0.5
-"""A caller whose time is up gives up on a loop that has been held for so long.  It takes at least two looks."""
+"""How long the event loop must be blocked before a timed-out caller stops waiting.  That takes at least two polls."""
 
 
 class Lapse:
-    """The time for which some thread has seen that something lasts."""
+    """Measures by polling how long a condition lasts, while hardly counting any suspension of the process."""
 
     def __init__(self) -> None:
         self._seconds = 0.0
         self._looked_at = TrioClock.stopwatch()
 
     def look(self) -> float:
-        """It still lasts.  Returns the seconds so far."""
+        """Record that the condition still holds, and return the seconds counted so far."""
         now = TrioClock.stopwatch()
         step = now - self._looked_at
         self._looked_at = now
@@ -51,27 +54,30 @@ class _Ping:
 
 @attrs.frozen
 class Patience:
-    """Seconds for which the loop may be held before a thread stops waiting.  Without a node, there is no limit."""
+    """Seconds for which the event loop may be blocked before a thread stops waiting.  Unlimited without a node."""
 
     after_timeout: float = math.inf
-    """For a call that has timed out or was cancelled."""
+    """Once the event loop has been blocked for this many seconds, a timed-out or cancelled call stops waiting."""
     for_close: float = math.inf
-    """Also for the end of a session, and of a block that has failed."""
+    """Once the event loop has been blocked for this many seconds, a thread stops waiting for the node to close.
+
+    The limit also holds for the end of a session, and of a ``with`` block that has failed.
+    """
 
 
 class Pulse:
-    """Of one Trio run.  Any thread may use it."""
+    """Pings the event loop of one Trio run, so that other threads can tell whether it is blocked.  Thread-safe."""
 
     def __init__(self, token: trio.lowlevel.TrioToken) -> None:
         self._token = token
         self._ping = _Ping(is_answered=True)
         self.patience = Patience()
         self.holder: int | None = None
-        """The thread that holds the loop from outside, for a read."""
+        """The id of another thread that is keeping the event loop paused in order to read the state, if any."""
         self.why_held: Callable[[], str] = str
-        """Names the call that holds the loop."""
+        """A function that describes the call which is blocking the event loop."""
         self.note_abandoned: Callable[[], object] = bool
-        """Called by the thread whose close has given up."""
+        """A callback for when a thread stops waiting for the node to close, because the event loop is blocked."""
 
     @property
     def has_limits(self) -> bool:
@@ -90,7 +96,7 @@ class Pulse:
         return 0.0
 
     def soon(self, function: Callable[[], object]) -> bool:
-        """Let the loop call a function.  False if it has ended."""
+        """Schedule ``function`` on the event loop, from any thread.  Returns False if the loop has ended."""
         try:
             self._token.run_sync_soon(function)
         except trio.RunFinishedError:
@@ -102,7 +108,7 @@ _pulse = trio.lowlevel.RunVar[Pulse | None]("pulse", None)
 
 
 def current_pulse() -> Pulse:
-    """Call this in a Trio task."""
+    """The ``Pulse`` that monitors the current Trio run, created on first use.  Call this in a Trio task."""
     pulse = _pulse.get() or Pulse(trio.lowlevel.current_trio_token())
     _pulse.set(pulse)
     return pulse

@@ -1,4 +1,4 @@
-"""The ``QUERIES_AT_ONCE`` places of a node's reads, which its workers share with the program's own threads.
+"""A node has ``QUERIES_AT_ONCE`` slots (*places*) for reads, which its workers share with the program's own threads.
 
 A worker waits for a place, and comes first.  A thread of the program takes one only if it is free.
 
@@ -17,11 +17,11 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 LOOK_SECONDS = 0.05
-"""A waiting worker counts again after so long, in case it has missed the end of a read."""
+"""The interval at which a waiting worker checks again for a free slot, in case it has missed the end of a read."""
 
 
 class QueryPlaces:
-    """Any thread may use it.  Threads are known by ``threading.get_ident``."""
+    """A lock-free limit on how many threads read at once.  Threads are identified by ``threading.get_ident``."""
 
     def __init__(self) -> None:
         self._holders: set[int] = set()
@@ -33,18 +33,18 @@ class QueryPlaces:
         return not self._holders
 
     def take(self, thread: int) -> bool:
-        """For a thread of the program.  Never waits.  ``leave`` must follow, also after False."""
+        """Try to take a read slot for an application thread, without waiting.  Call ``leave`` even after False."""
         self._holders.add(thread)
         return len(self._holders) <= QUERIES_AT_ONCE and not self._waiting
 
     def leave(self, thread: int) -> None:
-        """Idempotent."""
+        """Release the read slot of ``thread``, and wake a waiting worker.  Idempotent."""
         self._holders.discard(thread)
         if self._waiting and self._freed.empty():
             self._freed.put(None)
 
     def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-        """For a worker: wait for a place, and call the function."""
+        """In a worker thread, wait for a free read slot, and call ``function`` while holding it."""
         thread = threading.get_ident()
         try:
             self._holders.add(thread)

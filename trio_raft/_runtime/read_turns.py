@@ -17,7 +17,7 @@ from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Clock
 
 SLICE_SECONDS = 0.025
-"""With a ``heartbeat_timeout`` of less than a second, it is shorter in proportion."""
+"""How long reads may run before other tasks get a turn.  Scaled down if ``heartbeat_timeout`` is below a second."""
 
 SLICE_READS = 64
 
@@ -32,12 +32,15 @@ class ReadTurns:
         self._ends_at = -math.inf
         self._last_read_at = -math.inf
         self._reads = 0
-        """In this slice."""
+        """The number of reads that have run in the current time slice."""
         self._reads_from_line = 0
         self._may_begin_slice = True
         self._is_running = False
         self._line = OrderedDict[trio.lowlevel.Task, bool]()
-        """Whether each task sleeps.  A woken one keeps its place, because the slice may end before it runs."""
+        """The tasks that wait to read, each with whether it is asleep.
+
+        A woken task keeps its place, because the time slice may end before it runs.
+        """
         self._slice_lot = trio.lowlevel.ParkingLot()
 
     @property
@@ -45,7 +48,7 @@ class ReadTurns:
         return bool(self._line)
 
     def take(self, is_next: bool = False) -> bool:
-        """Count a read that runs in this step, or return False.  ``is_next``: it comes before those in line."""
+        """Admit a read if it fits into the current time slice, or return False.  ``is_next``: it skips the queue."""
         if self._line and not is_next:
             return False
         now = self._stopwatch()
@@ -60,7 +63,7 @@ class ReadTurns:
     # Protected: otherwise a task may be in line that does not wait, and waking it crashes Trio.
     @trio.lowlevel.enable_ki_protection
     async def wait(self) -> None:
-        """After ``take`` has returned False, wait until the read may run in this step.  Cancelled: no effect."""
+        """After ``take`` has returned False, queue until the read is admitted.  Cancelled: no effect."""
         task = trio.lowlevel.current_task()
 
         def give_up(_: object) -> trio.lowlevel.Abort:
@@ -79,7 +82,7 @@ class ReadTurns:
 
     @trio.lowlevel.enable_ki_protection
     async def wait_for_line(self) -> None:
-        """Wait until all that are in line now have left it.  ``wait`` keeps their order only roughly."""
+        """Wait until all reads that are queued now have left the queue.  ``wait`` keeps their order only roughly."""
         task = trio.lowlevel.current_task()
         self._line[task] = False
         try:
@@ -90,7 +93,7 @@ class ReadTurns:
 
     @trio.lowlevel.enable_ki_protection
     async def run(self) -> None:
-        """Allow one new slice in each turn, until cancelled.  Then all reads in line go on."""
+        """Allow one new time slice of reads per pass of the event loop.  When cancelled, release all queued reads."""
         self._is_running = True
         try:
             while True:
@@ -101,7 +104,7 @@ class ReadTurns:
                 self._may_begin_slice = True
                 if self._line:
                     self._ends_at = -math.inf
-                    # Enough to fill a slice with cheap reads, and few in vain behind slow ones.
+                    # Wake enough tasks to fill a slice with cheap reads, but few in vain if the reads are slow.
                     self._wake(max(SLICE_READS, 2 * self._reads_from_line))
         finally:
             self._is_running = False

@@ -3,7 +3,7 @@
 A leader, a follower and a replay reach a command by different paths.  With a few frames more on one of them, a caller
 could find a nesting that only some members reject.
 
-Since Python 3.12, recursion in C, as in ``json``, has a limit of its own.  That one is left to the fence.
+Since Python 3.12, recursion in C, as in ``json``, has a limit of its own.  Only fencing guards against that.
 """
 
 import sys
@@ -15,9 +15,9 @@ Ts = TypeVarTuple("Ts")
 
 
 def stack_depth() -> int:
-    """What counts towards the recursion limit; 0 if Python does not say.
+    """The current stack depth, as the recursion limit counts it; 0 if Python does not say.
 
-    Frames do not tell, because some calls in C count as well.  Python names the depth when it refuses a lower limit.
+    Counting frames would miss some calls in C.  But Python names the depth when it refuses a lower limit.
     """
     try:
         sys.setrecursionlimit(1)
@@ -28,7 +28,7 @@ def stack_depth() -> int:
 
 
 def call_at_depth(depth: int, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-    """As if the caller of ``stack_depth`` had called it, unless the stack is deeper than that already."""
+    """Call ``function`` with the stack padded to ``depth`` (see ``stack_depth``), unless it is deeper already."""
     result: T = _descend(depth - stack_depth() - 1, function, args)
     return result
 

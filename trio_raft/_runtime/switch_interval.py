@@ -20,12 +20,12 @@ class _Interval:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._wishes: dict[object, float] = {}
-        """Of each open node."""
+        """The GIL switch interval that each open node has asked for, in seconds."""
         self._last_set = PYTHONS_DEFAULT
 
     @contextmanager
     def at_most(self, seconds: float) -> Iterator[None]:
-        """Lower the interval during the block.  0 changes nothing."""
+        """Lower Python's GIL switch interval to at most ``seconds`` during the block.  0 changes nothing."""
         node = object()
         try:
             with self._lock:
@@ -38,7 +38,7 @@ class _Interval:
                 self._adjust()
 
     def forget_nodes(self) -> None:
-        """In a forked child, which has none.  Another thread may have held the lock."""
+        """Reset the switch interval in a forked child, which has no nodes, and replace the lock, which may be held."""
         self._lock = threading.Lock()
         self._wishes.clear()
         self._adjust()

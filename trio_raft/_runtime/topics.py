@@ -4,10 +4,10 @@ from collections.abc import Callable, Hashable, Iterable
 from contextvars import ContextVar
 
 listeners: dict[int, Callable[[Hashable], object]] = {}
-"""By the ``id()`` of each machine that a node runs.  An attribute would become a part of the machine's state."""
+"""The callback for ``notify`` of each running machine, by ``id()``.  An attribute would become part of its state."""
 
 EVERY_TOPIC: Hashable = object()
-"""Wakes all waiting queries of a database."""
+"""A special topic whose notification wakes all waiting queries of a database."""
 
 
 def _nobody(topic: Hashable) -> None:
@@ -15,7 +15,7 @@ def _nobody(topic: Hashable) -> None:
 
 
 applying = ContextVar[Callable[[Hashable], object]]("applying", default=_nobody)
-"""The listener of the node that is applying an entry.  It hears the machines inside that node's machine."""
+"""The ``notify`` callback of the node that is applying an entry.  Nested state machines reach their node through it."""
 
 
 def add_listener(machines: Iterable[object], listener: Callable[[Hashable], object]) -> None:
