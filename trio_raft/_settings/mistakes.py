@@ -23,7 +23,7 @@ _KEY = re.compile(
 
 _REPR = reprlib.Repr()
 _REPR.maxstring = _REPR.maxother = 200
-"""Show a whole address in an error, but not a whole table."""
+"""Shortens values for error messages: a whole address fits, but not a whole table."""
 
 
 def is_key(text: str) -> bool:
@@ -32,13 +32,16 @@ def is_key(text: str) -> bool:
 
 
 def may_be_key(text: str) -> bool:
-    """Also true for bare bytes, raw or in base64 or hex.  Certain enough only to keep the text out of a message."""
+    """Might the text be a private key, even as bare bytes, or in base64 or hex?
+
+    This guess is certain enough only to keep the text out of a message, not to refuse a setting.
+    """
     encoded = re.fullmatch(r"[\w+/=\s'\"-]{43,}", text) and re.search(r"(?=[A-Za-z+]*\d)[A-Za-z0-9+]{20}", text)
     return is_key(text) or bool(encoded) or text.count("\\x") >= 8
 
 
 def shown(value: object) -> str:
-    """The value, for an error."""
+    """A shortened ``repr`` of the value for an error message, or a placeholder if it may be a private key."""
     return HIDDEN if may_be_key(repr(value)) or may_be_key(str(value)) else _REPR.repr(value)
 
 

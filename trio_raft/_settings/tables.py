@@ -14,14 +14,14 @@ SettingsT = TypeVar("SettingsT")
 
 
 def read_table(table: Mapping[str, object], settings: type[SettingsT]) -> SettingsT:
-    """Make settings of this attrs class.  Raises one ConfigurationError for all mistakes."""
+    """Build an instance of the attrs class ``settings`` from plain data.  One ConfigurationError names all mistakes."""
     if mistakes := _wrong_keys(table, settings):
         raise combined(mistakes)
     return _from_table(table, settings)
 
 
 def _wrong_keys(table: object, settings: type, prefix: str = "") -> list[ConfigurationError]:
-    """The missing keys, then the unknown keys, then those of the tables inside."""
+    """Return errors for the table's missing keys, then for its unknown keys, then for those of nested tables."""
     if not isinstance(table, Mapping):
         return [ConfigurationError(prefix.removesuffix("."), f"must be a table, not {shown(table)}")]
     given = cast("Mapping[str, object]", table)
@@ -56,7 +56,7 @@ def _no_such_key(name: str, known: "Mapping[str, attrs.Attribute[Any]]") -> str:
 
 
 def _from_table(table: Mapping[str, Any], settings: type[SettingsT]) -> SettingsT:
-    """Make settings of a table without wrong keys.  The settings themselves check the values."""
+    """Build settings from a table whose keys were already checked.  The settings class checks the values."""
     values = dict(table)
     mistakes: list[ConfigurationError] = []
     for name, field in attrs.fields_dict(cast("type", settings)).items():

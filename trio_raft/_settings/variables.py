@@ -16,7 +16,10 @@ DEFAULT_ADDRESS = "127.0.0.1:7101"
 DEFAULT_CLUSTER = "store"
 
 TRACE_VARIABLE = "TRIO_RAFT_TRACE_COMMANDS"
-"""If it is 1, a node notes each command before it applies it.  That is slow, but names one that holds the GIL."""
+"""The environment variable that, if it is 1, makes a node record each command before applying it.
+
+That is slow, but identifies a command that holds the GIL.
+"""
 
 _BOOLEANS = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
 
@@ -38,7 +41,7 @@ def as_list(text: str) -> list[str]:
 
 
 def store_addresses() -> list[str]:
-    """Raises ConfigurationError."""
+    """The store's addresses from ``TRIO_RAFT_ADDRESS``, or the default.  Raises ConfigurationError."""
     addresses = as_list(read_variable("address") or DEFAULT_ADDRESS)
     for address in addresses or [""]:
         check_address(variable_of("address"), address)
@@ -46,13 +49,13 @@ def store_addresses() -> list[str]:
 
 
 def store_cluster_id() -> str:
-    """Raises ConfigurationError."""
+    """The store's cluster id from ``TRIO_RAFT_CLUSTER_ID``, or the default.  Raises ConfigurationError."""
     check_cluster_id(variable_of("cluster_id"), cluster_id := read_variable("cluster_id") or DEFAULT_CLUSTER)
     return cluster_id
 
 
 def store_namespace(given: str | None, key: str = "namespace") -> str | None:
-    """The given one, or else the variable's.  Raises ConfigurationError, also for an empty one."""
+    """The namespace ``given``, or else ``TRIO_RAFT_NAMESPACE``.  Raises ConfigurationError if invalid or empty."""
     if given is None and (given := os.environ.get(key := variable_of("namespace"))) == "":
         raise ConfigurationError(key, "is empty. Name a namespace, or unset the variable to use the whole store")
     if given is not None:
@@ -61,7 +64,7 @@ def store_namespace(given: str | None, key: str = "namespace") -> str | None:
 
 
 def store_security(tls: "TLS | str | os.PathLike[str] | None", *, insecure: bool) -> "tuple[TLS | None, bool]":
-    """``tls`` and ``insecure``: from the variables, unless one of them is given.  Raises ConfigurationError."""
+    """Return ``tls`` and ``insecure``, from the environment unless either is given.  Raises ConfigurationError."""
     if not tls and not insecure:
         tls, flag = read_variable("tls") or None, as_boolean(read_variable("insecure") or "false")
         if not isinstance(flag, bool):
