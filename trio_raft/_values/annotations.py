@@ -17,13 +17,16 @@ from typing import Any, ForwardRef, get_args
 Annotations = dict[str, Any]
 
 _WRAPPERS = 16
-"""So many partial functions and callable objects may be around a function."""
+"""The most layers of partial functions and callable objects that are unwrapped to find a function's globals."""
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format
 
     def _read(read: Callable[..., Annotations], option: str) -> Annotations:
-        """``option``: the keyword with which ``read`` takes a format."""
+        """Call ``read`` to get annotations.  Those that cannot be evaluated are returned as strings.
+
+        ``option`` is the name of the keyword argument by which ``read`` takes an ``annotationlib.Format``.
+        """
         with suppress(Exception):  # An annotation is any expression.
             return read()
         found = read(**{option: Format.STRING})
@@ -44,13 +47,16 @@ if sys.version_info >= (3, 14):
         return _read(functools.partial(inspect.get_annotations, owner), "format")
 
     def field_type(cls: type, name: str, recorded: Any) -> Any:
-        """A field's annotation.  ``recorded``: by dataclasses or attrs, which ran before later classes existed."""
+        """Return the annotation of the field ``name``: the one that dataclasses or attrs ``recorded``, if complete.
+
+        One with unresolved names is read again, because it was recorded before later classes existed.
+        """
         if not _is_open(recorded):
             return recorded
         return next((found[name] for found in map(annotations_of, cls.__mro__) if name in found), recorded)
 
     def _is_open(annotation: Any) -> bool:
-        """Does it contain a name that Python has not found?"""
+        """Does ``annotation`` contain a name that Python could not resolve?"""
         parts = annotation if isinstance(annotation, list) else get_args(annotation)
         return isinstance(annotation, ForwardRef) or any(map(_is_open, parts))
 
@@ -62,17 +68,17 @@ else:
         return inspect.get_annotations(owner)
 
     def field_type(cls: type, name: str, recorded: Any) -> Any:  # noqa: ARG001
-        """A field's annotation.  ``recorded``: by dataclasses or attrs."""
+        """Return a field's annotation, which before Python 3.14 is the one that dataclasses or attrs ``recorded``."""
         return recorded
 
 
 def signature_of(function: Any, *, follow_wrapped: bool = True) -> inspect.Signature:
-    """As ``inspect.signature``, which raises TypeError and ValueError."""
+    """Like ``inspect.signature``, but unresolvable annotations become strings.  Raises TypeError and ValueError."""
     return _signature(function, follow_wrapped=follow_wrapped)
 
 
 def evaluated_signature(function: Any, names: Mapping[str, Any] | None = None) -> inspect.Signature:
-    """``signature_of``, with each annotation unquoted if that is possible.  ``names`` come before the module's."""
+    """Return the signature with string annotations evaluated where possible.  ``names`` override the globals."""
     signature, known = signature_of(function), {**_globals_of(function), **(names or {})}
     found = _annotations_in(signature)
     for name, annotation in found.items():
@@ -82,7 +88,7 @@ def evaluated_signature(function: Any, names: Mapping[str, Any] | None = None) -
 
 
 def hints_of(function: Any) -> Annotations:
-    """As ``typing.get_type_hints``.  If that fails, the annotations with their quotes."""
+    """Return ``typing.get_type_hints(function)``, or the unevaluated annotations if that fails."""
     try:
         return typing.get_type_hints(function)
     except (NameError, AttributeError, TypeError):
@@ -90,14 +96,14 @@ def hints_of(function: Any) -> Annotations:
 
 
 def hints_with_extras(owner: Any) -> Annotations:
-    """As ``typing.get_type_hints``, with ``Annotated``.  Empty if one cannot be evaluated."""
+    """Return the type hints of ``owner``, keeping ``Annotated``; empty if any of them cannot be evaluated."""
     with suppress(Exception):  # An annotation is any expression.
         return typing.get_type_hints(owner, include_extras=True)
     return {}
 
 
 def evaluated(annotation: Any, names: Mapping[str, Any]) -> Any:
-    """The annotation without any quotes.  Raises what its expression raises, such as NameError."""
+    """Evaluate all strings in ``annotation``, using ``names``.  Raises what they raise, such as NameError."""
     holder = type("Holder", (), {"__annotations__": {"it": annotation}})
     return typing.get_type_hints(holder, {}, dict(names), include_extras=True)["it"]
 

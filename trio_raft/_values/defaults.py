@@ -22,10 +22,10 @@ _PURE: tuple[Any, ...] = (
     *(collections.deque, collections.defaultdict, collections.Counter, collections.OrderedDict),
     *(decimal.Decimal, uuid.UUID, datetime.date, datetime.time, datetime.timedelta),
 )
-"""Their results depend only on their arguments.  That is not so for all their methods."""
+"""The callables whose results depend only on their arguments.  That does not hold for all their methods."""
 
 _DEPTH = 8
-"""Calls inside each other that are followed."""
+"""How many levels of nested calls are followed to decide whether a default factory is pure."""
 
 
 @functools.lru_cache(1024)
@@ -40,17 +40,17 @@ def varying_defaults(kind: type, depth: int = 0) -> frozenset[str]:
 
 @functools.lru_cache(1024)
 def constant_defaults(kind: type) -> dict[str, Any]:
-    """The other defaults, by the names of their fields.  The caller must not change them."""
+    """Return a record class's defaults that are known to be constant, by field name.  Callers must not change them."""
     defaults: dict[str, Any] = {}
     for field in declared_fields(kind):
         if field.default and field.name not in varying_defaults(kind):
-            with suppress(Exception):  # It may depend on other fields.
+            with suppress(Exception):  # The default may depend on other fields.
                 defaults[field.name] = field.default({})
     return defaults
 
 
 def _is_pure(function: Any, attributes: frozenset[str], depth: int) -> bool:
-    """Does the result depend only on the arguments?  ``attributes``: those that the function may read."""
+    """Does the result of ``function`` depend only on its arguments?  It is allowed to read the named ``attributes``."""
     function = get_origin(function) or function
     kind = type_of(function)
     if kind is types.MethodDescriptorType:
@@ -73,7 +73,7 @@ def _is_pure(function: Any, attributes: frozenset[str], depth: int) -> bool:
         elif step.opcode in dis.hasname or step.opname == "MAKE_FUNCTION":
             return False
     members = [name for each in reached if type_of(each) is enum.EnumType for name in each.__members__]
-    # A field may be called ``today``, too.
+    # An allowed field name may also name a method, such as ``date.today``.
     methods = [name for each in reached if each is not str for name in read if callable(getattr(each, name, None))]
     is_known = not methods and read <= attributes.union(members)
     return is_known and all(_is_pure(each, attributes, depth + 1) for each in reached)

@@ -1,7 +1,7 @@
 """Calls of replicated methods (``_classes/``) as plain data: ``[method, {parameter: value}]``.
 
 A call has all its arguments, so a default that changes later does not change the log.  But an argument that equals its
-default has its name as bytes, and a member that lacks this parameter passes over it.  So a method can gain a parameter
+default has its name as bytes, and a member that lacks this parameter skips it.  So a method can gain a parameter
 in a rolling upgrade, and only the calls that use it must wait for all members.
 """
 
@@ -33,7 +33,7 @@ class Command(Generic[ResultT_co]):
 
 
 class OperatorCommand(Command[Any]):
-    """One that the package adds to a class.  Members refuse it from a client."""
+    """A command for operators that trio_raft itself adds to a replicated class.  Members refuse it from a client."""
 
 
 class Query(Generic[ResultT_co]):
@@ -46,26 +46,31 @@ class Query(Generic[ResultT_co]):
 
 @attrs.frozen(eq=False)
 class Signature:
-    """What the calls of one method carry."""
+    """Describes the calls of one replicated method: their class, accepted names, parameters and defaults."""
 
     call_class: type[Any]
     titles: frozenset[str]
-    """Such as ``Stock.take``: its own, and those of the methods that it overrides.  Calls with these are taken, too,
-    also if another version of the class has made them."""
+    """The qualified names, such as ``Stock.take``, of the method and of those that it overrides.
+
+    Calls with any of these names are accepted, even if another version of the class has made them.
+    """
     parameters: Mapping[str, Hint]
     defaults: Mapping[str, Any]
 
 
 @attrs.frozen(eq=False)
 class Shadowed:
-    """A method whose name means that of an unrelated base.  A call carries only the name, so it would run that one."""
+    """A method hidden by an unrelated base's method of the same name, which a call by name would run instead."""
 
     call_class: type[Any]
     rivals: tuple[type[Any], ...]
-    """The classes of the calls that this name stands for, that of the method in force first."""
+    """The call classes that the method's name now stands for, beginning with that of the method that would run."""
 
     def has_made(self, given: type[Any]) -> bool:
-        """May this class of calls be its own, in any version?  Of two bases with one name, the module tells."""
+        """Could ``given`` be the class of this shadowed method's calls, in any version of the program?
+
+        Two base classes of the same name are told apart by their modules.
+        """
         if given in self.rivals or given.__qualname__ != self.call_class.__qualname__:
             return False
         modules = {each.__module__ for each in self.rivals if each.__qualname__ == given.__qualname__}
@@ -86,12 +91,12 @@ class MethodCalls:
     """A type for ``Shapes``: each subclass stands for the commands or the queries of one class."""
 
     owner: ClassVar[str]
-    """The name of that class."""
+    """The name of the replicated class whose methods are called."""
     kind: ClassVar[type[Any]]
-    """``Command`` or ``Query``."""
+    """The base class of the calls: ``Command`` or ``Query``."""
     signatures: ClassVar[Mapping[str, Signature]]
     shadowed: ClassVar[tuple[Shadowed, ...]]
-    """Commands and queries."""
+    """The commands and queries that are hidden by a method of the same name in an unrelated base class."""
 
 
 def are_method_calls(kind: object) -> bool:
@@ -99,7 +104,7 @@ def are_method_calls(kind: object) -> bool:
 
 
 def calls_shape(calls: type[MethodCalls], parts: Mapping[str, Mapping[str, Shape]]) -> Shape:
-    """``parts``: the shapes of each method's parameters."""
+    """Return the encoder and decoder for a class's method calls.  ``parts`` has those of each method's parameters."""
     shapes = {name: _call_shape(signature, parts[name]) for name, signature in calls.signatures.items()}
     encoders = {signature.call_class: (name, shapes[name].encode) for name, signature in calls.signatures.items()}
 
@@ -129,7 +134,10 @@ def calls_shape(calls: type[MethodCalls], parts: Mapping[str, Mapping[str, Shape
 
 
 def _as_own_call(calls: type[MethodCalls], call: Any) -> Any:
-    """Raises TypeError."""
+    """Convert a call of an overridden method, or of another version of the class, to one of ``calls``.
+
+    Raises TypeError for any other value.
+    """
     given: Any = call.__class__
     signature = calls.signatures.get(given.__name__)
     if signature is None or not issubclass(given, calls.kind) or given.__qualname__ not in signature.titles:
@@ -146,7 +154,7 @@ def _as_own_call(calls: type[MethodCalls], call: Any) -> Any:
 
 
 def wrong_call(calls: type[MethodCalls], call: Any) -> TypeError:
-    """The error for a value that is none of these calls."""
+    """Return the TypeError that explains why ``call`` is not one of the commands or queries in ``calls``."""
     is_class = isinstance(call, type)
     given: Any = call if is_class else call.__class__
     name, wanted = given.__qualname__, calls.kind.__name__.lower()
@@ -169,7 +177,7 @@ def _arguments_encoder(signature: Signature, parts: Mapping[str, Shape]) -> Enco
     size, steps = sum(len(name) + 2 for name in parts), len(parts) + 2
 
     def encode(call: Any, budget: Budget) -> Any:
-        budget.size -= size  # This is ``spend``, without a call for each command.
+        budget.size -= size  # ``Budget.spend``, inlined to save a call for each command.
         budget.steps -= steps
         if budget.size < 0 or budget.steps < 0:
             raise Exhausted
@@ -189,7 +197,7 @@ def _arguments_encoder(signature: Signature, parts: Mapping[str, Shape]) -> Enco
 def _call_shape(signature: Signature, parts: Mapping[str, Shape]) -> Shape:
     call_class = signature.call_class
     names: dict[Any, str] = {key: name for name in parts for key in (name, name.encode())}
-    """By either form of key."""
+    """Maps each parameter's encoded key, which is str or bytes, to its name."""
 
     def structure(plain: Any, _: Any) -> Any:
         require(plain, dict)
@@ -216,16 +224,16 @@ def _call_shape(signature: Signature, parts: Mapping[str, Shape]) -> Shape:
 
 
 def _add_defaults(signature: Signature, parts: Mapping[str, Shape], arguments: dict[str, Any]) -> None:
-    """For a call that older code wrote."""
+    """Add defaults to ``arguments`` for the parameters that a call written by older code lacks."""
     for name in [name for name in parts if name not in arguments]:
         if name not in signature.defaults:
             problem = f"a call of {signature.call_class.__qualname__} lacks {name!r}, because older code wrote it"
             raise OtherCode(f"{problem}; give every new parameter a default")
-        # A copy, because the method may keep it in the state.
+        # Copy the default, because the method may keep it in the state.
         data = packed_default(parts[name], signature.defaults[name])
         arguments[name] = parts[name].structure(msgpack.unpackb(data, strict_map_key=False), None)
 
 
 def packed_default(shape: Shape, value: object) -> bytes:
-    """Raises TypeError, ValueError and Misfit."""
+    """Encode a parameter's default ``value`` as msgpack.  Raises TypeError, ValueError and Misfit."""
     return msgpack.packb(shape.encode(value, Budget()))

@@ -25,7 +25,7 @@ from trio_raft._values.untyped import ClassNotLoaded, attribute_shape
 
 
 def without_new_fields(kind: type, shape: Shape, *, known: Collection[str], required: Collection[str]) -> Shape:
-    """The shape of a class or a TypedDict, which reads only the ``known`` fields."""
+    """Wrap the ``shape`` of a class or a TypedDict so that decoding ignores all but the ``known`` fields."""
     usual = frozenset(known)
     kept = usual | {OTHER_ATTRIBUTES, MODEL_STATE}
     untyped = attribute_shape(kind, is_lenient=True)
@@ -47,7 +47,7 @@ def without_new_fields(kind: type, shape: Shape, *, known: Collection[str], requ
 
 
 def restorer_with_defaults(kind: Any) -> Callable[[dict[str, Any]], Any]:
-    """For a record in an ``Any``, whose writer may lack a field."""
+    """Return a function that makes a record from its attributes, with defaults for fields that its writer lacked."""
 
     def restore(state: dict[str, Any]) -> Any:
         if missing := field_names(kind) - state.keys():
@@ -66,7 +66,10 @@ def _lack_of(kind: type, name: str) -> ValueError:
 
 
 def _is_new_attribute(kind: type, key: object, item: object, untyped: Shape) -> bool:
-    """For an item of ``OTHER_ATTRIBUTES``.  Its key is a text if the writer declares its type, and bytes if not."""
+    """Is this extra attribute of an encoded record unknown to this version of ``kind``, and so to be ignored?
+
+    ``key`` is its name in ``OTHER_ATTRIBUTES``: a str if the writer declares its type, and bytes if not.
+    """
     if type(key) is str:
         return key not in field_names(kind)
     if type(key) is not bytes or key.decode() in field_names(kind):
@@ -81,7 +84,7 @@ def _is_new_attribute(kind: type, key: object, item: object, untyped: Shape) -> 
 
 
 def also_from_union(name: str, shape: Shape) -> Shape:
-    """The shape of the class with this name.  It also reads the value as a union writes it, with the name."""
+    """Wrap ``shape`` so that it also decodes ``[name, value]``, which a writer sends if its type is a union."""
 
     def structure(value: Any, _: Any) -> Any:
         try:

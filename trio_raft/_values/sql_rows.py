@@ -1,4 +1,4 @@
-"""``sqlite3.Row`` in a result.  This imports ``sqlite3`` only to make one, because Python may be built without it."""
+"""Handles ``sqlite3.Row`` in results.  ``sqlite3`` is imported only to make a row: Python may be built without it."""
 
 import functools
 import sys
@@ -9,13 +9,13 @@ from trio_raft._values.strict import require
 
 
 def is_row_class(kind: object) -> bool:
-    """A program that has a row has imported ``sqlite3``."""
+    """Is ``kind`` the class ``sqlite3.Row``?  Imports nothing: a program that has a row has imported ``sqlite3``."""
     module = sys.modules.get("sqlite3")
     return module is not None and kind is module.Row
 
 
 def as_declared(value: Any, kind: type) -> Any:
-    """A row as a ``tuple`` or a ``dict``; any other value as it is.  Raises ValueError."""
+    """Convert a ``sqlite3.Row`` to ``kind``, tuple or dict; return other values unchanged.  Raises ValueError."""
     if value.__class__ is kind or not is_row_class(value.__class__):
         return value
     if kind is tuple:
@@ -27,7 +27,7 @@ def as_declared(value: Any, kind: type) -> Any:
 
 
 def new_row(names: list[str], values: list[Any]) -> Any:
-    """Raises TypeError and ValueError."""
+    """Make a ``sqlite3.Row`` with these column ``names`` and ``values``.  Raises TypeError and ValueError."""
     import sqlite3  # noqa: PLC0415
 
     require(names, list)
@@ -38,7 +38,7 @@ def new_row(names: list[str], values: list[Any]) -> Any:
 
 @functools.lru_cache(maxsize=256)
 def _cursor_with(*names: str) -> Any:
-    """A row takes the names of its columns only from a cursor."""
+    """Return a cursor with these column ``names``, because a ``sqlite3.Row`` takes its names only from a cursor."""
     import sqlite3  # noqa: PLC0415
 
     columns = ", ".join('null as "{}"'.format(name.replace('"', '""')) for name in names)

@@ -29,7 +29,7 @@ def _encode_integer(value: Any, _: Budget) -> Any:
 
 
 def long_integer_in(_code: int, data: bytes) -> int:
-    """The ``ext_hook`` for unpacking."""
+    """Decode an integer beyond 64 bits from a msgpack extension.  This is the ``ext_hook`` for unpacking."""
     return int.from_bytes(data, signed=True)
 
 
@@ -44,7 +44,7 @@ def _real(value: Any, _: Any) -> Any:
 
 
 def _encode_datetime(value: Any, budget: Budget) -> Any:
-    """As ISO 8601; with a zone, its local time, fold and key, separated by spaces."""
+    """Encode a datetime as ISO 8601; with a ``ZoneInfo``, as its local time, fold and zone key, separated by spaces."""
     require(value, datetime.datetime)
     budget.spend(20, 3)
     zone = value.tzinfo

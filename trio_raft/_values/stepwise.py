@@ -11,7 +11,7 @@ from typing import Any, cast
 import msgpack
 
 BYTES_AT_ONCE = 64 << 10
-"""Unpacking them takes some milliseconds at most."""
+"""How many bytes msgpack unpacks before other threads can get the GIL: some milliseconds of work at most."""
 
 ITEMS_AT_ONCE = 10_000
 
@@ -19,7 +19,7 @@ _NESTED: frozenset[type] = frozenset([list, tuple, dict])
 
 
 def packed(plain: Any) -> bytes:
-    """``msgpack.packb``."""
+    """Like ``msgpack.packb``, but in many short calls, so that other threads get the GIL in between."""
     packer = cast("Any", msgpack).Packer(autoreset=False)
 
     def pack_all(values: Iterable[Any]) -> None:
@@ -44,7 +44,7 @@ def _is_short_and_flat(value: Any) -> bool:
 
 
 def unpacked(data: bytes) -> Any:
-    """``msgpack.unpackb``, for keys of any type."""
+    """Like ``msgpack.unpackb`` with keys of any type, but in short runs, so that other threads get the GIL."""
     unpacker = cast("Any", msgpack).Unpacker(
         _Reader(data), read_size=min(BYTES_AT_ONCE, len(data)), max_buffer_size=len(data), strict_map_key=False
     )
@@ -55,7 +55,7 @@ def unpacked(data: bytes) -> Any:
 
 
 class _Reader:
-    """Not ``io.BytesIO``, whose ``read`` is in C too."""
+    """A file-like reader of bytes.  Unlike ``io.BytesIO``, its ``read`` runs in Python, so threads can switch."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -68,7 +68,7 @@ class _Reader:
 
 
 def sorted_by_bytes(items: Iterable[Any]) -> list[Any]:
-    """``sorted``, by the msgpack of each item."""
+    """Sort ``items`` by their msgpack bytes, in short runs, so that other threads get the GIL in between."""
     pack = msgpack.Packer().pack
     values = list(items)
     if len(values) <= ITEMS_AT_ONCE:

@@ -173,7 +173,7 @@ class _ShortRepr(reprlib.Repr):
 
     def repr_bytes(self, value: bytes, level: int) -> str:
         if value.__class__ is bytes and len(value) > 2 * self.maxother:
-            quotes = bytes(quote for quote in b"'\"" if quote in value)  # They decide which ones ``repr`` uses.
+            quotes = bytes(quote for quote in b"'\"" if quote in value)  # These decide how ``repr`` quotes.
             value = value[: self.maxother] + quotes + value[-self.maxother :]
         return self.repr_instance(value, level)
 
@@ -182,7 +182,10 @@ _short_repr = _ShortRepr().repr
 
 
 def value_and_type(value: object) -> str:
-    """For an error.  It may become a command's outcome, so it has no address, which differs between members."""
+    """Describe ``value`` and its type for an error message.
+
+    The text has no memory address, because it may become a command's outcome, which must be equal on all members.
+    """
     text = _short_repr(value)
     name = type(value).__name__
     return name if re.search(r"[0-9a-fA-F]{6}>", text) else f"{text} ({name})"

@@ -1,4 +1,4 @@
-"""Unpacking msgpack that another process has sent.  Eight megabytes may be eight million lists, which take seconds."""
+"""Unpacks another process's msgpack within a budget: eight megabytes may be eight million lists, which take seconds."""
 
 from typing import Any, cast
 
@@ -8,11 +8,12 @@ from trio_raft._values.plain import BULK, Budget, Exhausted
 
 
 def unpack_within(data: bytes, *, steps: int, most_keys: int) -> Any:
-    """The plain data.  Raises Exhausted as soon as no type could have it in so many steps, and msgpack's errors.
+    """Unpack msgpack ``data`` within a CPU budget of ``steps``.  Raises Exhausted, and msgpack's errors.
 
-    ``most_keys``: of one map.  Its steps are counted only when it is complete, and keys are slow to unpack.
+    Exhausted is raised as soon as no declared type could decode the data in that many steps.  ``most_keys`` limits the
+    size of each map, because a map is charged only when it is complete, and keys are slow to unpack.
     """
-    # This allocates nothing.  Unpacking allocates what a header announces, even if the items never come.
+    # Skipping allocates nothing.  Unpacking allocates what a header announces, even if the items never come.
     reader = msgpack.Unpacker(max_buffer_size=len(data))
     reader.feed(data)
     reader.skip()
