@@ -28,7 +28,7 @@ Saving it:
 Restoring it:
 
 * ``lazy.py``: loads the classes and constants that the program loads at their first use.
-* ``unfinished.py``: the imports under way, for which such a load would wait.
+* ``unfinished.py``: the imports in progress, for which a lazy load would wait.
 * ``fitting.py``: converts a graph that was written with other types.
 * ``enum_members.py``: refuses stored members of enums whose values have shifted.
 * ``set_order.py``: sorts a set that becomes a sequence.
@@ -41,11 +41,11 @@ Restoring it:
 Comparing it:
 
 * ``hashing.py``: the digest of a graph.
-* ``topology.py``: which parts count for it, and which objects lead to a cycle.
-* ``fingerprints.py``: the bytes that stand for a leaf or a key in it.
-* ``sums.py``: its sums, one for each attribute and field.
+* ``topology.py``: which parts count for the digest, and which objects lead to a cycle.
+* ``fingerprints.py``: the bytes that stand for a leaf or a key in the digest.
+* ``sums.py``: the digest's sums of hashes, one for each attribute and field.
 * ``factories.py``: which entries of a ``defaultdict`` are blank, as if a query had only read their keys.
-* ``blanks.py``: hides those from the digest.
+* ``blanks.py``: hides blank entries from the digest.
 * ``type_sorts.py``: the sorts of value that a class declares, whose change may explain another digest.
 * ``held_sorts.py``: the sorts that a state really holds.
 * ``shallow.py``: a quick copy of a small state, to notice a change and undo it.

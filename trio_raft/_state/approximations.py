@@ -37,14 +37,20 @@ class Approximations:
 
     def __init__(self) -> None:
         self.current: list[Loss] = []
-        """Of the last copy.  Each text begins with a path, and has none of the program's data."""
+        """The ways in which a restore would alter the state, as found when it was last copied.
+
+        Each text begins with the path to an affected value, and has none of the program's data.
+        """
         self._known: dict[Loss, Loss] = {}
-        """With the path of the first example, because each search takes as long as a copy."""
+        """Maps each ``Loss`` seen so far to a version whose text begins with the path to the first affected value.
+
+        It is cached because finding a path takes as long as copying the state.
+        """
 
     def note(
         self, declared: Declared, root: object, examples: Mapping[Loss, object], skips: paths.Skips
     ) -> Generator[None, None, None]:
-        """Take what a copy has found, and log what is new."""
+        """Record the ``examples`` of values that a restore would alter, and log a warning for each new kind of loss."""
         for loss, value in examples.items():
             if loss not in self._known:
                 path = yield from paths.path_to(declared, root, value, skips)

@@ -1,4 +1,7 @@
-"""Finds the blank entries (``factories.py``) in a graph, so that its digest can leave them out."""
+"""Finds the blank entries in a graph, so that its digest can leave them out.
+
+A *sample* is the value that a ``defaultdict``'s factory makes.  An entry that equals it is *blank* (``factories.py``).
+"""
 
 from array import array
 from collections import defaultdict
@@ -19,29 +22,32 @@ from trio_raft._values.digest_parts import Part, short_hash
 _Steps = Generator[None, None, None]
 
 SampleHashes = tuple[tuple[tuple[str, ...], bytes], ...]
-"""Each comes after the names of the fields that lead to its part of the sample."""
+"""Hashes of the value that a ``defaultdict``'s factory makes, as ``(path of field names, hash)`` pairs."""
 
 _FACTORY = "default_factory"
 
 
 class Blanks:
-    """Hides the blank entries of one graph from its digest, so that a query's read does not make members differ."""
+    """Hides ``defaultdict`` entries with the default value from a digest: a query may add them on one member alone."""
 
     def __init__(self, view: View, heights: "array[int]", prints: Fingerprints) -> None:
         self._view = view
         self._heights = heights
         self._prints = prints
         self._samples: dict[int, Any] = {}
-        """By the number of their factory."""
+        """The value that each ``defaultdict`` factory makes, by the factory's object number."""
         self._candidates: dict[int, set[int]] = {}
-        """For each of those, the objects that may equal it."""
+        """For each ``defaultdict`` factory, the numbers of the objects that may equal the value it makes."""
         self.parts: dict[bytes, Part] = {}
-        """About the program's factories, for release 0.8.0."""
+        """The digest parts that describe the program's ``defaultdict`` factories, for release 0.8.0."""
         self.sample_hashes: dict[int, SampleHashes] = {}
-        """By the number of a factory or a ``defaultdict``.  Empty if it has no sample."""
+        """Hashes of the default value of each factory or ``defaultdict``, by object number; empty if unknown."""
 
     def hide(self) -> _Steps:
-        """From the view.  Inner dicts come first, because one that has only blank entries may be blank itself."""
+        """Hide from the digest each ``defaultdict`` entry that equals what its factory makes.
+
+        Inner dicts come first, because a dict that has only such blank entries may be blank itself.
+        """
         view = self._view
         levels = defaultdict[int, defaultdict[Block, list[int]]](lambda: defaultdict(list))
         for block in view.graph.blocks:
@@ -95,7 +101,7 @@ class Blanks:
     def _hashes_of(
         self, sample: Any, way: tuple[str, ...] = (), owners: tuple[int, ...] = ()
     ) -> Generator[None, None, SampleHashes]:
-        """Field by field, so that a new name of a record, or a new field with its default, changes none of them."""
+        """Hash ``sample`` field by field, so that renaming a record or adding a defaulted field changes no hash."""
         if id(sample) in owners:
             return ((way, b"%d" % owners.index(id(sample))),)
         layout = self._view.declared.layout_of(type_of(sample))
@@ -110,7 +116,11 @@ class Blanks:
         return hashes
 
     def _note_factory(self, name: str, sample: Any) -> _Steps:
-        """Another sample may change the past, so a replay still compares.  Not so if only one side has a sample."""
+        """Add digest parts that describe the ``defaultdict`` factory ``name`` and the value it makes, ``sample``.
+
+        A changed ``sample`` may change what past commands did, so a replay of the log still compares the digests.  It
+        does not if the factory's value is known for only one of the two digests.
+        """
         has_sample = bytes([sample is not NO_SAMPLE]) * 6
         hashes = dict.fromkeys(attributes_with_factories(self._view.declared), has_sample)
         hashes[FACTORY] = yield from _hash_of(sample)
@@ -119,7 +129,10 @@ class Blanks:
             self.parts[key] = Part(value, is_optional=True, attribute=attribute, is_of_type=True)
 
     def _likely_rows(self, block: Block, sample: Any) -> Sequence[int]:
-        """A quick look at lengths and plain fields, which spares most objects ``_is_like``."""
+        """Return the rows of ``block`` that may equal ``sample``, judged only by lengths and primitive fields.
+
+        This quick check spares most objects the full comparison by ``_is_like``.
+        """
         rows: Sequence[int] = range(len(block.numbers))
         if block.kind.form.is_leaf:
             return rows
@@ -138,7 +151,7 @@ class Blanks:
         return rows
 
     def _note_defaults(self) -> _Steps:
-        """An attribute or a field whose default has gained only blank entries still has its default."""
+        """Mark fields as still having their default if they differ from it only by hidden ``defaultdict`` entries."""
         for block in self._view.graph.blocks:
             sort = self._view.sort_of(block)
             for name, place in sort.counted.items():
@@ -153,7 +166,7 @@ class Blanks:
     # ------------------------------------------------------------------------------------ stored values and samples
 
     def _unlike(self, column: Column, places: Sequence[int], factory: int) -> Sequence[int]:
-        """The places of the values that differ from the factory's sample."""
+        """Return the indexes among ``places`` at which ``column`` differs from the value that ``factory`` makes."""
         sample = self._samples[factory]
         values = column.values
         if sample is NO_SAMPLE:
@@ -168,7 +181,10 @@ class Blanks:
         ]
 
     def _is_like(self, value: Any, sample: Any) -> bool:
-        """It recurses along the sample.  As in the digest, the class of a collection does not count."""
+        """Does the stored ``value`` equal the object ``sample``?  The recursion goes only as deep as ``sample``.
+
+        As in the digest, the class of a collection does not count.
+        """
         if value.__class__ is not Number:
             return bool(value == sample)
         view = self._view
@@ -191,7 +207,7 @@ class Blanks:
         return layout.content is None or self._has_items_of(block, row, sample, has_keys=layout.content.hashes)
 
     def _has_items_of(self, block: Block, row: int, sample: Any, *, has_keys: bool) -> bool:
-        """The sample has as many."""
+        """Does the stored collection at ``row`` have the same items as ``sample``?  Their lengths must be equal."""
         places = self._view.places(block, row)
         if not has_keys:
             return all(map(self._is_like, block.content[0].part(places), sample))
@@ -209,5 +225,5 @@ class Blanks:
 def _hash_of(sample: Any) -> Generator[None, None, bytes]:
     try:
         return (yield from digest_of(sample))[:6]
-    except (TypeError, ValueError):  # Also for ``NO_SAMPLE``.
+    except (TypeError, ValueError):  # ``NO_SAMPLE`` cannot be hashed either.
         return bytes(6)

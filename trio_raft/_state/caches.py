@@ -17,12 +17,12 @@ IMMUTABLE = {*PLAIN, *LEAVES} - {bytearray}
 
 
 def hashes_of(owner: object, layout: Layout) -> dict[str, bytes | None]:
-    """By the names under which they are stored."""
+    """Return a hash of the value of each cached property of ``owner``, by the name under which it is stored."""
     return {name + CACHED: hash_of(cached(owner, name)) for name in sorted(layout.cached_properties)}
 
 
 def hash_of(value: object) -> bytes | None:
-    """None unless it is immutable."""
+    """Return a short hash of ``value``, or None unless its type is known to be immutable."""
     with suppress(Exception):  # A cache must not stop a snapshot.
         if type(value) in IMMUTABLE:
             return short_hash(Hasher(omits_defaults=False).leaf(value) or ascii(value).encode())
@@ -30,8 +30,8 @@ def hash_of(value: object) -> bytes | None:
 
 
 def cached(owner: object, name: str) -> object:
-    """``...`` if it has not been computed.  ``getattr`` would compute it."""
+    """Return the value of the cached property ``name`` without computing it, or ``...`` if it has none yet."""
     found = inspect.getattr_static(owner, name, None)
-    with suppress(AttributeError, TypeError):  # A slot is empty, or it has no ``__dict__``.
+    with suppress(AttributeError, TypeError):  # The slot is empty, or the owner has no ``__dict__``.
         return found.__get__(owner) if inspect.ismemberdescriptor(found) else vars(owner).get(name, ...)
     return ...

@@ -15,7 +15,7 @@ Columns = dict[str, list[Any]]
 
 
 def uniform_columns(layout: Layout, objects: list[Any]) -> Columns | None:
-    """None unless all objects have the same attributes."""
+    """Return a list of the objects' values for each attribute name; None unless all have the same attributes."""
     if layout.indirect_fields:
         return None
     try:
@@ -33,7 +33,10 @@ def uniform_columns(layout: Layout, objects: list[Any]) -> Columns | None:
 
 
 def without_dicts(layout: Layout, objects: list[Any]) -> Columns | None:
-    """None unless the garbage collector sees in each object exactly its fields, and then its class."""
+    """Return a list of the objects' values for each field, without making CPython create their ``__dict__``.
+
+    Returns None unless the garbage collector sees in each object exactly its fields, and then its class.
+    """
     if not layout.reads_plainly:
         return None
     width = len(layout.fields) + 1

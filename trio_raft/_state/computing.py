@@ -29,16 +29,17 @@ class NotComputable(Exception):
 
 
 def new_fields(kind: Kind, layout: Layout) -> list[str]:
-    """Those that the writer's class lacked, and that the constructor may compute."""
+    """Return the fields that the class lacked when the snapshot was written, and that its constructor may compute."""
     stored = {*kind.fields, *kind.names, *kind.rebuilt}
     return [name for name in layout.computed_fields if name not in stored]
 
 
 def computed(record: Any, layout: Layout, names: list[str], given: dict[str, Any], titles: set[str]) -> dict[str, Any]:
-    """The values of these new fields.  The caller must put back all else.  Raises NotComputable.
+    """Run the constructor of ``record``, and return the values of the new fields ``names``.  Raises NotComputable.
 
-    The record has its stored attributes, and the defaults of the new ones.  ``given``: those behind descriptors.
-    ``titles``: gets those of the fields that do not keep their defaults.
+    The record must have its stored attributes and the new fields' defaults.  The caller must undo the constructor's
+    other changes.  ``given`` has the values of fields behind descriptors.  ``titles`` receives ``Class.field`` for each
+    field that does not keep its default.
     """
     before = _values_of(record, layout) | given
     names = [name for name in names if name in layout.fields or name not in before]
@@ -64,7 +65,7 @@ def computed(record: Any, layout: Layout, names: list[str], given: dict[str, Any
 
 
 def warn_of(titles: Collection[str]) -> None:
-    """After a restore that has computed these fields."""
+    """Log a warning that a restore has computed the fields named in ``titles``, which older code did not store."""
     logging.getLogger("trio_raft").warning(
         "a restore has computed %s, which older code did not store. If a command changes what such a field is "
         "computed from, members may compute different values and be fenced. %s",
@@ -74,7 +75,7 @@ def warn_of(titles: Collection[str]) -> None:
 
 
 def put(record: Any, layout: Layout, values: dict[str, Any]) -> None:
-    """Set what ``computed`` has returned."""
+    """Set fields or private attributes of ``record`` to ``values``, which ``computed`` has returned."""
     for name, value in values.items():
         if name not in layout.fields:
             object.__getattribute__(record, _PRIVATE)[name] = value
@@ -83,7 +84,7 @@ def put(record: Any, layout: Layout, values: dict[str, Any]) -> None:
 
 
 def _values_of(record: Any, layout: Layout) -> dict[str, Any]:
-    """Its attributes, and a model's private ones."""
+    """Return the attributes of ``record`` by name, including a pydantic model's private attributes."""
     values = layout.attributes(record)
     return values | (values.get(_PRIVATE) or {})
 
@@ -106,5 +107,5 @@ def _keyword(layout: Layout, name: str) -> str:
 
 
 def _shallow_copy(value: Any) -> Any:
-    """A constructor may also change an argument in place."""
+    """Copy ``value`` if it is a standard mutable collection, because a constructor may change an argument in place."""
     return copy.copy(value) if classes.type_of(value) in (list, dict, set, deque, bytearray) else value

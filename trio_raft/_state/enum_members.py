@@ -16,18 +16,21 @@ from trio_raft._state.layouts import Layout
 
 
 class ShiftedEnum(ValueError):
-    """A stored member would change its meaning.  The text has only what the program's code declares."""
+    """A stored enum member would become another, as the enum's values have changed.  The message has no state data."""
 
 
 def members_of(layout: Layout | None) -> Members:
-    """Empty unless it is an enum that is stored by value.  An alias comes after its member."""
+    """Return the ``(name, value)`` pairs of an enum stored by value, aliases after their members; otherwise ``()``."""
     if layout is None or layout.form is not Form.VALUE or not issubclass(layout.cls, enum.Enum):
         return ()
     return tuple((name, member._value_) for name, member in layout.cls.__members__.items())
 
 
 def require_same_values(graph: Graph, declared: Declared, noted: dict[str, Members]) -> None:
-    """The graph has the reader's labels.  ``noted`` stands in for what an older format lacks.  Raises ShiftedEnum."""
+    """Raise ShiftedEnum if an enum member in ``graph`` would change its meaning under the enum's current values.
+
+    The graph must use the reader's class names.  ``noted`` has the old members, for formats that do not store them.
+    """
     for block in graph.blocks:
         members = block.kind.members or noted.get(block.kind.label)
         if members and block.kind.form is Form.VALUE and (layout := declared.layout_named(block.kind.label)):
@@ -53,7 +56,7 @@ def _require_no_shift(layout: Layout, before: dict[str, Any], stored: set[Any]) 
 
 
 def _flags_in(stored: set[Any], declared: set[Any]) -> set[int]:
-    """Without those that combine others."""
+    """Return the ``declared`` flags that are set in any ``stored`` value, except flags that combine others."""
     flags = {each for each in declared if type(each) is int and each}
     used = {flag for flag in flags if any(type(each) is int and each & flag == flag for each in stored)}
     return {flag for flag in used if not any(flag & other == other for other in used - {flag})}

@@ -12,15 +12,15 @@ from trio_raft._state.graph import Block, Column, Damaged, Graph
 from trio_raft._state.layouts import Layout
 
 DEEPEST = 20_000
-"""Levels of a key.  Python hashes tuples on the C stack, without a limit."""
+"""The deepest nesting allowed in a dict or set key.  Python hashes tuples on the C stack, without a limit."""
 
 FREE_VISITS = 100_000_000
 VISITS_PER_VALUE = 1000
-"""All hashes together may take the first, and the second for each value in the graph."""
+"""How many objects the hashing of all keys may visit per value in the graph, in addition to ``FREE_VISITS``."""
 
 
 def require_hashable_keys(graph: Graph, layouts: Mapping[Block, Layout]) -> None:
-    """Raises Damaged."""
+    """Raise Damaged if hashing the dict and set keys in ``graph`` would take too long, or overflow the stack."""
     keys = [block.content[0] for block, layout in layouts.items() if layout.needs_hashes(block)]
     if not keys:
         return
@@ -37,7 +37,7 @@ def require_hashable_keys(graph: Graph, layouts: Mapping[Block, Layout]) -> None
 
 
 def _hashed_objects(block: Block, layout: Layout) -> list[Column]:
-    """The columns with objects that the hash is known to visit."""
+    """Return the columns of ``block`` that refer to objects which the class's ``__hash__`` is known to visit."""
     if layout.cls.__hash__ is vars(tuple)["__hash__"]:
         columns = block.content or block.fields
     else:
@@ -62,13 +62,13 @@ class _Costs:
         stack = [key]
         while stack:
             number = stack.pop()
-            if number < 0:  # Its parts are done.
+            if number < 0:  # All parts of object ``~number`` are done.
                 parts = list(self._parts(~number))
                 visits[~number] = 1 + sum(map(visits.__getitem__, parts))
                 depths[~number] = 1 + max(map(depths.__getitem__, parts), default=0)
                 _require_quick(visits[~number] <= self._most_visits and depths[~number] <= DEEPEST)
             elif not depths[number]:
-                depths[number] = DEEPEST  # Whatever meets it before it is done lies on a cycle.
+                depths[number] = DEEPEST  # Reaching this object again before it is done means a cycle.
                 stack += ~number, *self._parts(number)
         return visits[key]
 

@@ -2,7 +2,8 @@
 
 Annotations cannot tell that: ``Any`` may hold anything, and a declared ``dict`` may be a ``defaultdict``.
 
-House rule: one more entry that is like the others changes no trait that is an excuse, or a lost write would have one.
+House rule: one more entry that is like the others changes no trait that can excuse a difference between digests.
+Otherwise a lost write would be excused.
 """
 
 import math
@@ -18,38 +19,44 @@ from trio_raft._state.type_sorts import CONVERTIBLE, exact_sort
 from trio_raft._values.digest_parts import Topic, Trait
 
 DEEPEST = 100
-"""Levels that have traits."""
+"""How many nesting levels of an attribute are searched for the types of value that it holds."""
 
 LONGEST_WAY = 12
-"""Collections that are nested deeper share a place."""
+"""The longest path through nested collections that is told apart.  Deeper values are counted together."""
 
 _Way = tuple[str | int, ...]
 _Place = tuple[int, _Way]
-"""How many record classes lead to it, and the way from the last field.  So all levels of a tree share their places."""
+"""A position within a state attribute: ``(number of distinct record classes above, path from the nearest field)``.
+
+A recursive class counts only once, so all levels of a tree share their positions.
+"""
 
 
 class HeldSorts:
-    """Visits the objects of one attribute, breadth first, and notes what stands at each place."""
+    """Visits the objects in one attribute, breadth first, and records which types of value occur at each position."""
 
     def __init__(self, view: View, samples: Mapping[int, SampleHashes]) -> None:
-        """``samples``: see ``Blanks.sample_hashes``."""
+        """``samples`` has hashes of each ``defaultdict``'s default value; see ``Blanks.sample_hashes``."""
         self._view = view
         self._samples = samples
         self._seen = bytearray(view.graph.count)
         self._pending = defaultdict[tuple[frozenset[str], _Way, Block], list[int]](list)
-        """The rows of the next level, by the labels of the records above them, their way and their block."""
+        """The rows to visit at the next nesting level, by ``(enclosing record classes, path, block)``."""
         self._counts = defaultdict[_Place, Counter[str]](Counter)
         self._hiding = defaultdict[_Place, bytearray](bytearray)
-        """For each dict, whether it would hide a blank entry."""
+        """For each dict at each position, whether the digest would ignore an entry that has the default value."""
         self._traits: set[Trait] = set()
         self._uneven = set[tuple[frozenset[str], _Way]]()
-        """Where objects are shared or hide entries, and below.  In equal data, a walk may meet fewer of their parts."""
+        """The positions that have shared objects or dicts with hidden entries, and all positions below them.
+
+        In an equal state, a walk may meet fewer values there.
+        """
         self._uncounted: set[_Place] = {(0, ())}
-        """The places of those parts, and that of the attribute's one value."""
+        """The positions whose number of dicts is not reported: the attribute itself, and those below ``_uneven``."""
 
     def run(self, value: Column) -> Generator[None, None, set[Trait]]:
         self._note(frozenset(), (), value, is_counted=True)
-        classes = set[tuple[str, ...]]()  # By their fields.  A new field may add dicts to equal data.
+        classes = set[tuple[str, ...]]()  # Each class as its field names: a new field may add dicts to equal data.
         for _ in range(DEEPEST):
             level = self._pending.copy()
             self._pending.clear()
@@ -72,7 +79,10 @@ class HeldSorts:
         return self._traits
 
     def _parts(self, way: _Way, block: Block, rows: list[int]) -> Iterator[tuple[_Way, Column]]:
-        """Some at a time.  The names in a namespace may be data, so they share a place."""
+        """Yield ``(path, values)`` for the attributes and items of the objects at ``rows``, in batches.
+
+        The attribute names of a namespace may be data, so they all share one path.
+        """
         for each in self._view.attributes(block, rows):
             yield (each.name if self._view.sort_of(block).layout.fields else "+",), each.values
         for at, column in enumerate(block.content):
@@ -114,7 +124,7 @@ class HeldSorts:
 
 
 def _items(block: Block, rows: list[int], column: Column) -> Iterator[Column]:
-    """Of these collections, some at a time.  Mostly they are neighbours, and slices will do."""
+    """Yield the items of the collections at ``rows``, in batches.  Adjacent rows, the usual case, need only slices."""
     if max(rows) - min(rows) < len(rows):
         span = range(block.places(min(rows)).start, block.places(max(rows)).stop)
         parts = (slice(start, min(start + CHUNK, span.stop)) for start in span[::CHUNK])
@@ -124,5 +134,5 @@ def _items(block: Block, rows: list[int], column: Column) -> Iterator[Column]:
 
 
 def _period(pattern: bytearray) -> bytes:
-    """The shortest part that it repeats."""
+    """Return the shortest prefix of which ``pattern`` is a repetition."""
     return bytes(pattern[: (pattern * 2).find(pattern, 1)])

@@ -24,10 +24,13 @@ _HASH_CACHE = "_attrs_cached_hash"
 _NO_STATE = ("__dict__", "__weakref__", "__suppress_context__")
 
 RAW, _ABSENT = " (raw)", " (absent)"
-"""After the name of an indirect field: what ``__dict__`` has under that name, or that it has nothing there."""
+"""Suffixes of the names under which a snapshot stores the ``__dict__`` entry of a field in ``indirect_fields``.
+
+``RAW`` is for an entry that is not the field's visible value, and ``_ABSENT`` says that there is no entry.
+"""
 
 CACHED = " (cached)"
-"""After the name of a cached property: the hash of its value (``caches.py``)."""
+"""The name suffix under which a snapshot stores the hash of a cached property's value (``caches.py``)."""
 
 
 class Slot(NamedTuple):
@@ -35,7 +38,7 @@ class Slot(NamedTuple):
 
     get: Callable[[Any], Any]
     put: Callable[[Any, Any], object] | None
-    """None for a field of a named tuple."""
+    """Sets the attribute on an object.  None for a field of a named tuple, which cannot be set."""
 
 
 class Content(NamedTuple):
@@ -43,15 +46,15 @@ class Content(NamedTuple):
 
     base: Any
     columns: tuple[Callable[[Any], Iterable[Any]], ...]
-    """Its items; or its keys and its values."""
+    """Functions that iterate over a collection: one for its items, or one for its keys and one for its values."""
     add: Callable[..., object] | None
-    """None if it is *sealed*: it gets its items when it is made."""
+    """Adds an item to a collection.  None for a tuple or frozen set, which is *sealed*: made with all its items."""
     hashes: bool = False
-    """Does it need the hashes of the first column?"""
+    """Whether the collection hashes its keys or items, as dicts and sets do."""
 
 
 def _content(base: Any, columns: str, add: str = "", *, hashes: bool = False) -> Content:
-    """By the names of the methods."""
+    """Make the ``Content`` of the collection class ``base`` from the names of its methods that read and add items."""
     return Content(base, tuple(getattr(base, each) for each in columns.split()), getattr(base, add, None), hashes)
 
 
@@ -64,7 +67,7 @@ _CONTENTS = [
     _content(tuple, "__iter__"),
     _content(frozenset, "__iter__", hashes=True),
 ]
-"""The first base of a class decides."""
+"""How to read and fill each built-in collection.  A class uses the first entry of which it is a subclass."""
 
 _KNOWN_STORAGE = {object, types.SimpleNamespace, str, bytes, int, float, *(each.base for each in _CONTENTS)}
 
@@ -80,17 +83,17 @@ class Layout:
     slots: Mapping[str, Slot] = attrs.field(factory=dict[str, Slot])
     has_dict: bool = False
     caches: frozenset[str] = frozenset()
-    """Attributes that are no state."""
+    """The names of the attributes that are only caches, and so are not saved."""
     fields: Mapping[str, classes.Field] = attrs.field(factory=dict[str, classes.Field])
-    """Of a record."""
+    """The declared fields by name, if the class is a record such as a dataclass; otherwise empty."""
     defaults: Mapping[str, object] = attrs.field(factory=dict[str, object])
-    """Those of its fields that are constant."""
+    """The fields' default values by name, for the defaults that are known to be constant."""
     new: Callable[..., Any] = object.__new__
-    """Takes the class, and the items of a sealed one."""
+    """The built-in ``__new__`` that creates an instance.  For a tuple or frozen set, it also takes the items."""
 
     @cached_property
     def reads_plainly(self) -> bool:
-        """Is it a record with only a ``__dict__``, whose fields can be read without the program's code?"""
+        """Is the class a record with only a ``__dict__``, whose fields can be read without the program's code?"""
         members = [each for name, each in _members_of(self.cls) if name in self.fields]
         has_hooks = self.cls.__getattribute__ is not object.__getattribute__ or hasattr(self.cls, "__getattr__")
         has_descriptors = any(hasattr(classes.type_of(each), "__get__") for each in members)
@@ -102,11 +105,11 @@ class Layout:
 
     @cached_property
     def length_of(self) -> Callable[[Any], int]:
-        """Of a collection.  ``len`` is quicker, but would call the method of a subclass."""
+        """The function that returns an instance's length.  ``len`` is quicker, but would call a subclass's method."""
         return len if self.content is None or self.cls is self.content.base else self.content.base.__len__
 
     def attributes(self, value: object) -> dict[str, Any]:
-        """Without caches."""
+        """Return the attributes of the instance ``value`` by name, without its caches."""
         found: dict[str, Any] = {}
         for name, slot in self.slots.items():
             try:
@@ -116,7 +119,7 @@ class Layout:
         if self.has_dict:
             found |= {name: each for name, each in _dict_of(value).items() if name not in self.caches}
         for name in self.indirect_fields:
-            with suppress(Exception):  # It has no value, and a descriptor may say so in any way.
+            with suppress(Exception):  # The field may be unset, and a descriptor may then raise anything.
                 seen = getattr(value, name)
                 if name not in found:
                     found |= {name: seen, name + _ABSENT: None}
@@ -126,7 +129,7 @@ class Layout:
 
     @cached_property
     def indirect_fields(self) -> list[str]:
-        """Those that an instance need not hold itself: behind a descriptor, or left to the default in its class.
+        """The fields that an instance need not hold itself: behind a descriptor, or left to the class's default.
 
         Their values are stored all the same.  The digest needs them, and so does a later class that has plain fields.
         """
@@ -135,7 +138,7 @@ class Layout:
         return [] if classes.is_model(self.cls) else [name for name in self.fields if name in names]
 
     def setter(self, name: str) -> Callable[[Any, Any], object] | None:
-        """None if an instance has no room for this attribute."""
+        """Return a function that sets the attribute ``name`` on an instance; None if instances cannot take it."""
         if name in self.slots:
             return self.slots[name].put
         if not self.has_dict or name.endswith(CACHED):
@@ -145,7 +148,7 @@ class Layout:
         if name.endswith((RAW, _ABSENT)):
             key = name.removesuffix(_ABSENT)
             return (lambda owner, _: _dict_of(owner).pop(key, None)) if key in self.indirect_fields else None
-        return lambda owner, value: object.__setattr__(owner, name, value)  # It needs less memory.
+        return lambda owner, value: object.__setattr__(owner, name, value)  # Uses less memory than ``__dict__``.
 
     def is_rebuildable(self, name: str) -> bool:
         """May the constructor make this attribute, if it cannot be saved?"""
@@ -158,12 +161,12 @@ class Layout:
 
     @cached_property
     def private_names(self) -> tuple[str, ...]:
-        """Of a model's private attributes."""
+        """The names of the private attributes, if the class is a pydantic model."""
         return tuple(self.cls.__private_attributes__) if classes.is_model(self.cls) else ()
 
     @cached_property
     def computed_fields(self) -> tuple[str, ...]:
-        """Those that a constructor with code of the program may set without an argument.  Also private attributes."""
+        """The fields and private attributes that custom constructor code may set without being given a value."""
         if not (classes.has_validators(self.cls) if classes.is_model(self.cls) else self._constructor_computes):
             return ()
         optional = [name for name, field in self.fields.items() if field.default or not field.parameter]
@@ -171,7 +174,7 @@ class Layout:
 
     @cached_property
     def _arguments(self) -> set[str]:
-        """Without fields behind a descriptor, which may store something else than it gets."""
+        """The fields that the constructor takes, except those behind a descriptor, which may store another value."""
         return {name for name, field in self.fields.items() if field.parameter} - self._behind_descriptors
 
     @cached_property
@@ -180,7 +183,7 @@ class Layout:
         return names - self.slots.keys()
 
     def needs_hashes(self, block: Block) -> bool:
-        """Has it objects as keys?"""
+        """Does ``block`` hold dicts or sets with keys that are objects, and not just primitives?"""
         return self.content is not None and self.content.hashes and bool(block.content[0].mask)
 
     @cached_property
@@ -200,12 +203,15 @@ class Layout:
 
     @cached_property
     def caches_hash(self) -> bool:
-        """Then attrs needs None there."""
+        """Whether attrs caches each instance's hash.  A restore must then set that cache to None."""
         return _HASH_CACHE in getattr(getattr(self.cls.__hash__, "__code__", None), "co_names", ())
 
 
 def layout_of(cls: Any) -> Layout | None:
-    """None if its objects have storage that is not known here.  Raises TypeError for a field without a type."""
+    """Return the ``Layout`` by which instances of ``cls`` are saved; None if it has an unsupported built-in base.
+
+    Raises TypeError for an attrs field without a type annotation.
+    """
     leaf = leaf_of(cls)
     if leaf is not None and (cls in LEAVES or issubclass(cls, enum.Enum) or library_shape(cls)):
         return Layout(cls, leaf.form, leaf)
@@ -263,12 +269,15 @@ def _members_of(cls: type) -> list[tuple[str, Any]]:
 
 
 def _set_maxlen(owner: Any, maxlen: Any) -> None:
-    """It also removes all items."""
+    """Set the ``maxlen`` of the deque ``owner``, which also removes all its items."""
     vars(deque)["__init__"](owner, (), maxlen)
 
 
 def _unless_none(member: Any, error: Exception) -> object:
-    """An unset ``filename`` reads as None, but a None would show in the error's text."""
+    """Read a slot of a built-in exception, and raise AttributeError if it is None.
+
+    An unset ``filename`` reads as None, but a restored None would show in the error's text.
+    """
     value = member.__get__(error)
     if value is None:
         raise AttributeError(member.__name__)

@@ -30,14 +30,17 @@ from trio_raft._values.classes import type_of
 T = TypeVar("T")
 
 IMPORT_SECONDS = 5.0
-"""The longest wait for an import that may need a module whose own import waits for this restore."""
+"""How long a restore waits for an import, which may be deadlocked with a module that waits for the restore."""
 
 _waited_for: WeakSet[ModuleType] = WeakSet()
-"""Each module costs that wait only once."""
+"""The modules whose unfinished import has already timed out, so that no restore waits for them again."""
 
 
 def load_name(name: str, classes: Iterable[type]) -> None:
-    """Ask the modules of these classes, and those that they import, for a name that comes from a snapshot."""
+    """Trigger any lazy loading of the global ``name``, which comes from a snapshot.
+
+    It is looked up in the modules of ``classes``, and in the modules that those import.
+    """
     if not name.isidentifier() or name.startswith("__"):
         return
     asked: list[ModuleType] = []
@@ -52,13 +55,16 @@ def load_name(name: str, classes: Iterable[type]) -> None:
 
 
 def _may_load(name: str, module: ModuleType) -> bool:
-    """Most modules load nothing.  To ask one takes long, and a snapshot may have thousands of changed constants."""
+    """Could reading ``name`` from ``module`` load anything?
+
+    Most modules load nothing.  Asking one takes long, and a snapshot may have thousands of changed constants.
+    """
     namespace = modules.namespace_of(module)
     return type_of(module) is not ModuleType or "__getattr__" in namespace or name in namespace
 
 
 def _names_a_module(name: str, package: ModuleType) -> bool:
-    """Some packages import whatever they are asked for."""
+    """Is ``name`` an importable module, in ``package`` or at top level?  Some packages import any name asked for."""
     folders = [*modules.namespace_of(package).get("__path__", ()), *sys.path]
     return name in sys.stdlib_module_names or PathFinder.find_spec(name, folders) is not None
 
@@ -67,9 +73,9 @@ def _names_a_module(name: str, package: ModuleType) -> bool:
 
 
 def load_used(classes: Iterable[type]) -> list[object]:
-    """Load what the methods of these classes import or read from modules, and so on for the functions among that.
+    """Load what the methods of ``classes`` import or read from modules, and likewise for the functions they use.
 
-    Returns what those with a ``global`` statement use, since they may keep it in their module.  Nothing is bound here.
+    Returns the values used by functions with a ``global`` statement, which may keep them.  No global is assigned here.
     """
     kept: list[object] = []
     pending: list[Any] = list(classes)
@@ -93,7 +99,7 @@ def _is_function_of_program(value: object) -> bool:
 
 
 def _functions_in(module: ModuleType, names: set[str]) -> Iterator[ast.AST]:
-    """Those with these names, and the methods of the classes with these names."""
+    """Yield the syntax trees of the module's functions in ``names``, and of the methods of its classes in ``names``."""
     for parent in ast.walk(modules.source_of(module)):
         for node in ast.iter_child_nodes(parent):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
@@ -103,7 +109,7 @@ def _functions_in(module: ModuleType, names: set[str]) -> Iterator[ast.AST]:
 
 
 def _used_by(function: ast.AST, module: ModuleType) -> list[object]:
-    """Runs its imports, and nothing else of it.  Returns what they bind, and the value of each ``a.b``."""
+    """Run only the imports in ``function``.  Return what they bind, and the globals and module attributes it reads."""
     nodes = list(ast.walk(function))
     imported: dict[str, object] = {}
     for node in nodes:
@@ -130,7 +136,7 @@ def _used_by(function: ast.AST, module: ModuleType) -> list[object]:
 
 
 def _imported_by(statement: ast.Import | ast.ImportFrom, module: ModuleType) -> Iterator[tuple[str, object]]:
-    """The names that it would bind, with their values."""
+    """Run an import ``statement``, and yield the names that it would bind, with their values."""
     for alias in statement.names:
         if isinstance(statement, ast.ImportFrom):
             source = _import(modules.source_name(statement, module))
@@ -144,7 +150,7 @@ def _imported_by(statement: ast.Import | ast.ImportFrom, module: ModuleType) -> 
 
 
 def _import(name: str) -> ModuleType:
-    """If the module's own import does not end in time, returns what it has so far.
+    """Import the module ``name``.  If an import of it in progress does not end in time, return it unfinished.
 
     It begins no import that would get stuck, because the program would then find that module half made.
     """
@@ -165,7 +171,7 @@ def _ends_in_time(module: ModuleType) -> bool:
 
 
 def _bounded(load: Callable[..., T], *arguments: object) -> T:
-    """Call what may import, and raise TimeoutError if it hangs.
+    """Call ``load``, which may import modules, and raise TimeoutError if it hangs.
 
     A module that opens its node while it is imported keeps its lock, and waits for this restore.
     """
@@ -179,7 +185,7 @@ def _bounded(load: Callable[..., T], *arguments: object) -> T:
         except (Exception, SystemExit) as error:
             outcome.set_exception(error)
 
-    # No worker of the environment, because nothing may wait for this thread to end.
+    # A plain thread, not one of the environment's workers, because nothing may wait for it to end.
     thread = threading.Thread(target=run, name="trio_raft lazy import", daemon=True)  # noqa: TID251
     thread.start()
     thread.join(IMPORT_SECONDS)
@@ -189,7 +195,10 @@ def _bounded(load: Callable[..., T], *arguments: object) -> T:
 
 
 def _member(owner: object, name: str) -> object:
-    """None unless it is a module that has one.  The attributes of other objects may do anything."""
+    """Return the attribute ``name`` of ``owner`` if that is a module and has it; otherwise None.
+
+    Other objects are not asked, because reading their attributes may do anything.
+    """
     if issubclass(type_of(owner), ModuleType):
         with _loading():
             return _bounded(getattr, owner, name)
@@ -198,7 +207,7 @@ def _member(owner: object, name: str) -> object:
 
 @contextmanager
 def _loading() -> Generator[None, None, None]:
-    """A failure stops nothing, because the snapshot may not need that module."""
+    """Log and suppress the failure of a lazy import, because the snapshot may not need that module."""
     try:
         yield
     except AttributeError:

@@ -1,6 +1,6 @@
 """Converts *leaves*, the values without parts, such as a ``Decimal``, to what a snapshot stores, and back.
 
-Each is stored as one plain value: that of a command (``_values/plain.py``), if it fits.
+Each is stored as one plain value: the same as in a command (``_values/plain.py``), where that suffices.
 """
 
 import datetime
@@ -35,9 +35,9 @@ class Leaf:
     """Converts the values of one class to plain values and back."""
 
     to_plain: Callable[[Any], Any]
-    """Raises ValueError for a value that cannot be saved."""
+    """Converts a value to the primitive that is stored.  Raises ValueError for a value that cannot be saved."""
     from_plain: Callable[[Any], Any]
-    """Raises anything for a wrong plain value."""
+    """Converts a stored primitive back to the value.  May raise any exception for an invalid one."""
     form: Form = Form.VALUE
 
 
@@ -51,7 +51,10 @@ def _from(plain: type, make: Callable[[Any], Any]) -> Callable[[Any], Any]:
 
 
 def _clock_text(value: datetime.datetime | datetime.time) -> str:
-    """ISO 8601.  What that lacks follows after spaces: the fold, and a zone's key or ``=`` and its name."""
+    """Format a datetime or time as ISO 8601, followed after spaces by what that format lacks.
+
+    The additions are the ``fold``, and either the key of a ``ZoneInfo`` or ``=`` and the name of a ``timezone``.
+    """
     zone = value.tzinfo
     if isinstance(zone, zoneinfo.ZoneInfo) and zone.key:
         return f"{value.replace(tzinfo=None).isoformat()} {value.fold} {zone.key}"
@@ -63,7 +66,7 @@ def _clock_text(value: datetime.datetime | datetime.time) -> str:
 
 
 def _own_name(zone: datetime.timezone) -> str:
-    """Empty unless the program has named it."""
+    """Return ``=`` and the name that the program gave to ``zone``, or an empty string if it gave none."""
     name = zone.tzname(None)
     return "" if zone is datetime.UTC or name == datetime.timezone(zone.utcoffset(None)).tzname(None) else f"={name}"
 
@@ -88,7 +91,10 @@ def _key_of(zone: zoneinfo.ZoneInfo) -> str:
 
 
 def _integers(kind: Callable[..., Any], parts: Callable[[Any], tuple[int, ...]]) -> Leaf:
-    """In hexadecimal, because Python limits the length of decimal numbers."""
+    """Make a converter that stores a value of ``kind`` as a string of the integers that ``parts`` returns.
+
+    They are in hexadecimal, because Python limits the length of integers written in decimal.
+    """
     return Leaf(
         lambda value: " ".join(map(hex, parts(value))),
         _from(str, lambda text: kind(*(int(each, 16) for each in text.split()))),
@@ -133,7 +139,7 @@ LEAVES: dict[type, Leaf] = {
 _CLOCKS = {datetime.datetime, datetime.time}
 
 _SETTLED = {*_AS_TEXT, complex, range, Fraction, uuid.UUID, datetime.date, datetime.timedelta}
-"""Their values cannot change, and all can be saved."""
+"""The scalar types whose values are immutable and can always be saved."""
 
 _PLAIN_OF: dict[Any, Callable[[Any], Any]] = {
     str: str.__str__,
@@ -141,11 +147,11 @@ _PLAIN_OF: dict[Any, Callable[[Any], Any]] = {
     int: int.__int__,
     float: float.__float__,
 }
-"""These call no method of a subclass."""
+"""For each primitive type, a function that converts a subclass's instance to it without calling an override."""
 
 
 def leaf_of(kind: Any) -> Leaf | None:
-    """None unless the values of this class are leaves."""
+    """Return the converter that stores instances of ``kind`` as one primitive each; None if they are not scalars."""
     if kind in LEAVES:
         return LEAVES[kind]
     if issubclass(kind, enum.Enum):
@@ -159,12 +165,15 @@ def leaf_of(kind: Any) -> Leaf | None:
 
 
 def can_wait(kind: type, values: list[Any]) -> bool:
-    """Is ``to_plain`` sure to succeed for these leaves, and to give the same at any later time?"""
+    """May converting ``values`` for a snapshot be deferred, because it cannot fail or give another result later?"""
     return kind in _SETTLED or (kind in _CLOCKS and zones.are_standard(values))
 
 
 def _members(kind: Any) -> Leaf:
-    """A member is stored as its value, or else its name.  Only flags have values that no member declares."""
+    """Make the converter for an enum.  Members are stored by value if all values are str, bytes or int; else by name.
+
+    Only a ``Flag`` may have values that no member declares.
+    """
     if issubclass(kind, enum.Flag):
         return Leaf(attrgetter("_value_"), _from(int, kind))
     is_by_value = has_plain_values(kind)

@@ -1,4 +1,4 @@
-"""Each object of a copy gets a number where it is first met, so that it is stored once.
+"""Numbers each object when it is first met while a state is copied, so that it is stored once.
 
 The numbers lie in *pages* that mirror the memory: an object's address gives its place.  A dict by id would be slower,
 take several times the memory, and stall the event loop whenever it grows.
@@ -13,27 +13,30 @@ from itertools import repeat
 from typing import Any
 
 _PLACE_BITS = object.__basicsize__.bit_length() - 1
-"""A place stands for the bytes of the smallest object, so no two objects have the same."""
+"""How many low bits are dropped from an object's address to get its index in the table of object numbers.
+
+One index covers no more bytes than the smallest object has, so no two objects share an index.
+"""
 
 _EMPTY_PAGE = array("I", [0]) * 1024
 
 FREED_TOGETHER = 20_000
-"""Objects."""
+"""How many objects are freed between two yields to the event loop."""
 
 
 class Numbering:
-    """Numbers the objects of one copy, and queues each new one for the writer.
+    """Numbers the objects in one copy of a state, and queues each new object to be written.
 
-    Object 0 has no place, because nothing refers to it.
+    The root, object 0, is not in the table of addresses, because nothing refers to it.
     """
 
     def __init__(self, root: object) -> None:
         self.count = 1
-        """Of the objects that have numbers."""
+        """How many objects have been numbered so far."""
         self.waiting = deque[Any]([root])
-        """Those that nobody has taken yet, by their numbers."""
+        """The numbered objects that ``take`` has not returned yet, in the order of their numbers."""
         self._taken: list[list[Any]] = [[]]
-        """It keeps them alive.  In parts, because growing or freeing a list of millions would stall the event loop."""
+        """Keeps alive what ``take`` has returned.  In chunks: growing or freeing one huge list would stall the loop."""
         self._pages = defaultdict[int, "array[int]"](_EMPTY_PAGE.__copy__)
 
     def numbers_of(self, objects: list[Any]) -> list[int]:
@@ -55,7 +58,7 @@ class Numbering:
         return numbers
 
     def take(self, most: int) -> tuple[range, list[Any]]:
-        """The next objects that wait, and their numbers."""
+        """Remove up to ``most`` objects from the queue, and return ``(their numbers, the objects)``."""
         first = self.count - len(self.waiting)
         objects = list(map(deque[Any].popleft, repeat(self.waiting, min(most, len(self.waiting)))))
         if len(self._taken[-1]) >= FREED_TOGETHER:
@@ -64,14 +67,17 @@ class Numbering:
         return range(first, first + len(objects)), objects
 
     def release(self) -> Iterator[None]:
-        """Drop the objects that were taken.  In steps, if they are many."""
+        """Drop the references to the objects that ``take`` has returned, yielding now and then if they are many."""
         while len(self._taken) > 1:
             self._taken.pop()
             yield
         self._taken[0].clear()
 
     def free(self) -> Iterator[None]:
-        """Drop everything.  The number of steps does not depend on addresses, so that a simulation repeats."""
+        """Drop all objects and tables, yielding now and then.
+
+        The number of yields does not depend on memory addresses, so that a simulation is reproducible.
+        """
         yield from self.release()
         while len(self.waiting) > FREED_TOGETHER:
             for _ in range(FREED_TOGETHER):

@@ -15,26 +15,26 @@ Frame = list[Any]
 
 
 class Pieces:
-    """Encodes the frames of a copy while they are read, and keeps the bytes.
+    """Encodes a copied state into chunks of bytes (*pieces*) as they are read, and keeps the bytes.
 
-    Each piece takes a few milliseconds to encode, and some are empty.  They can be read repeatedly, by one thread at a
+    Each chunk takes a few milliseconds to encode, and some are empty.  They can be read repeatedly, by one thread at a
     time.
     """
 
     def __init__(self, frames: Iterator[list[Frame]], freeing: Iterator[None], *, is_large: bool) -> None:
-        """``frames``: those of each piece.  ``freeing``: steps that drop what these have not yielded yet."""
+        """``frames`` yields the frames of each chunk.  ``freeing`` frees, in steps, the frames not yet yielded."""
         self._frames = frames
         self._encoded: list[bytes] = []
         self.freeing = freeing
-        """For a copy that nobody will read.  To drop millions of values at once would stall the event loop."""
+        """An iterator that frees an unwanted copy in steps.  Freeing it all at once would stall the event loop."""
         self.is_large = is_large
-        """Has it more than one piece?"""
+        """Whether the copied state has more than one chunk."""
 
     def __iter__(self) -> Iterator[bytes]:
         return self.after(HEADER)
 
     def after(self, header: bytes) -> Iterator[bytes]:
-        """The first piece begins with this header."""
+        """Yield the encoded chunks, with ``header`` prepended to the first."""
         for position in count():
             if position == len(self._encoded):
                 frames = next(self._frames, None)

@@ -1,6 +1,6 @@
 """An attribute that cannot be saved, such as a lock, is left out if the record's constructor makes the same again.
 
-House rule: only a trial shows that.  It runs on copies, because a constructor may change its arguments.
+House rule: only a trial restore proves that.  It runs on copies, because a constructor may change its arguments.
 """
 
 import logging
@@ -19,24 +19,30 @@ from trio_raft._state.pieces import Pieces
 from trio_raft._values.classes import are_alike, type_of
 
 MOST_SEARCHED = 2000
-"""Values in one attribute.  It may lead to the whole state, for each record."""
+"""The most values that are examined when a record's attribute is searched for a value that cannot be saved.
+
+Without a limit, the search might walk the whole state for each record.
+"""
 
 TRIED_TOGETHER = 100
-"""Records."""
+"""How many records are saved and restored at once, to test that constructors recreate their unsaveable attributes."""
 
 SMALL_COPY = 1 << 16
-"""Bytes of those records.  With more they may share much, so all others are copied at once."""
+"""The size in bytes of one batch of a trial restore above which all remaining records are tried in a single batch.
+
+Records that are so large may share much data.
+"""
 
 Write = Callable[[dict[str, Any]], Generator[None, None, Pieces]]
-"""Takes the attributes of a state."""
+"""A function that copies a state, given as its attributes by name, into the chunks of a snapshot."""
 
 
 class Lost(NamedTuple):
-    """Names a value that a trial did not bring back, and the record that holds it."""
+    """Names an unsaveable value that a trial restore did not recreate, and the record that holds it."""
 
     record: object
     value: object
-    """In one of its attributes."""
+    """The unsaveable value, somewhere within an attribute of ``record``."""
 
 
 class Rebuilding:
@@ -54,7 +60,10 @@ class Rebuilding:
         return (layout.cls, name) in self._doubtful and self._first_unsaveable(value) is not None
 
     def learn_from(self, path: list[paths.Step]) -> bool:
-        """Doubt the last attribute on the path to an unsaveable value that a constructor may make.  Is that news?"""
+        """Let the snapshot omit the last attribute on ``path`` that a constructor may recreate.
+
+        ``path`` leads to an unsaveable value.  Returns whether such an attribute was found and not yet known.
+        """
         for layout, name, _, _ in reversed(path):
             if name and layout.is_rebuildable(name):
                 is_news = (layout.cls, name) not in self._doubtful
@@ -63,7 +72,7 @@ class Rebuilding:
         return False
 
     def remember(self) -> None:
-        """For later snapshots, once the trial has passed."""
+        """Keep the list of omitted attributes for later snapshots, and warn of new ones.  Call after ``trial``."""
         for cls, name in self._doubtful - self._declared.doubtful:
             self._declared.doubtful.add((cls, name))
             logging.getLogger("trio_raft").warning(
@@ -73,7 +82,10 @@ class Rebuilding:
             )
 
     def _first_unsaveable(self, value: object) -> object | None:
-        """It, or one of its parts.  Inner records answer for what their own constructors may make."""
+        """Return ``value`` or the first object within it that cannot be saved; None if the search finds none.
+
+        It skips the attributes of nested records that their own constructors may recreate.
+        """
         declared = self._declared
         objects = [value]
         seen: set[int] = set()
@@ -103,7 +115,7 @@ class Rebuilding:
             return False
 
     def trial(self, records: list[Any], write: Write) -> Generator[None, None, Lost | None]:
-        """Restore these records.  Returns a value that does not come back."""
+        """Save and restore copies of ``records`` as a test.  Returns a value that is not recreated, or None."""
         count = TRIED_TOGETHER
         done = 0
         while some := records[done : done + count]:

@@ -1,10 +1,10 @@
 """Makes the tuples and frozen sets of a graph, and fills keyed collections, in an order in which their hashes work.
 
-Tuples and frozen sets get their items when they are made.  So those must exist first, and have their hashes.
+Tuples and frozen sets get their items when they are made.  So the items must exist first, and have their hashes.
 
 A hash may need any attribute, and so another tuple, or the items of another set.  A ``Later`` stands in for a
-collection that is not made yet.  If a hash touches it, it raises, and is made first.  So nothing has to know what a
-``__hash__`` reads.
+collection that is not made yet.  If a hash touches a ``Later``, that raises ``Needed``, and its collection is made
+first.  So nothing has to know what a ``__hash__`` reads.
 """
 
 from collections.abc import Callable, Generator, Iterator
@@ -17,7 +17,7 @@ from trio_raft._state.layouts import Layout
 class Needed(BaseException):
     """Interrupts a hash that has touched a ``Later`` whose object is not made yet.
 
-    It is no Exception, so that a ``__hash__`` does not catch it.
+    It does not derive from Exception, so that a ``__hash__`` does not catch it.
     """
 
     def __init__(self, later: "Later") -> None:
@@ -34,7 +34,7 @@ class Later:
     __slots__ = ("raft_columns", "raft_empty", "raft_is_begun", "raft_layout", "raft_made")
 
     def __init__(self, layout: Layout | None, columns: list[list[Any]], empty: Any = None) -> None:
-        """``columns``: of plain values and numbers.  ``empty``: its object, if that is mutable."""
+        """``columns`` has the items, as primitives and object numbers.  ``empty`` is the collection, if mutable."""
         self.raft_layout: Any = layout
         self.raft_columns = columns
         self.raft_empty = empty
@@ -60,17 +60,17 @@ def _passing_on(name: str) -> Callable[..., Any]:
     return method
 
 
-# Python looks for these on the class.
+# Python looks up special methods on the class, so ``__getattr__`` cannot forward them.
 for _name in ("hash", "repr", "iter", "len", "getitem", "contains", "eq", "lt", "le", "gt", "ge", "add", "or", "and"):
     setattr(Later, f"__{_name}__", _passing_on(f"__{_name}__"))
 
 
 UNBUILT = Later(None, [])
-"""In the place of each object, until its block has had its turn."""
+"""The placeholder for each object that a restore has not created yet."""
 
 
 def seal(first: Later, objects: list[Any]) -> Any:
-    """Make its object, and before that all that it needs.  Raises Damaged, and what a hash raises."""
+    """Build the collection that ``first`` stands for, after all it needs.  Raises Damaged, and what a hash raises."""
     stack = [] if first.raft_made is not None else [_making(first, objects)]
     while stack:
         needed = next(stack[-1], None)
@@ -82,7 +82,7 @@ def seal(first: Later, objects: list[Any]) -> Any:
 
 
 def _making(later: Later, objects: list[Any]) -> Iterator[Later]:
-    """Yields each that must be made before it can go on."""
+    """Build the collection that ``later`` stands for, yielding each placeholder that must be built first."""
     if later.raft_is_begun:
         raise Damaged("a tuple or a frozen set contains itself")
     later.raft_is_begun = True
@@ -106,7 +106,10 @@ def _making(later: Later, objects: list[Any]) -> Iterator[Later]:
 
 
 def _item_for(later: Later) -> Generator[Later, None, Any]:
-    """A collection without a hash may get its items afterwards.  They may need the tuple that it is in."""
+    """Return the collection that ``later`` stands for, first yielding ``later`` if it has to be built.
+
+    An unhashable collection may be returned still empty, because its items may need the tuple that holds it.
+    """
     if later.raft_layout.cls.__hash__ is None and later.raft_empty is not None:
         return later.raft_empty
     if later.raft_made is None:

@@ -12,18 +12,18 @@ from trio_raft._state.graph import Graph, Number, new_packer
 from trio_raft._state.layouts import CACHED
 
 MOST_PARTS = 100
-"""Of one item, that decide its place."""
+"""The most values within one item of a set that go into its sort key."""
 
 
 def in_order(items: list[Any], graph: Graph, is_set: Callable[[str], bool]) -> list[Any] | None:
-    """None if two items begin alike.  ``is_set`` takes a label."""
+    """Sort a stored set's ``items``; None if two have the same sort key.  ``is_set`` is asked about class names."""
     pack = new_packer().pack
     by_key = {b"".join(map(pack, _first_parts(each, graph, is_set))): each for each in items}
     return [by_key[key] for key in sorted(by_key)] if len(by_key) == len(items) else None
 
 
 def _first_parts(item: Any, graph: Graph, is_set: Callable[[str], bool]) -> list[Any]:
-    """Plain values, breadth first."""
+    """Return the first primitives and class names within ``item``, breadth first, for use as its sort key."""
     found: list[Any] = []
     pending = deque([item])
     while pending and len(found) < MOST_PARTS:

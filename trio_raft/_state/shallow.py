@@ -1,7 +1,7 @@
 """Copies a small state without copying its objects, so that a query's change can be noticed and undone.
 
-For each mutable object, the copy has the parts that it had.  That is several times as quick as bytes, and so are the
-comparison and the way back.
+For each mutable object, the copy has the parts that it had.  That is several times as quick as encoding the state, and
+so are the comparison and the undoing.
 """
 
 from collections import defaultdict
@@ -18,14 +18,14 @@ from trio_raft._state.layouts import Layout
 from trio_raft._values.classes import are_alike, type_of
 
 OBJECT_STEPS = 4
-"""An object costs as much as so many plain values."""
+"""The cost of copying one object, where copying one primitive value costs 1."""
 
 
 class _Object(NamedTuple):
-    """Records the parts that one object had when the copy was made."""
+    """Records the attributes and items that one object had when the state was copied."""
 
     attribute: str
-    """The first that leads to it."""
+    """The name of the first attribute of the state through which the object was reached."""
     value: Any
     layout: Layout
     attributes: dict[str, Any]
@@ -59,7 +59,10 @@ class ShallowCopy:
                     pending += [(attribute, each) for each in parts]
 
     def forget_missing_keys(self) -> None:
-        """Remove the new last entries of each ``defaultdict``, unless one is known to be more than a read."""
+        """Remove the entries that reads of missing keys have added to each ``defaultdict`` since the copy.
+
+        A dict keeps all its new entries if one of them is known to differ from what its factory makes.
+        """
         for _, value, layout, _, content in self._objects:
             if issubclass(layout.cls, defaultdict) and len(value) > len(content[0]) and value.default_factory:
                 items: Iterable[tuple[Any, Any]] = value.items()
@@ -70,7 +73,7 @@ class ShallowCopy:
                         del value[key]
 
     def changed_attribute(self) -> str:
-        """One whose objects are not as they were; empty if there is none."""
+        """Return the name of a state attribute whose objects have changed since the copy; empty if there is none."""
         for each in self._objects:
             now = each.layout.attributes(each.value)
             if now.keys() != each.attributes.keys():
@@ -84,7 +87,7 @@ class ShallowCopy:
     def put_back(self) -> None:
         for _, value, layout, attributes, content in self._objects:
             for name in layout.attributes(value).keys() - attributes.keys():
-                with suppress(AttributeError):  # It is about an indirect field, which is put back below.
+                with suppress(AttributeError):  # The name belongs to an indirect field, which is restored below.
                     object.__delattr__(value, name)
             for name, part in attributes.items():
                 if put := layout.setter(name):

@@ -22,7 +22,7 @@ _FALSE_AT_IMPORT = ("TYPE_CHECKING", "__name__ == '__main__'")
 
 
 def being_imported() -> dict[str, ModuleType]:
-    """By name, those whose top level some thread is still running."""
+    """Return the modules whose top-level code some thread is still running, by name."""
     return {
         name: each
         for name, each in sys.modules.copy().items()
@@ -31,9 +31,9 @@ def being_imported() -> dict[str, ModuleType]:
 
 
 def needed_by(name: str) -> list[ModuleType]:
-    """Those for which an import of this module would wait."""
+    """Return the modules, still being imported, for which an import of the module ``name`` would wait."""
     unfinished = being_imported()
-    # Only the sources beside them are read, because a library does not import the program.
+    # Only the sources beside the unfinished modules are read, because a library does not import the program.
     roots = {root for each in unfinished.items() if (root := _root_of(*each))}
     reached = [name]
     for each in reached:
@@ -46,7 +46,7 @@ def needed_by(name: str) -> list[ModuleType]:
 
 
 def _root_of(name: str, module: ModuleType) -> PurePath | None:
-    """The entry of ``sys.path`` that has it."""
+    """Return the ``sys.path`` entry that contains ``module``, or None if that is not known."""
     namespace = namespace_of(module)
     with suppress(LookupError, TypeError):
         return PurePath(namespace["__file__"]).parents[name.count(".") + ("__path__" in namespace)]
@@ -54,7 +54,7 @@ def _root_of(name: str, module: ModuleType) -> PurePath | None:
 
 
 def _imports_of(name: str, root: PurePath) -> list[str]:
-    """Empty if its source is not there."""
+    """Return the names that the module ``name`` imports when it loads; empty if its source is not under ``root``."""
     with suppress(Exception):  # There may be no spec, and a loader may raise anything.
         spec: Any = PathFinder.find_spec(name, [str(root.joinpath(*name.split(".")[:-1]))])
         return list(_names_in(ast.parse(spec.loader.get_source(name)).body, spec.parent))

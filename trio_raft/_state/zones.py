@@ -7,7 +7,7 @@ from operator import attrgetter
 from typing import Any
 
 DATETIME = datetime.datetime
-"""The real class, also while a test has replaced the clock."""
+"""The real ``datetime`` class, even while a test has patched it to fake the clock."""
 
 _ZONE = attrgetter("tzinfo")
 _ALWAYS_EXACT = {type(None), datetime.timezone}
@@ -22,7 +22,7 @@ def are_standard(values: list[Any]) -> bool:
 
 
 def with_foreign_zones(values: list[Any]) -> list[Any]:
-    """Of these datetimes, one for each zone that a restore would replace by one with other rules or another class."""
+    """Return one of the datetimes ``values`` for each time zone whose rules or class a restore would change."""
     if are_standard(values):
         return []
     by_zone = dict(zip(map(id, map(_ZONE, values)), values, strict=True))
@@ -33,14 +33,17 @@ def _is_kept(value: datetime.datetime) -> bool:
     zone = value.tzinfo
     if zone is None or (type(zone) is zoneinfo.ZoneInfo and zone.key):
         return True
-    with suppress(Exception):  # A zone need not expect None.
+    with suppress(Exception):  # A zone's ``utcoffset`` may not accept None.
         seasons = {value.replace(month=month, day=1).utcoffset() for month in (1, 7)}
         return seasons == {zone.utcoffset(None)}  # Only a fixed offset needs no date.
     return False
 
 
 def in_standard_zone(value: datetime.datetime) -> datetime.datetime:
-    """With the ``ZoneInfo`` of the file that dateutil has read, if that gives the same offset.  Otherwise itself."""
+    """Return ``value`` with its dateutil zone replaced by the ``ZoneInfo`` of the same zone file.
+
+    Returns ``value`` unchanged if it has no such zone, or if the replacement would give another offset.
+    """
     zone: Any = value.tzinfo
     if type(zone).__module__.startswith("dateutil."):
         with suppress(AttributeError, ValueError, OSError, zoneinfo.ZoneInfoNotFoundError):
