@@ -16,13 +16,16 @@ from trio_raft.abc import Committed
 
 SEARCHED_LEVELS = 10
 SEARCHED_ITEMS = 1000
-"""Of each list, tuple or dict in a message.  The search for the wrong value holds up the command."""
+"""The most items of each list, tuple or dict in a message that are searched for the value that cannot be encoded.
+
+The search delays the command that published the message.
+"""
 
 _GAP = "Its subscribers get the state again"
 
 
 def origin(declaration: Declaration, entry: Committed[Any]) -> str:
-    """The beginning of each text.  Call this inside ``publish``."""
+    """The start of a log message, naming the class, method and line that published.  Call this inside ``publish``."""
     method = "expire or switch_version" if entry.command is None else f"the command {type(entry.command).__name__}"
     places = (
         f"{frame.f_code.co_qualname} ({os.path.basename(frame.f_code.co_filename)}:{line})"

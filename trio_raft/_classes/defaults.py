@@ -27,12 +27,12 @@ class Group:
     name: str
     parts: Mapping[str, Shape]
     defaults: Mapping[str, Any]
-    """Those that are the same on every server."""
+    """The default values by name, leaving out any that may differ between servers."""
 
     def packed_defaults(self) -> dict[str, bytes]:
         packed: dict[str, bytes] = {}
         for name, default in self.defaults.items():
-            with suppress(TypeError, ValueError, records.Misfit):  # It does not fit its type.
+            with suppress(TypeError, ValueError, records.Misfit):  # The default does not fit its type.
                 packed[name] = packed_default(self.parts[name], default)
         return packed
 
@@ -42,7 +42,7 @@ def unpacked(data: bytes) -> Any:
 
 
 class GroupedShapes(Shapes):
-    """Makes the shapes of a type, and notes a ``Group`` for each record and method that it meets."""
+    """Builds a type's encoders (``Shapes``), and collects the fields and defaults of each record and method in it."""
 
     def __init__(self, kind: Any) -> None:
         self.groups: list[Group] = []

@@ -3,8 +3,9 @@
 A member is stored as its value, so its name must keep that value.  If a new member is put before others that ``auto()``
 counts, stored values would still decode, but as the wrong members.
 
-The outline has the stored types as terms (``_values/vocabulary.py``).  An enum continues the earlier one that stood in
-the same place of these types, whatever the names of their classes.  If there was none, it continues its namesake.
+The outline (``evolution.py``) describes the stored types (``_values/vocabulary.py``).  An enum continues the earlier
+one that stood in the same place of these types, whatever the names of their classes.  If there was none, it continues
+the one of the same name.
 
 Aliases and combinations of flags may move: their values are stored under the names of other members, too.
 """
@@ -21,27 +22,27 @@ from trio_raft._values.plain import has_plain_values
 from trio_raft._values.vocabulary import Describer, Term
 
 _Values = dict[str, str]
-"""The ``repr`` of each name's value, because msgpack cannot carry every integer."""
+"""An enum's member names, each with the ``repr`` of its value, because msgpack cannot carry every integer."""
 
 
 class _Noted(NamedTuple):
-    """Records the names and values of one enum in the outline (``evolution.py``)."""
+    """The names and values of one enum, as recorded in the data directory (``evolution.py``)."""
 
     title: str
     members: _Values
     former: _Values
-    """Names that were replaced.  Stored data may still have their values."""
+    """The enum's former member names, with their values, which stored data may still contain."""
 
 
 class StoredEnums:
-    """Pairs the enums in a class's stored types with those of the class before it, to find what has shifted."""
+    """Compares the enums in a class's stored types with those of its previous version, to find changed values."""
 
     def __init__(self, kinds: Mapping[str, Any], earlier: bytes | None) -> None:
-        """``kinds``: the stored types by name.  ``earlier``: what ``packed`` has returned."""
+        """``kinds``: the stored types by name.  ``earlier``: what ``packed`` returned for the previous version."""
         self._enums: list[type[enum.Enum]] = []
         self._terms = {name: _EnumDescriber(kind, self._enums).terms for name, kind in kinds.items()}
         self._earlier: list[list[_Noted]] = [[] for _ in self._enums]
-        """For each enum, those that it continues."""
+        """For each current enum, the enums of the class's previous version that it corresponds to."""
         if earlier is not None:
             terms, noted = cast("list[Any]", msgpack.unpackb(earlier))
             self._match(terms, [_Noted(*each) for each in noted])
@@ -57,12 +58,12 @@ class StoredEnums:
                 earlier.extend(namesakes)
 
     def packed(self) -> bytes | None:
-        """None if there is no enum."""
+        """Encode the enums' names and values, for comparison at a later start; None if there is no enum."""
         noted = [_noted(kind, earlier) for kind, earlier in zip(self._enums, self._earlier, strict=True)]
         return msgpack.packb([self._terms, noted]) if noted else None
 
     def shift(self) -> str:
-        """What has shifted, and the way on.  Empty if nothing has."""
+        """Describe an enum change that would alter the meaning of stored values, with the remedy; empty if none."""
         for kind, earlier in zip(self._enums, self._earlier, strict=True):
             for each in earlier:
                 if problem := _moved_member(kind, each) or _doubtful_renaming(kind, each):
@@ -71,7 +72,7 @@ class StoredEnums:
 
 
 def _members(kind: type[enum.Enum]) -> _Values:
-    """Iteration leaves out aliases, and combinations of flags."""
+    """Map each member's name to the ``repr`` of its value, leaving out aliases and combinations of flags."""
     return {member.name: repr(member.value) for member in kind}
 
 
@@ -88,7 +89,10 @@ def _noted(kind: type[enum.Enum], earlier: Iterable[_Noted]) -> _Noted:
 
 
 def _may_be_stored(kind: type[enum.Enum], value: str, values: set[str]) -> bool:
-    """A node does not start on data with a value that no member has.  But flags may accept any."""
+    """May stored data contain ``value``, if the enum's members now have ``values``?
+
+    A node does not start on data with a value that no member has.  But a ``Flag`` may accept any value.
+    """
     return value in values or issubclass(kind, enum.Flag)
 
 
@@ -108,7 +112,10 @@ def _moved_member(kind: type[enum.Enum], earlier: _Noted) -> str:
 
 
 def _doubtful_renaming(kind: type[enum.Enum], earlier: _Noted) -> str:
-    """If ``auto()`` counts A, B, C in place of A, X, nothing tells whether X has become B or C."""
+    """Describe an ambiguous renaming of an enum's member, with the remedy; empty if there is none.
+
+    If ``auto()`` numbers A, B, C in place of A, X, nothing tells whether X has become B or C.
+    """
     members = _members(kind)
     names = {value: name for name, value in earlier.members.items()}
     kept = [name for name, value in members.items() if value in names]
@@ -128,7 +135,7 @@ def _doubtful_renaming(kind: type[enum.Enum], earlier: _Noted) -> str:
 
 
 def _is_counted(kind: type[enum.Enum]) -> bool:
-    """May the values follow from the order of the members?"""
+    """Could the enum's values follow from the order of its members, as with ``auto()``?"""
     values = [member.value for member in kind]
     if any(type(value) is not int for value in values):
         return False
@@ -141,7 +148,7 @@ def _is_counted(kind: type[enum.Enum]) -> bool:
 
 
 class _EnumDescriber(Describer):
-    """Appends the enums that are stored by value to a list.  The term of one is ``["enum", position in that list]``."""
+    """Describes a type, and lists its enums that are stored by value.  Each becomes ``["enum", list position]``."""
 
     def __init__(self, kind: Any, enums: list[type[enum.Enum]]) -> None:
         self._enums = enums
@@ -156,7 +163,7 @@ class _EnumDescriber(Describer):
 
 
 def _in_same_place(old: list[Term], new: list[Term]) -> Iterator[tuple[int, int]]:
-    """Walk through both types at once, and yield the positions of the enums that meet."""
+    """Walk an old and a new type in parallel, and yield the list positions of each two enums at the same place."""
     seen = {(0, 0)}
     pending = [(0, 0)]
     while pending:
@@ -170,7 +177,7 @@ def _in_same_place(old: list[Term], new: list[Term]) -> Iterator[tuple[int, int]
 
 
 def _parts(term: Term) -> dict[object, int]:
-    """The terms inside this one, by their place."""
+    """The indexes of the types nested in a type's description, by their place, such as a field's name."""
     match term:
         case ["union", members]:
             return {("class", name): part for name, part in members.items()}

@@ -1,7 +1,7 @@
-"""Lets a member remember a switch of version whose trial has failed (``_server/switch_trial.py``).
+"""Lets a member remember that the trial run of a migration has failed (``_server/switch_trial.py``).
 
 No leader tries again while a member remembers, unless the operator asks.  Otherwise a leader with a corrected
-``switch_version`` would switch while the others still have the faulty one.  A lone node tries at each start.
+``switch_version`` would switch while the others still have the faulty one.  A cluster's sole node tries at each start.
 
 House rule: a member forgets when it starts with other migrations, so the deploy after a rollback is a new attempt.
 A class has no scripts that would show a correction, so its member forgets at each start.
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 NOTES_NAME = "failed-switch"
 
 RECORD = b"switch failed "
-"""In a no-op entry.  The hash of the migrations follows, and the error."""
+"""The prefix of the no-op entry that records a failed migration.  The migrations' hash and the error follow."""
 
 LONGEST_PROBLEM = 300
-"""Characters."""
+"""The most characters of a failed migration's error that are written to the Raft log."""
 
 
 def record_of_failure(scripts: str, problem: str) -> bytes:
@@ -32,7 +32,7 @@ def record_of_failure(scripts: str, problem: str) -> bytes:
 
 
 class FailureMemory:
-    """Keeps a failed switch in one member's notes, if it concerns that member's migrations.
+    """Remembers a failed migration in a member's data directory, if that member has the same migrations.
 
     ``scripts`` is the hash of these migrations.  The methods block, and never raise.
     """
@@ -41,7 +41,7 @@ class FailureMemory:
         self._notes = notes
         self._scripts = scripts
         self._read_through = 0
-        """The index of the newest record.  A replay meets it again."""
+        """The log index of the newest failure seen, so that a replay of the log does not record it again."""
         self.failure: FailedSwitch | None = None
         saved = []
         with suppress(RaftError):

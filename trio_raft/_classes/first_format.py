@@ -1,16 +1,16 @@
 """Writes and reads the snapshots of release 0.6.0, which stores a state by its annotations, like a command.
 
-They are written only while a cluster may have a member of that release.  One is a series of msgpack values::
+They are written only while a cluster may have a member of that release.  Each is a series of msgpack values::
 
     HEADER
     [name, is_default, field_defaults, label, count]     for each attribute, followed by ``count`` slices:
     [data, marks]                                        the codec's bytes, and the inner marks of ``sharing.py``
 
-A reader passes over an attribute that it lacks if that still has its default.  So it does with a field of a record, for
+A reader skips an attribute that it lacks if that still has its default.  So it does with a field of a record, for
 which ``field_defaults`` has ``{class: {field: packed default}}``.  That lets older code read the snapshots of newer
 code in a rolling upgrade.
 
-House rule: nothing else is passed over.  A reader that would lose data raises.
+House rule: nothing else is skipped.  A reader that would lose data raises.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -40,10 +40,13 @@ FieldDefaults = Mapping[str, Mapping[str, bytes]]
 
 
 SLICE = 2000
-"""Items of a collection that are encoded together."""
+"""How many items of a large collection are encoded together."""
 
 STEPS_PER_BYTE = 100
-"""This format repeats a shared object for each path to it.  So its work is bounded by the size of the graph."""
+"""The most encoding work, in steps of about one value, for each byte of the copied state.
+
+The work needs a bound, because this format repeats a shared object for each path to it.
+"""
 
 _SLICED = (list, dict, set, frozenset, tuple)
 _UPGRADE = "Until all members run trio_raft 0.7, snapshots need that. Finish the upgrade"
@@ -67,7 +70,7 @@ class AttributeCodec:
         self.field_defaults = {group.name: group.packed_defaults() for group in shapes.groups if group.defaults}
 
     def encode(self, value: object, budget: Budget | None = None) -> bytes:
-        """Raises TypeError, ValueError and Exhausted."""
+        """Encode the attribute's value.  Raises TypeError or ValueError if it does not fit, Exhausted over budget."""
         try:
             return self._codec.encode_within((value,), budget)
         except (TypeError, ValueError) as error:
@@ -79,7 +82,7 @@ class AttributeCodec:
         return value
 
     def decode_all(self, slices: Iterable[bytes], field_defaults: FieldDefaults) -> Iterator[Any]:
-        """``field_defaults``: those of the code that wrote the bytes.  Raises ValueError."""
+        """Decode each stored slice of the attribute, given the writer's ``field_defaults``.  Raises ValueError."""
         structure = self._structure
         if field_defaults != self.field_defaults:
             structure = _StateShapes(self.kind, field_defaults).root.structure
@@ -105,14 +108,14 @@ class AttributeCodec:
 
 
 class _StateShapes(GroupedShapes):
-    """Reads records that have further fields, if these have the writer's defaults; and types that have widened."""
+    """Decoders that accept widened types, and unknown record fields that still have the writer's defaults."""
 
     def __init__(self, kind: Any, written: FieldDefaults) -> None:
         self._written = written
         super().__init__(kind)
 
     def _union(self, members: list[Alternative]) -> Shape:
-        """Outside a union, a value was stored without the name of its class."""
+        """Build a union's decoder that also reads untagged values, stored before their type became a union."""
         shape = super()._union(members)
         names = [each.name for each in members]
 
@@ -147,7 +150,7 @@ class _StateShapes(GroupedShapes):
 
 
 class ChangedShapes(_StateShapes):
-    """Also reads what a union has stored where one of its members is declared again.  That is slower."""
+    """Slower decoders that also read a value stored as a union, after its type was narrowed to one member."""
 
     def _member(self, hint: Hint) -> Alternative:
         member = super()._member(hint)
@@ -157,7 +160,10 @@ class ChangedShapes(_StateShapes):
 
 
 def _readings(plain: Any, members: list[Alternative]) -> list[Any]:
-    """The values that it may stand for.  A record with exactly its fields rules out those that have more."""
+    """Decode a value that was stored without its class name, once for each member of the union that it fits.
+
+    A record with exactly the stored fields rules out the other members, such as records with more fields.
+    """
     names = frozenset[Any](plain if classes.type_of(plain) is dict else ())
     exact = [each for each in members if classes.is_record(each.kind) and classes.field_names(each.kind) == names]
     found: list[Any] = []
@@ -170,7 +176,10 @@ def _readings(plain: Any, members: list[Alternative]) -> list[Any]:
 def write(
     attributes: Mapping[str, AttributeCodec], state: Mapping[str, Any], defaults: Collection[str], *, size: int
 ) -> Iterator[bytes]:
-    """Of a state that nobody changes, and whose graph has so many bytes.  Raises TypeError and ValueError."""
+    """Yield the chunks of a format 1 snapshot.  Nobody may change ``state`` meanwhile.
+
+    ``size``, the bytes of the state's copy, bounds the work.  Raises TypeError and ValueError.
+    """
     budget = Budget(steps=STEPS_PER_BYTE * size)
     labels = shared_in(state.values())
     yield msgpack.packb(HEADER)
@@ -198,7 +207,7 @@ def _cut(value: Any, count: int) -> Iterator[Any]:
 
 
 def read(owner: str, attributes: Mapping[str, AttributeCodec], pieces: Iterable[bytes]) -> dict[str, Any]:
-    """The attributes that the snapshot has.  Raises ValueError."""
+    """Decode a format 1 snapshot, and return its attributes by name.  Raises ValueError."""
     values = _values_in(pieces)
     header = None
     with suppress(ValueError, TypeError, msgpack.UnpackException):
@@ -221,7 +230,7 @@ def read(owner: str, attributes: Mapping[str, AttributeCodec], pieces: Iterable[
 
 
 def with_numbers_of(model: bytes, snapshot: bytes) -> Iterator[bytes]:
-    """The snapshot, but with the model's slices where these differ only as 0 does from 0.0."""
+    """Yield ``snapshot`` with values taken from the snapshot ``model`` where they differ only as 0 does from 0.0."""
     twins = {head[0]: slices for head, slices in _attributes_in(model)}
     yield msgpack.packb(HEADER)
     for head, slices in _attributes_in(snapshot):

@@ -19,7 +19,7 @@ from trio_raft._types.messages import Problem, ServerId
 
 SHORTEST_PAUSE = 1.0
 LONGEST_PAUSE = 10.0
-"""Seconds between the entries that an idle leader appends to try a failed expiry again."""
+"""The most seconds between the entries that an idle leader appends to retry a failed ``expire``."""
 
 _EXPIRY_REMEDY = (
     "Correct the data by a command, or deploy a corrected hook. Commands go on meanwhile, but may find what should "
@@ -31,21 +31,21 @@ _SWITCH_REMEDY = "Finish the migration by a command, or in the switch_version of
 class HookFailures:
     """Remembers which hooks of one machine have failed, to report them and to pace the retries of an expiry.
 
-    It changes where the machine is called, and any thread may read it.
+    Only the thread that calls the machine changes it, but any thread may read it.
     """
 
     def __init__(self) -> None:
         self.of_next_expiry = ""
         self.of_expire = ""
         self.of_switch = ""
-        """Each is empty, or says what was raised, without the program's data."""
+        """What ``switch_version`` raised, without the program's data, or empty.  Likewise for the other two hooks."""
         self.last_error: Exception | None = None
         self._stuck_at: float | None = None
-        """The answer of ``next_expiry`` after the last failed call, if that has left something due."""
+        """What ``next_expiry`` returned after the last failed ``expire``, if something was still due; else None."""
         self._stuck_since = 0.0
-        """The log time of the first failed call that has left this answer."""
+        """The log time of the first failed ``expire`` after which ``next_expiry`` returned ``_stuck_at``."""
         self._failed_at = 0.0
-        """That of the last one."""
+        """The log time of the last failed call of ``expire``."""
         self._logged: set[str] = set()
 
     def note_next_expiry(self, error: Exception) -> None:
@@ -55,7 +55,7 @@ class HookFailures:
         self.of_switch = self._report("switch_version", error, f"Version {version} is in force, but partly migrated")
 
     def note_expire(self, error: Exception, *, time: float, due: float) -> None:
-        """``due``: the answer of ``next_expiry`` after the call."""
+        """Record that ``expire`` raised at log time ``time``.  ``due`` is what ``next_expiry`` returned afterwards."""
         self.of_expire = self._report("expire", error, "It is called again while something is due")
         self._failed_at = time
         if due != self._stuck_at:
@@ -67,24 +67,30 @@ class HookFailures:
         self._stuck_at = None
 
     def note_due(self, due: float) -> None:
-        """``next_expiry`` has answered."""
+        """Record that ``next_expiry`` returned ``due``, and clear the failures that this shows to be over."""
         self.of_next_expiry = ""
         if self._stuck_at is not None and due > self._failed_at:
             self.note_expired()
 
     @property
     def holds_up_expiry(self) -> bool:
-        """May the state have something that a corrected hook would have removed?"""
+        """Is a failing expiry hook possibly keeping items in the state that should have expired?"""
         return bool(self.of_next_expiry) or self._stuck_at is not None
 
     def next_attempt(self, time: float) -> float:
-        """For an expiry that is still due after an entry with this time.  The pause doubles if nothing changes."""
+        """Return the log time at which to call ``expire`` again, if something is still due at ``time``.
+
+        That is at once, unless ``expire`` has failed.  Then the backoff doubles while nothing changes.
+        """
         if not self.of_expire:
             return -math.inf
         return time + min(max(time - self._stuck_since, SHORTEST_PAUSE), LONGEST_PAUSE)
 
     def problems(self, member: ServerId) -> Iterator[Problem]:
-        """They do not degrade the cluster, because that would hold up the deploy that corrects the hook."""
+        """Yield the failures of hooks as problems for the member's status.
+
+        They do not mark the cluster as degraded, because that would hold up the deploy that corrects the hook.
+        """
         if text := self.of_next_expiry or self.of_expire:
             yield Problem("expiry_failed", member, text, _EXPIRY_REMEDY, degrades=False)
         if self.of_switch:

@@ -35,12 +35,12 @@ def is_lock(value: object) -> bool:
 
 
 def with_new_locks(attributes: dict[str, Any]) -> dict[str, Any]:
-    """A copy that runs in a thread must not hold the lock for which a query on the event loop waits."""
+    """Copy the attributes with fresh locks, so that a copy in a thread cannot block a query on the event loop."""
     return {name: _LOCKS[type_of(each)]() if is_lock(each) else each for name, each in attributes.items()}
 
 
 def free_locks(attributes: dict[str, Any], names: Container[str]) -> None:
-    """After a method has raised.  If that has skipped a ``release``, the next call would hang on every member."""
+    """Free the named locks after a method has raised.  A skipped ``release`` would hang every member's next call."""
     locks = {name: each for name, each in list(attributes.items()) if name in names and is_lock(each)}
     for name, lock in locks.items():
         if _LOCKS[type_of(lock)] is threading.RLock:
@@ -52,7 +52,11 @@ def free_locks(attributes: dict[str, Any], names: Container[str]) -> None:
 
 
 def require_permitted(cls: Any, name: str, value: object, *, is_in_use: bool) -> None:
-    """For an assignment to a name that is no state.  A property may be set, and a test may replace a method."""
+    """Raise AttributeError unless this attribute, which is not replicated state, may be assigned.
+
+    A property may be set, and a test may replace a method.  Before the instance is in use, it may also get a logger,
+    and a lock unless it is a database.
+    """
     if name == "state_version":
         raise AttributeError(
             f"only a node sets the state_version of a {cls.__name__}. Put it into the class statement; in a unit test, "
@@ -74,7 +78,7 @@ def require_permitted(cls: Any, name: str, value: object, *, is_in_use: bool) ->
 
 
 def advice_for_database(value: object) -> str:
-    """For a value in ``__init__`` or in the class statement."""
+    """The advice for an error about ``value``, which a database class keeps in ``__init__`` or its class statement."""
     if _synchronises(value):
         return _REMOVE_LOCK
     if _is_of_sqlite(value):
@@ -88,7 +92,7 @@ def advice_for_database(value: object) -> str:
 
 
 def advice_for_class_variable(value: object) -> str:
-    """The advice for a mutable value without an annotation, in the statement of a class that is no database."""
+    """The advice for an error about a mutable class variable without an annotation, in a non-database class."""
     if is_lock(value) or is_logger(value):
         return "Assign it only in __init__"
     usual = "Annotate it with its type to make it state, or with ClassVar if it never changes"

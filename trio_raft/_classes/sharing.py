@@ -1,4 +1,4 @@
-"""Keeps an object with several places, such as a user in two dicts, one object in the first format of snapshots.
+"""Preserves the identity of shared objects, such as a user in two dicts, in the first format of snapshots.
 
 A command that changes such an object changes it everywhere.  A restored replica must do the same, but the codec writes
 each place by itself.  So a snapshot also has *marks*, which give these places one label::
@@ -19,7 +19,7 @@ Marks = list[Any]
 
 
 def shared_in(values: Iterable[Any]) -> dict[int, int]:
-    """By its id, a label for each object that has several places."""
+    """Find the objects that are referenced more than once in ``values``, and map the ``id`` of each to a label."""
     objects = list(values)
     seen: set[int] = set()
     labels: dict[int, int] = {}
@@ -35,7 +35,7 @@ def shared_in(values: Iterable[Any]) -> dict[int, int]:
 
 
 def marks_of(value: Any, labels: Mapping[int, int], *, offset: int = 0) -> Marks | None:
-    """None if no object with a label is in the value.  ``offset``: the position of its first item."""
+    """The tree that locates shared objects in ``value``, or None.  ``offset`` is the position of its first item."""
     inner: dict[int | str, Marks] = {}
     for step, part in _parts(value, offset):
         if marks := marks_of(part, labels):
@@ -56,7 +56,7 @@ def _parts(value: Any, offset: int = 0) -> Iterable[tuple[int | str, Any]]:
 
 
 def joined(value: Any, marks: Marks, known: dict[int, Any]) -> Any:
-    """The restored value, with one object for each label.  ``known``: the objects of earlier labels."""
+    """Restore sharing in a decoded value: places with one label get one object.  ``known`` has the labels so far."""
     label, inner = marks
     if label in known:
         return known[label]
