@@ -4,20 +4,20 @@ The log holds calls of methods, not pages or rows.  Each member runs each comman
 must do the same everywhere.
 
 * ``machine.py``: the class.  It can be imported in a Python without ``sqlite3``.
-* ``host.py``: what a node does for it.  ``storage.py``: the transactions that it offers the engine.
+* ``host.py``: connects it to a node.  ``storage.py``: the transactions that it offers the engine.
 * ``database.py``: opens and closes one member's file.
 * ``writer.py``: runs commands as savepoints in a shared transaction.
 * ``results.py``: checks that a result fits its annotation.  ``result_codec.py`` encodes it.
 * ``switching.py``: a switch of the version, its trial, and the check of new scripts at a start.
 * ``probes.py``: keeps ``next_expiry`` and ``status_figures`` from making members differ.
 * ``slow_methods.py``: names slow commands and queries in the log.
-* ``snapshots.py``: a pinned state as bytes.
-* ``digest.py``: a pinned state as a hash.
+* ``snapshots.py``: turns a committed state into bytes, and restores it.
+* ``digest.py``: hashes a committed state.
 
 The folders:
 
 * ``connections/``: what a method gets as ``self.db``, and what keeps its SQL deterministic.
-* ``queries/``: reads, which run beside the commands.
+* ``queries/``: reads, which run concurrently with the commands.
 * ``migrations/``: the scripts that change the schema.
 * ``file/``: the file on the disk: its checkpoints, its integrity and its size.
 * ``operator_sql/``: ``trio-raft sql``.

@@ -1,7 +1,7 @@
 """This module keeps the *probes*, ``next_expiry`` and ``status_figures``, from making members differ.
 
-These hooks use the connection of the commands outside an entry.  Each member calls them at other times, and a different
-number of times.
+These hooks use the connection of the commands outside an entry.  Each member calls them at different times, and a
+different number of times.
 
     their SQL                                 in ``next_expiry``    in ``status_figures``
     a write                                   is undone             is refused
@@ -26,28 +26,31 @@ if TYPE_CHECKING:
     from trio_raft._sqlite.database import Database
 
 MOST_ITEMS = 1000
-"""That are taken from a generator of figures.  A node uses far fewer."""
+"""The most figures that are taken from a ``status_figures`` generator.  A node uses far fewer."""
 
 
 def guard_probes(cls: type, base: type) -> None:
-    """Wrap those that a subclass of ``base`` defines."""
+    """Wrap ``next_expiry`` and ``status_figures``, if ``cls`` overrides them, so they cannot make members differ."""
     _guard(cls, base, "next_expiry", _next_expiry, without_tables=None)
     _guard(cls, base, "status_figures", _status_figures, without_tables=())
 
 
 def _guard(cls: type, base: type, hook: str, probe: Callable[..., Any], *, without_tables: object) -> None:
-    """A node calls these hooks from its start on, but a new database gets its tables at an entry."""
+    """Wrap the hook, if ``cls`` overrides it, so that it runs through ``probe``.
+
+    Until a new database gets its tables, the hook returns ``without_tables``: a node calls it from the start.
+    """
     method = getattr(cls, hook)
     if method is getattr(base, hook) or not inspect.isfunction(method):
         return
 
     @wraps(method)
     def call(self: Any, *arguments: Any, **named: Any) -> Any:
-        if self._raft_pin is not None:  # A query has called it.
+        if self._raft_pin is not None:  # A query has called the hook.
             return method(self, *arguments, **named)
         database: Database = self._raft_database or self._raft_open_without_node()
         db = database.writer.db
-        if database.is_of_other_thread:  # Its statements are refused.
+        if database.is_of_other_thread:  # The connection refuses this thread's statements.
             return method(self, *arguments, **named)
         if not db.has_known_tables() and not database.has_tables():
             return without_tables
@@ -59,7 +62,10 @@ def _guard(cls: type, base: type, hook: str, probe: Callable[..., Any], *, witho
 
 
 def _next_expiry(db: "WriteConnection", call: "partial[Any]") -> Any:
-    """One that writes, as release 0.6.0 has allowed, is called again in a savepoint.  A unit test gets the refusal."""
+    """Call the program's ``next_expiry``; from format 2 on, without letting it change the database.
+
+    If it writes, as release 0.6.0 allowed, it runs again in a savepoint that is undone.  A unit test gets an error.
+    """
     if not db.has_second_format:
         return call()
     machine = call.args[0]
@@ -93,7 +99,7 @@ def _status_figures(db: "WriteConnection", call: "partial[Any]") -> Any:
 
 
 def _read_ahead(figures: object) -> object:
-    """A generator must run its SQL now.  The figures before an exception still count."""
+    """If ``figures`` is an iterator, consume it now, so its SQL runs now.  Figures before an exception still count."""
     if not isinstance(figures, Iterator):
         return figures
     found: list[object] = []

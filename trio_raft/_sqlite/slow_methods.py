@@ -1,4 +1,4 @@
-"""This module names a database's slow methods in the log.
+"""This module logs a warning for a database's slow commands and queries.
 
 Whoever runs a method reads the stopwatch around it.  A wrapper would cost each call, and its frame would change the
 depth at which a command raises RecursionError.
@@ -14,21 +14,24 @@ from contextlib import suppress
 SLOW_SECONDS = 1.0
 
 QUIET_SECONDS = 60.0
-"""Between two warnings of one method."""
+"""The least time between two warnings about the same slow method."""
 
 
 class SlowMethods:
     """Warns of the slow methods of one node.  Any thread may use it."""
 
     def __init__(self, stopwatch: Callable[[], float] = lambda: 0.0) -> None:
-        """``stopwatch``: the node's.  In a simulation, as without a node, no method takes time."""
+        """``stopwatch`` is the node's clock.  In a simulation or without a node, no method takes any time on it."""
         self.stopwatch = stopwatch
         self._lock = threading.Lock()
         self._quiet_until: dict[str, float] = {}
-        """By name.  Only those of one minute, so each thread that runs methods adds about 60 at most."""
+        """The stopwatch time from which each slow method, by name, may cause another warning.
+
+        Items expire after a minute, so each thread that runs methods adds about 60 at most.
+        """
 
     def warn(self, name: str, seconds: float) -> None:
-        """The method has ended, after more than ``SLOW_SECONDS``."""
+        """Log that a method took more than ``SLOW_SECONDS``, at most once in ``QUIET_SECONDS`` for each method."""
         with self._lock:
             now = self.stopwatch()
             self._quiet_until = {each: until for each, until in self._quiet_until.items() if until > now}

@@ -20,15 +20,18 @@ from trio_raft._errors import StorageError
 T = TypeVar("T")
 
 PAUSE_SECONDS = 0.25
-"""Between two runs of a method."""
+"""The backoff before a method that lacked a file descriptor runs again."""
 
 
 class NoTemporaryFile(StorageError):
-    """Says that a method has failed for lack of descriptors.  It had no effect, and all earlier ones are committed."""
+    """Raised when a method fails for lack of file descriptors.  It had no effect; all earlier methods are committed."""
 
 
 def lacks_descriptors(error: sqlite3.Error, path: Path) -> bool:
-    """Python does not tell why SQLite could not open a file, and a lack may be over already.  So rule out the rest."""
+    """Did SQLite probably fail to open a file because the process had no free file descriptor?
+
+    Python does not tell the cause, and the shortage may be over already.  So this rules out the other causes.
+    """
     if getattr(error, "sqlite_errorcode", 0) & 0xFF != sqlite3.SQLITE_CANTOPEN:
         return False
     companions = [Path(f"{path}{suffix}") for suffix in ("-wal", "-shm")]
@@ -38,7 +41,7 @@ def lacks_descriptors(error: sqlite3.Error, path: Path) -> bool:
 
 
 def patiently(method: Callable[[], T]) -> T:
-    """Repeat it after NoTemporaryFile, until the node closes.  Outside a node's thread, raises StorageError instead."""
+    """Retry ``method`` on NoTemporaryFile until the node closes.  Outside a node's thread, raise StorageError."""
     attempts = count()
     while True:
         try:
@@ -52,7 +55,7 @@ def patiently(method: Callable[[], T]) -> T:
 
 
 def _may_wait() -> bool:
-    """Raises ``trio.Cancelled`` once the node has abandoned this call."""
+    """Is this a node's worker thread, which may sleep?  Raises ``trio.Cancelled`` once the node abandons the call."""
     try:
         trio.from_thread.check_cancelled()
     except RuntimeError:

@@ -16,17 +16,20 @@ from trio_raft._sqlite.connections import temporary_directory
 from trio_raft._sqlite.connections.connection import Connection
 
 LEAST_FREE_BYTES = 1 << 20
-"""A disk with less is full."""
+"""A disk with fewer free bytes than this counts as full."""
 
 MOST_PAGES_IN_MEMORY = 100_000
-"""Further ones go to the write-ahead log.  A rollback does not shrink that, so its disk would still be full."""
+"""The most changed pages that stay in memory while a method is retried after SQLite has reported a full disk.
+
+Further pages go to the write-ahead log.  A rollback does not shrink that, so its disk would still be full.
+"""
 
 _MEMORY = 2
-"""As ``temp_store``."""
+"""The value of ``pragma temp_store`` that keeps temporary data in memory."""
 
 
 def has_room(database: Path) -> bool:
-    """Beside the database, and in SQLite's temporary directory."""
+    """Is there free disk space both in the database's directory and in SQLite's temporary directory?"""
     try:
         directories = filter(None, [str(database.parent), temporary_directory.current()])
         return all(shutil.disk_usage(each).free >= LEAST_FREE_BYTES for each in directories)
@@ -42,7 +45,10 @@ class Settings(NamedTuple):
 
 
 def keep_in_memory(db: Connection) -> Settings:
-    """Let statements write to no disk before their commit.  Returns the earlier settings.  See ``configure``."""
+    """Keep statements' writes in memory until their commit, and return the earlier settings.
+
+    Call this outside a transaction.  Raises sqlite3.Error.
+    """
     [(temp_store,)] = db.run("pragma temp_store")
     [(cache_spill,)] = db.run("pragma cache_spill")
     configure(db, Settings(_MEMORY, MOST_PAGES_IN_MEMORY))
@@ -50,7 +56,7 @@ def keep_in_memory(db: Connection) -> Settings:
 
 
 def configure(db: Connection, settings: Settings) -> None:
-    """Outside a transaction.  Raises sqlite3.Error."""
+    """Set the pragmas ``temp_store`` and ``cache_spill``.  Call this outside a transaction.  Raises sqlite3.Error."""
     db.run(f"pragma temp_store = {settings.temp_store}")
     db.run(f"pragma cache_spill = {settings.cache_spill}")
     db.run(f"pragma cache_spill = {'on' if settings.cache_spill else 'off'}")  # A multiple of 256 has meant "off".

@@ -18,11 +18,11 @@ _LINE_END = re.compile(r"\r\n?")
 
 
 class FileScript(str):
-    """Is a script that remembers the name of its file, so that errors can name it."""
+    """The text of an SQL script, which remembers the name of its file so that errors can name it."""
 
     __slots__ = ("file",)
     file: str
-    """Its name."""
+    """The name of the file from which the script was read."""
 
     @classmethod
     def of(cls, file: str, text: str) -> Self:
@@ -32,16 +32,16 @@ class FileScript(str):
 
 
 def file_of(script: str) -> str:
-    """Empty if the program has passed the text."""
+    """The name of the file from which ``script`` was read; empty if the program has passed the text itself."""
     return script.file if isinstance(script, FileScript) else ""
 
 
 def normalized(script: str) -> str:
-    """With line feeds, and without byte order marks."""
+    """Return ``script`` with line feeds as its line ends, and without byte order marks outside quotes."""
     text = with_line_feeds(script)
     if BYTE_ORDER_MARK not in text:
         return text
-    return _outside_quotes(text, lambda part: part.replace(BYTE_ORDER_MARK, ""))  # Joined files have several.
+    return _outside_quotes(text, lambda part: part.replace(BYTE_ORDER_MARK, ""))  # Joined files have many marks.
 
 
 def with_line_feeds(script: str) -> str:
@@ -58,7 +58,7 @@ def with_line_feeds(script: str) -> str:
 
 
 def is_same_but_for_line_ends(one: str, other: str) -> bool:
-    """Also those in quotes, which ``Path.read_text`` converts in any case."""
+    """Are two scripts equal apart from line ends, even quoted ones, which ``Path.read_text`` converts in any case?"""
     return _converted(normalized(one)) == _converted(normalized(other))
 
 

@@ -15,15 +15,18 @@ from collections.abc import Callable
 
 STATEMENT_STEPS = 200
 ROW_STEPS = 40
-"""For a row that is fetched, or passed to ``executemany``.  So an endless ``fetchall`` ends before the memory does."""
+"""The steps charged for each row that is fetched, or passed to ``executemany``.
+
+So an endless ``fetchall`` uses up its budget before it uses up the memory.
+"""
 CALL_STEPS = 50
-"""For a call of a function that we have replaced."""
+"""The steps charged for a call of an SQL function that trio_raft has replaced, such as ``random()``."""
 DATE_STEPS = 200
-"""For computing a date."""
+"""The steps charged for computing the result of an SQL date function."""
 RANDOM_BYTES_PER_STEP = 10
 
 _PERIODS_OF_BUDGET = 1000
-"""More would be more exact, but each ends with a wait for the GIL."""
+"""How often SQLite reports progress within one step budget.  More would be more exact, but each waits for the GIL."""
 _PERIODS_OF_HANDLER = 10
 _LONGEST_PERIOD = 1_000_000
 
@@ -32,17 +35,17 @@ class Steps:
     """Counts the steps of the method that runs on one connection, and says when SQLite must interrupt it."""
 
     def __init__(self, db: sqlite3.Connection, on_progress: Callable[[], bool], budget: int | None) -> None:
-        """``on_progress`` is for SQLite, and asks ``must_interrupt``."""
+        """``on_progress`` is installed as SQLite's progress handler, and calls ``must_interrupt``."""
         self._db = db
         self._on_progress = on_progress
         self.budget = budget
         self._handler: Callable[[], object] | None = None
-        """The program's.  It replaces the budget."""
+        """The program's own progress handler, if any.  It replaces the step budget."""
         self._handler_steps = 0
         self._period = 0
         self.is_counting = False
         self.left: float = math.inf
-        """Of the running method's budget."""
+        """The steps that remain of the running method's budget."""
         self._until_handler = 0
         self.install()
 
@@ -72,7 +75,7 @@ class Steps:
         self.left = math.inf
 
     def must_interrupt(self) -> bool:
-        """After a period of the method's SQL.  Raises what the program's handler raises."""
+        """Count one progress callback's steps; True if the SQL must stop.  Raises what the program's handler raises."""
         if self._handler is None:
             self.left -= self._period
             return self.left < 0
@@ -83,7 +86,7 @@ class Steps:
         return bool(self._handler())
 
     def error(self) -> sqlite3.OperationalError:
-        """For a method that is interrupted."""
+        """Build the error for a method that the step budget or the progress handler has interrupted."""
         text = "interrupted"
         if self.left < 0:
             text = (

@@ -14,17 +14,23 @@ from pathlib import Path
 from weakref import WeakKeyDictionary
 
 _lock = threading.RLock()
-"""The garbage collector may close a database while this thread has the lock."""
+"""Guards this module's state.  Reentrant: the garbage collector may close a database while this thread holds it."""
 
 _directories: WeakKeyDictionary[sqlite3.Connection, str] = WeakKeyDictionary()
-"""Empty for a closed database.  Its entry stays, because the garbage collector may close one during a loop."""
+"""The directory of each database; empty once the database is closed.
+
+The item stays, because the garbage collector may close a database during a loop over this mapping.
+"""
 
 _chosen: set[str] = set()
-"""What we have pointed SQLite to, if anything."""
+"""The directory that this module has set as SQLite's temporary directory, if any."""
 
 
 def provide(db: sqlite3.Connection, path: Path) -> None:
-    """For the first connection to a file.  If no place can be written, the statement that needs one says so."""
+    """Make the database's directory SQLite's temporary directory, unless SQLite has a writable one.
+
+    Call this for the first connection to a file.  If no directory is writable, the statement that needs one says so.
+    """
     directory = str(path.resolve().parent)
     with _lock, suppress(sqlite3.Error, UnicodeError):
         _directories[db] = directory
@@ -33,7 +39,10 @@ def provide(db: sqlite3.Connection, path: Path) -> None:
 
 
 def withdraw(db: sqlite3.Connection) -> None:
-    """The directory of a closed database may be removed, so that of another one takes over.  Idempotent."""
+    """Stop using the directory of a closed database for SQLite's temporary files, because it may be removed.
+
+    The directory of another open database takes over.  Idempotent.
+    """
     with _lock, suppress(sqlite3.Error, UnicodeError):
         directory = _directories.get(db)
         if not directory:
@@ -44,7 +53,7 @@ def withdraw(db: sqlite3.Connection) -> None:
 
 
 def current() -> str | None:
-    """The one that SQLite would take.  Raises sqlite3.Error."""
+    """The directory that SQLite would use for temporary files; None if there is none.  Raises sqlite3.Error."""
     named = [_setting(), os.environ.get("SQLITE_TMPDIR", ""), os.environ.get("TMPDIR", "")]
     return next(filter(_is_usable, [*named, "/var/tmp", "/usr/tmp", "/tmp", "."]), None)
 
@@ -54,7 +63,10 @@ def _is_usable(directory: str) -> bool:
 
 
 def _is_writable() -> bool:
-    """Only a trial tells: SQLite may have read the environment earlier, and a sandbox may forbid what modes allow."""
+    """Can SQLite write a temporary file?
+
+    Only trying tells: SQLite may have read the environment earlier, and a sandbox may forbid what file modes allow.
+    """
     try:
         with closing(sqlite3.Connection("", isolation_level=None)) as trial:
             trial.execute("pragma cache_size = 1")
@@ -71,7 +83,7 @@ def _setting() -> str:
 
 
 def _point_to(directory: str) -> None:
-    """The empty text lets SQLite choose again."""
+    """Set SQLite's temporary directory for the whole process.  An empty string lets SQLite choose again."""
     literal = directory.replace("'", "''")
     with closing(sqlite3.Connection(":memory:")) as db:
         db.execute(f"pragma temp_store_directory = '{literal}'")

@@ -13,7 +13,7 @@ ADVICE = "Let this process write the database and its directory, where SQLite ke
 
 
 def unwritable_path(error: sqlite3.Error, database: Path) -> OSError | None:
-    """None if the error has another cause."""
+    """Return an OSError that names the path that SQLite could not write; None if ``error`` has another cause."""
     code = getattr(error, "sqlite_errorcode", 0)
     if code != _NO_TEMPORARY_DIRECTORY and code & 0xFF not in _REFUSALS:
         return None

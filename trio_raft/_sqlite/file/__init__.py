@@ -1,6 +1,6 @@
-"""This package looks after a member's file, so that a node trusts it only if it is whole, and spares its disk.
+"""This package looks after a member's database file, so that a node trusts it only if intact, and spares its disk.
 
-* ``owned_file.py``: the file's lock, its checkpoints, and the proof that it is whole.
+* ``owned_file.py``: the file's lock, its checkpoints, and the proof that it is not torn.
 * ``backfill.py``: compares its pages with those of the write-ahead log.
 * ``integrity.py``: tells damage from SQLite's other complaints.
 * ``outdated_indexes.py``: rebuilds indexes when "malformed" is no fault of the disk.

@@ -5,7 +5,8 @@ index, because each commit changes it.  So a copy of the main file from before d
 
 The layouts are those of https://www.sqlite.org/walformat.html and https://www.sqlite.org/fileformat2.html.
 
-House rule: open and close nothing, because closing a descriptor would release SQLite's locks.  Read through its own.
+House rule: open and close nothing, because closing a descriptor would release SQLite's locks.  Read through SQLite's
+own descriptors.
 """
 
 import os
@@ -28,26 +29,29 @@ class _Copy(NamedTuple):
     main_offset: int
     wal_offset: int
     salt: bytes
-    """It changes when the WAL begins anew."""
+    """The salt of the write-ahead log, which changes whenever that log restarts."""
 
 
 def lacks_copied_pages(path: Path, wal: int) -> bool:
-    """A connection of this process must have the database open.  ``wal`` is a descriptor.  Raises OSError."""
+    """Does the main file lack a page that a checkpoint has copied into it from the WAL?  Raises OSError.
+
+    A connection of this process must have the database open.  ``wal`` is the WAL's file descriptor.
+    """
     try:
         main, shm = _descriptors_of(path)
-    except (FileNotFoundError, PermissionError, KeyError):  # As on a system that does not list them.
+    except (FileNotFoundError, PermissionError, KeyError):  # As on a system that does not list open descriptors.
         return False
     lacking = {
         copy
         for copy in _copies(wal, shm)
         if os.pread(main, copy.size, copy.main_offset) != os.pread(wal, copy.size, copy.wal_offset)
     }
-    # Meanwhile, a commit and a checkpoint may have put newer pages there.
+    # Look again: meanwhile, a commit and a checkpoint may have put newer pages into the main file.
     return bool(lacking and lacking & _copies(wal, shm))
 
 
 def _copies(wal: int, shm: int) -> set[_Copy]:
-    """Of each page whose newest frame counts as copied."""
+    """Locate each page whose newest WAL frame counts as copied into the main file."""
     header = os.pread(shm, _WAL_INDEX.size, 0).ljust(_WAL_INDEX.size, b"\0")
     size, frames, pages, salt, copied = _WAL_INDEX.unpack(header)
     if not copied:
@@ -63,10 +67,13 @@ def _copies(wal: int, shm: int) -> set[_Copy]:
 
 
 def _descriptors_of(path: Path) -> list[int]:
-    """Of the main file and the -shm.  SQLite closes none while a connection is left.  Raises KeyError, too."""
+    """Find the file descriptors that SQLite has open for the main file and the -shm.  Raises OSError and KeyError.
+
+    SQLite closes neither while a connection is left.
+    """
     descriptors: dict[tuple[int, int], int] = {}
     for descriptor in sorted(int(each.name) for each in Path("/dev/fd").iterdir()):
-        with suppress(OSError):  # It is closed by now.
+        with suppress(OSError):  # The descriptor is closed by now.
             descriptors.setdefault(_identity(os.fstat(descriptor)), descriptor)
     return [descriptors[_identity(Path(f"{path.resolve()}{end}").stat())] for end in ("", "-shm")]
 

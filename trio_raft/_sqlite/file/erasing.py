@@ -23,7 +23,10 @@ class Erasing:
         self._has_warned = False
 
     def adapt(self, file_bytes: int) -> None:
-        """Call this when a transaction begins.  ``file_bytes``: of the main file and the write-ahead log together."""
+        """Turn the erasing of deleted rows on or off, depending on the free disk space.
+
+        Call this when a transaction begins.  ``file_bytes`` is the size of the main file and the WAL together.
+        """
         if not self._is_managed:
             return
         has_room = self._has_room(file_bytes)
@@ -40,7 +43,7 @@ class Erasing:
             )
 
     def _has_room(self, file_bytes: int) -> bool:
-        """To erase all rows.  The size of the files usually settles that, and costs no statement."""
+        """Is there enough disk space to erase all rows?  ``file_bytes`` usually settles that, without any SQL."""
         path = self._db.path
         try:
             return room.has_room(path, file_bytes) or room.has_room(path, compaction.used_bytes(self._db))

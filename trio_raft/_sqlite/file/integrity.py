@@ -9,7 +9,7 @@ SQLite's checks alone cannot tell, because they also complain about much that SQ
     a key in the wrong order                             the program's collation has changed
     a malformed full-text index                          SQL has let it differ from its content
 
-House rule: what is so on all members is no damage.  A rebuilt file would have it again.
+House rule: a flaw that all members share is no damage.  A rebuilt file would have it again.
 """
 
 import re
@@ -23,7 +23,7 @@ _DAMAGE = re.compile(
     r"\*\*\* in database |database disk image is malformed"
     r"|wrong # of entries in index |row \d+ |non-unique entry in index |rowid not "
 )
-"""The beginnings of the reports about pages and records, and about indexes that differ from their tables."""
+"""Matches the integrity check's reports of real damage: bad pages or records, and indexes unlike their tables."""
 
 _WRONG_ORDER = "row not in PRIMARY KEY order for "
 
@@ -33,17 +33,17 @@ _HAS_OWN_COLLATION = (
 
 
 class DamagedDatabase(OSError):
-    """Says that a database has not passed its check, and so must give no snapshot."""
+    """Raised when a database fails its integrity check, so that no snapshot may be taken of it."""
 
 
 def shows_damaged_file(error: Exception) -> bool:
-    """For an error of a check, or of reading a table without an index."""
+    """Does ``error`` prove the file corrupt?  Only for errors of an integrity check, or of a scan without an index."""
     is_malformed = extended_code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
     return is_malformed or isinstance(error, DamagedDatabase)
 
 
 def passes(db: Connection, check: str) -> bool:
-    """Run ``quick_check`` or ``integrity_check`` on each table that has pages.  Raises sqlite3.Error."""
+    """Run ``quick_check`` or ``integrity_check`` on each stored table; True if undamaged.  Raises sqlite3.Error."""
     tables = [each for each in schema_rows(db) if each.is_stored_table]
     if db.run(f"pragma {check}(sqlite_master)") != [("ok",)]:
         return False
@@ -65,7 +65,10 @@ def _shows_damage(db: Connection, report: str) -> bool:
 
 
 def _has_damaged_row(db: Connection, table: SchemaRow) -> bool:
-    """Decode all rows, because the check has ended early.  A NULL may come from the default of an added column."""
+    """Look for damage by decoding all rows of a table on which SQLite's check has ended early.
+
+    A forbidden NULL counts only in a column without a default, because an added column's default may be its source.
+    """
     columns = db.run('select name, "notnull" and dflt_value is null from pragma_table_info(?)', [table.name])
     types = ", ".join(f"typeof({quoted(name)})" for name, _ in columns)
     required = ", ".join(f"typeof({quoted(name)})" for name, is_required in columns if is_required)
@@ -74,10 +77,10 @@ def _has_damaged_row(db: Connection, table: SchemaRow) -> bool:
 
 
 def _rows_unless_mistaken(db: Connection, sql: str, *parameters: str) -> list[tuple[str]]:
-    """No rows if the statement fails because of the schema or the values."""
+    """Run ``sql`` and return its rows; an empty list if it fails because of the schema or the values."""
     try:
         return db.run(sql, parameters)
-    except UnicodeDecodeError:  # Python cannot pass such a text to a collation.
+    except UnicodeDecodeError:  # Python cannot pass invalid UTF-8 to a collation.
         return []
     except sqlite3.Error as error:
         if is_callers_mistake(error):

@@ -19,7 +19,7 @@ NOTES_NAME = "triggers"
 
 
 async def note_start(stored: StoredData, file_format: int) -> LogIndex:
-    """Returns the last entry that was applied with the triggers, or 0.  Raises the errors of reading."""
+    """Record and return the last index that release 0.7.0 applied with its triggers, or 0.  Raises on read errors."""
     notes = stored.notes(NOTES_NAME)
     applied = stored.applied_index or 0
     record = await stored.run_blocking(Worker.JOURNAL, ReplayRecord.read, stored.notes(RECORD_NOTES))

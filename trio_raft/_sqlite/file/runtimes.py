@@ -23,10 +23,10 @@ MOST_PERIODS = 16
 
 
 class Period(NamedTuple):
-    """Names the versions that have applied a run of entries.  It lasts until the next period begins."""
+    """Names the versions of SQLite and Python that have applied a range of log entries, up to the next period."""
 
     after: int
-    """The last entry before it."""
+    """The index of the last log entry before this period."""
     runtime: str
 
 
@@ -35,9 +35,9 @@ def present_runtime() -> str:
 
 
 async def note_start(stored: StoredData) -> LogIndex | Refusal:
-    """Returns the last entry that other versions have applied, or 0; a refusal if an empty database would apply it.
+    """Record this start's SQLite and Python versions, and return the last index that other versions applied, or 0.
 
-    Raises the errors of reading.
+    Returns a refusal instead if an empty database would have to apply such entries again.  Raises on read errors.
     """
     notes = stored.notes("runtimes")
     earlier = [Period(*note) for note in await stored.run_blocking(Worker.JOURNAL, notes.read)]
@@ -80,7 +80,7 @@ async def _refusal(stored: StoredData, periods: list[Period], present: str) -> R
 
 
 def error_of(refusal: Refusal) -> ConfigurationError:
-    """For a node that can get no leader's state."""
+    """The error that stops a node which refuses to rebuild its database, and cannot get a leader's state instead."""
     return ConfigurationError(
         "",
         f"{refusal.finding}. The log and the snapshots were left as they are. Start once with the earlier versions, or "

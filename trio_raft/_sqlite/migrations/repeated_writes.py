@@ -1,10 +1,11 @@
 """This module notices a ``switch_version`` that makes the same write for two versions of one switch.
 
-Release 0.6.0 called the hook once for a whole switch, so it needed no guards.  Now it would convert its rows twice.
+Release 0.6.0 called the hook once for a whole switch, so it needed no guards (version checks).  Now it would convert
+its rows twice.
 
 The same write has the same SQL, the same parameters and the same callers.  So two guarded steps may share a statement.
 
-House rule: a repetition may be meant, so it is only worth a warning.
+House rule: a repetition may be intended, so it is only worth a warning.
 """
 
 import inspect
@@ -17,13 +18,13 @@ from types import FrameType
 from trio_raft._sqlite.connections.write_connection import MOST_STATEMENTS, WriteConnection
 
 _OWN_FRAMES = 4
-"""At least so many of the innermost frames are this package's, up to the caller of ``end_statement``."""
+"""How many innermost stack frames are certainly trio_raft's own, up to the caller of ``end_statement``."""
 
 Callers = tuple[str, ...]
-"""The files and lines outside this package, the innermost first."""
+"""The call stack of a write, as ``file:line`` for each frame outside trio_raft, the innermost first."""
 
 Site = tuple[int, ...]
-"""Stands for a statement and its callers, and is quick enough to find for each row of a backfill."""
+"""A key for a statement and its call stack, cheap enough to compute for each row of a backfill."""
 
 
 class RepeatedWrites:
@@ -35,7 +36,7 @@ class RepeatedWrites:
         self.warning = ""
 
     def watch(self, version: int, call_hook: Callable[[], object]) -> None:
-        """Call the hook for this version."""
+        """Call ``switch_version`` for ``version``, and set ``warning`` if it repeats a write of an earlier version."""
         checksums = self._checksums_of(call_hook)
         if repeated := self._earlier.intersection(checksums.items()):
             (callers, _), _ = min(repeated)

@@ -10,12 +10,15 @@ from trio_raft._sqlite.connections.scripts import quoted
 from trio_raft._sqlite.connections.write_connection import WriteConnection
 
 _OBJECTS = "select type, name from temp.sqlite_master where sql is not null order by rootpage"
-"""A virtual table has no page, so it comes before the tables that it has made."""
+"""The query that lists all temporary objects.  A virtual table has no page, so it comes before its shadow tables."""
 
 
 @contextmanager
 def ending_temporary_tables(db: WriteConnection) -> Iterator[None]:
-    """Drops those that the block has made.  If it raises, the rollback does.  Raises sqlite3.Error."""
+    """After the block, drop the temporary objects that it has created.  Raises sqlite3.Error.
+
+    If the block raises, they are left to the transaction's rollback.
+    """
     of_program = db.run(_OBJECTS)  # From ``connection_opened``.
     yield
     made = [each for each in db.run(_OBJECTS) if each not in of_program]
@@ -24,11 +27,11 @@ def ending_temporary_tables(db: WriteConnection) -> Iterator[None]:
             db.run(f"drop {kind} if exists temp.{quoted(name)}")
     if ("table", "sqlite_sequence") in made:
         _drop_sequences(db)
-    db.note_schema_changed()  # So no command finds a statement of the script in Python's cache, and passes unjudged.
+    db.note_schema_changed()  # So no command reuses a cached statement of the script, which would pass unchecked.
 
 
 def _drop_sequences(db: WriteConnection) -> None:
-    """SQLite makes that table for ``autoincrement``, and drops it only under another name."""
+    """Drop ``temp.sqlite_sequence``, which SQLite creates for ``autoincrement`` and drops only under another name."""
     db.run("pragma writable_schema = on")
     try:
         db.run(

@@ -1,6 +1,6 @@
 """This module defines the command of ``trio-raft sql --write``, which every database has beside those of its class.
 
-Its parameter is a list of texts, and its result a text of JSON.  Only the second format has it.
+Its parameter is a list of texts, and its result a text of JSON.  It exists from the second format on.
 
 House rules:
 
@@ -15,7 +15,7 @@ from trio_raft._runtime.topics import EVERY_TOPIC, applying
 from trio_raft._values.method_calls import Command, OperatorCommand
 
 NAME = "trio-raft sql"
-"""No method of a program can have it."""
+"""The name of the operator's write command in the log.  No method of a program can have this name."""
 
 
 def _write(self: Any, statements: list[str]) -> str:

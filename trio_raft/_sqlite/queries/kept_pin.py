@@ -1,6 +1,6 @@
-"""This module lets reads of plain threads (``caller_reads.py``) share a pin when they come in quick succession.
+"""This module lets reads of plain threads (``caller_reads.py``) in quick succession share a read transaction.
 
-Pinning costs half as much as the rest of a point read.  But a pin keeps the write-ahead log from shrinking, so:
+That *pin* costs half as much as the rest of a point read.  But it keeps the write-ahead log from shrinking, so:
 
     a kept pin                   when
     serves no further read       an entry is committed, or it is ``KEEP_SECONDS`` old
@@ -28,10 +28,10 @@ LOOK_SECONDS = 0.05
 
 
 class KeptPin:
-    """Holds the connection on which plain threads read in turn, and keeps its pin from one read to the next."""
+    """Holds the connection on which plain threads read in turn, and keeps its read transaction open between reads."""
 
     def __init__(self, server: Server, pulse: Pulse, readers: Readers, view: Callable[[Pin], object]) -> None:
-        """``readers`` are for this alone.  ``view`` makes the read-only machine."""
+        """``readers`` is a connection pool for this object alone.  ``view`` makes a read-only copy of the machine."""
         self._server = server
         self._pulse = pulse
         self._readers = readers
@@ -42,13 +42,16 @@ class KeptPin:
         self._is_watched = False
         self._pin: Pin | None = None
         self._index = 0
-        """The pin has at least this entry."""
+        """A log index that the pinned database state is known to include."""
         self._pinned_at = 0.0
         self._time = 0.0
-        """The log time then."""
+        """The log time at which the database state was pinned."""
 
     def call(self, function: Callable[[Any], T]) -> T:
-        """With the turn: call the function with all that was applied before.  Raises what it raises, and UsualWay."""
+        """Call ``function`` with a read-only machine that includes all entries applied so far.
+
+        The caller must hold ``turn``.  Raises what the function raises, and UsualWay.
+        """
         server = self._server
         now = server.environment.clock.stopwatch()
         is_in_series = now - self.began < KEEP_SECONDS
@@ -75,7 +78,7 @@ class KeptPin:
         return value
 
     def release_unless_read(self) -> None:
-        """Any thread may call this.  Never waits."""
+        """End the kept read transaction, unless another thread is reading.  Any thread may call this.  Never waits."""
         try:
             if self.turn.acquire(blocking=False):
                 self._release()
@@ -83,7 +86,10 @@ class KeptPin:
             release_if_owned(self.turn)
 
     def close(self) -> None:
-        """The server is closed.  A read that runs is interrupted, and its thread must call ``release_unless_read``."""
+        """Close the connection, once the server is closed.
+
+        A running read is interrupted, and its thread must call ``release_unless_read``.
+        """
         self._readers.close()
         self.release_unless_read()
 

@@ -25,28 +25,28 @@ from trio_raft._sqlite.file.owned_file import OwnedFile
 from trio_raft._sqlite.queries.readers import ReadConnection, Readers
 
 QUICK_STEPS = 20_000
-"""About a millisecond: enough to fetch 400 rows, or to look through 4,000."""
+"""The most SQLite steps of a query on the event loop: about 1 ms, enough to fetch 400 rows or to scan 4,000."""
 
 QUICK_BYTES = 64 << 10
-"""Of one text or blob.  A step that copies it counts as one, whatever its size."""
+"""The largest text or blob of a query on the event loop.  Copying a value counts as one step, whatever its size."""
 
 _PERIOD = 500
-"""Steps between two looks at the budget.  Most point queries have none."""
+"""The SQLite steps between two checks of a query's budget.  Most point queries end before the first check."""
 
 _TOO_MANY_STEPS = f"needs more than {QUICK_STEPS:,} steps of SQLite"
 _TOO_LONG = f"has a value of more than {QUICK_BYTES >> 10} KiB"
 
 
 class NeedsThread(BaseException):
-    """Ends a quick query that must be repeated in a thread.  It passes the method's own handlers."""
+    """Aborts a query on the event loop that must be repeated in a thread.  ``except Exception`` does not catch it."""
 
     def __init__(self, excess: str = "") -> None:
         self.excess = excess
-        """Why the method is not quick.  Empty if it may be."""
+        """The limit that the query has exceeded, in words; empty if the query is not to blame."""
 
 
 class _QuickSteps(Steps):
-    """Holds each query to ``QUICK_STEPS``, also beside the program's progress handler."""
+    """Limits each query to ``QUICK_STEPS`` steps of SQLite, even if the program has set its own progress handler."""
 
     def _choose_period(self) -> int:
         return min(super()._choose_period() or _PERIOD, _PERIOD)
@@ -67,11 +67,11 @@ class QuickConnection(ReadConnection):
     def __init__(self, path: Path, address: str) -> None:
         super().__init__(path, address)
         self.steps = _QuickSteps(self, self._on_progress, None)
-        for name in ("printf", "format"):  # Beyond the limit of length, SQLite's own return null, and no error.
+        for name in ("printf", "format"):  # Beyond the length limit, the built-ins return null, and no error.
             self.create_function(name, -1, partial(self._call_builtin, name), deterministic=True)
 
     def _call_builtin(self, name: str, *arguments: object) -> object:
-        self.steps.left -= DATE_STEPS  # It costs as much.
+        self.steps.left -= DATE_STEPS  # The call costs as much as a date function.
         return self._builtins.call(name, arguments)
 
     def set_up(self, connection_opened: Callable[[sqlite3.Connection], object]) -> None:
@@ -99,7 +99,7 @@ class QuickConnection(ReadConnection):
 class QuickReaders(Readers):
     """Holds the event loop's one connection, which a thread opens, because opening blocks.
 
-    A ``Pin`` of these raises NeedsThread where another would have to wait.
+    A ``Pin`` on this pool raises NeedsThread instead of blocking.
     """
 
     def __init__(self, connect: Callable[[], ReadConnection], file: OwnedFile, least_index: Callable[[], int]) -> None:
@@ -109,7 +109,10 @@ class QuickReaders(Readers):
         self._is_opened = threading.Lock()
 
     def open(self) -> None:
-        """Make the connection, unless that is done.  Blocks.  A failure shows on the connections of the threads."""
+        """Open the connection, unless it is open.
+
+        Blocks.  Errors are ignored: the threads' connections report them.
+        """
         if self._is_opened.acquire(blocking=False):
             with suppress(Exception):
                 self.give_back(self._connect_quick())

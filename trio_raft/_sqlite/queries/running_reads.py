@@ -1,4 +1,4 @@
-"""This module tracks the reads that have a place (``_runtime/query_places.py``), and names the slow ones.
+"""This module tracks the reads that occupy a query slot (``_runtime/query_places.py``), and names the slow ones.
 
 A read counts until its function returns, also if its caller has given up.  Only reads that are each slow make a
 problem, so a member that is busy with many short ones has none.
@@ -29,7 +29,7 @@ _REMEDY = (
 
 
 class RunningReads:
-    """Records the running reads of one server, and reports when slow ones hold every place.  Any thread may use it."""
+    """Records the running reads of one server, and reports when slow ones occupy every query slot.  Thread-safe."""
 
     def __init__(self, server: Server, slow_methods: SlowMethods) -> None:
         self._slow_methods = slow_methods
@@ -37,10 +37,10 @@ class RunningReads:
         self._stopwatch = server.environment.clock.stopwatch
         self._patience = server.config.timeouts.replication_stall_timeout
         self._reads: dict[int, tuple[float, object]] = {}
-        """By thread: when its read began, and the query or the function."""
+        """The running read of each thread: when it began, and its query or function."""
 
     def call(self, subject: object, run: Callable[[Callable[[Any], T]], T], function: Callable[[Any], T]) -> T:
-        """Call ``run`` with the function, in a thread that has a place.  ``subject``: the query or the function."""
+        """Track and time ``run(function)``, in a thread with a query slot.  ``subject``: its query or function."""
         thread = threading.get_ident()
         read = self._stopwatch(), subject
         try:
@@ -52,14 +52,14 @@ class RunningReads:
                 self._slow_methods.warn(_name_of(subject), seconds)
 
     def note_query(self, question: object) -> None:
-        """This thread's read has decoded its query."""
+        """Record the query that this thread's read has just decoded, so that reports can name it."""
         thread = threading.get_ident()
         if thread in self._reads:
             began, _ = self._reads[thread]
             self._reads[thread] = began, question
 
     def problems(self) -> Iterator[Problem]:
-        """One, while slow reads have all places.  Only a notice, because commands go on and the reads may be right."""
+        """Yield a problem if slow reads occupy all slots.  Only a notice: commands go on, and the reads may be fine."""
         now = self._stopwatch()
         slow = [(began, subject) for began, subject in self._reads.copy().values() if now - began >= self._patience]
         if len(slow) < QUERIES_AT_ONCE:

@@ -1,4 +1,4 @@
-"""This package does the work of the commands for database files that no node has open.
+"""This package implements the command-line tools for database files that no node has open.
 
 * ``offline.py``: what they share: locking, opening and compacting a file.
 * ``importing.py``: makes the state of a snapshot from an SQLite file.

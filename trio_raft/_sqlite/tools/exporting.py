@@ -12,7 +12,10 @@ from trio_raft._storage.files import ReportProgress
 
 
 def write_plain_file(file: Iterable[bytes], target: Path, progress: ReportProgress) -> None:
-    """``file``: ``Contents.file``.  Creates the target without a sync.  Raises OSError and sqlite3.Error."""
+    """Write a snapshot's database (``Contents.file``) to ``target``, without trio_raft's own tables.
+
+    The target is not synced.  Raises OSError and sqlite3.Error.
+    """
     with snapshots.temporary(target, "copy") as copy, snapshots.temporary(target, "compacted") as compacted:
         with copy.open("wb") as output:
             output.writelines(file)

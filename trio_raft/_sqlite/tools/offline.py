@@ -17,10 +17,10 @@ from trio_raft._values.annotations import signature_of
 
 _LOCK_OFFSET = 1 << 30
 _LOCK_BYTES = 512
-"""The part of the file that SQLite's locks cover."""
+"""The length of the byte range, from ``_LOCK_OFFSET``, that SQLite locks in a database file."""
 
 _STEPS = 20_000
-"""Of SQLite, between two chances for Ctrl-C."""
+"""The SQLite steps between two calls of the progress handler, in which Ctrl-C can take effect."""
 
 _CACHE_KIBIBYTES = 32 << 10
 
@@ -36,7 +36,10 @@ def refusing(action: str) -> Iterator[None]:
 
 
 def raise_if_interrupted(error: BaseException) -> None:
-    """Ctrl-C strikes in the progress handler.  Python drops it there, and interrupts the statement."""
+    """Raise KeyboardInterrupt if ``error`` stems from an interrupted statement.
+
+    Ctrl-C strikes in the progress handler, where Python drops it and only interrupts the statement.
+    """
     cause: BaseException | None = error
     while cause is not None:
         if code_of(cause) == sqlite3.SQLITE_INTERRUPT:
@@ -60,27 +63,30 @@ def locked(path: Path, advice: str) -> Iterator[BinaryIO]:
 
 
 def _opened(path: Path) -> BinaryIO:
-    """Nothing is written.  But only an exclusive lock meets those of idle connections, and it needs that mode."""
+    """Open the file, for writing if possible, although nothing is written.
+
+    Only an exclusive lock conflicts with the locks of idle connections, and it needs a writable file.
+    """
     with suppress(OSError):
         return path.open("r+b")
     return path.open("rb")
 
 
 def instance_of(kind: type[ReplicatedSQLite], path: Path) -> ReplicatedSQLite:
-    """It has not opened its file.  Raises ConfigurationError."""
+    """Create an instance of ``kind`` for the database at ``path``, without opening it.  Raises ConfigurationError."""
     takes_path = len(signature_of(kind.__init__).parameters) > 1
     try:
         machine = kind(*[path] if takes_path else [])
     except Exception as error:
         problem = f"{kind.__name__}.__init__ has raised {error_text(error)}"
         raise ConfigurationError("machine", f"{problem}. It must need no argument but the path") from error
-    object.__setattr__(machine, "_raft_path", path)  # The class may have chosen one of its own.
+    object.__setattr__(machine, "_raft_path", path)  # The class may have chosen a path of its own.
     return machine
 
 
 @contextmanager
 def connected(path: Path, connection_opened: Callable[[sqlite3.Connection], object]) -> Iterator[Connection]:
-    """The only connection to the file.  Raises sqlite3.Error, and ConfigurationError if the hook fails."""
+    """Yield the only connection to the file.  Raises sqlite3.Error, and ConfigurationError if the callback fails."""
     db = Connection(path, path.as_uri())
     try:
         db.run("pragma locking_mode = exclusive")
@@ -100,7 +106,7 @@ def connected(path: Path, connection_opened: Callable[[sqlite3.Connection], obje
 
 
 def compact(db: Connection, target: Path, progress: ReportProgress) -> None:
-    """As ``compaction.compact``."""
+    """Copy the database without its free pages to ``target``, by ``compaction.compact``, and report the progress."""
     total = compaction.used_bytes(db)
     _on_progress(db, lambda: progress("compacting the database", min(target.stat().st_size, total), total))
     try:
@@ -110,7 +116,7 @@ def compact(db: Connection, target: Path, progress: ReportProgress) -> None:
 
 
 def try_compacting(db: Connection, target: Path, progress: ReportProgress) -> bool:
-    """False if the schema stands in the way, as by a collation that ``db`` lacks."""
+    """Write a compacted copy to ``target``.  False if the schema prevents that, as by a collation that ``db`` lacks."""
     try:
         compact(db, target, progress)
     except sqlite3.Error as error:

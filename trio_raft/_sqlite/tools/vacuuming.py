@@ -1,6 +1,6 @@
 """This module gives the free pages of a stopped member's file back to the file system.
 
-A compacted copy replaces the pages in one transaction.  The index stays, so the next start accepts the file.
+A compacted copy replaces the pages in one transaction.  The applied index stays, so the next start accepts the file.
 """
 
 import sqlite3
@@ -29,7 +29,10 @@ class Sizes(NamedTuple):
 
 
 def vacuum(path: Path, kind: type[ReplicatedSQLite], progress: ReportProgress) -> Sizes:
-    """Raises RecoveryRefused, ConfigurationError and IncompatibleVersion.  The rows are then as they were."""
+    """Shrink a stopped member's database file by its free pages, and return its size before and after.
+
+    Raises RecoveryRefused, ConfigurationError and IncompatibleVersion.  The rows are then as they were.
+    """
     machine = offline.instance_of(kind, path)
     with offline.refusing(f"vacuum {path}"):
         _require_closed(path)
@@ -43,7 +46,10 @@ def vacuum(path: Path, kind: type[ReplicatedSQLite], progress: ReportProgress) -
 
 
 def _require_closed(path: Path) -> None:
-    """SQLite would copy a write-ahead log into the file, and only the node may do that (``file/owned_file.py``)."""
+    """Raise RecoveryRefused if the database is in use, or still has a write-ahead log.
+
+    SQLite would copy that log into the file, and only the node may do that (``file/owned_file.py``).
+    """
     with offline.locked(path, "Stop its member first"):
         wal = Path(f"{path.resolve()}-wal")
         if wal.exists() and wal.stat().st_size:
