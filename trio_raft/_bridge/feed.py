@@ -22,11 +22,11 @@ T_co = TypeVar("T_co", covariant=True)
 BLOCK_ENDED = "the block of this subscription has ended"
 
 ERROR_SECONDS = 1.0
-"""If no thread takes an error within so long, the fetch is repeated, because the outage may be over."""
+"""How long a fetch's error waits for a reader.  Then the fetch is retried, because the outage may be over."""
 
 
 class FeedCaller(Protocol):
-    """Makes a feed's calls to a node or a client.  ``sync/_caller.py`` describes each."""
+    """How a blocking iterator makes its calls to a node or a client.  ``sync/_caller.py`` describes each method."""
 
     bridge: Bridge
 
@@ -49,16 +49,16 @@ Subscribe = Callable[[], AbstractAsyncContextManager[Batches[T]]]
 
 
 class Feed(Generic[T]):
-    """An iterator.  You may go on after a timeout.  If threads share it, each item goes to one of them."""
+    """A blocking iterator.  You may go on after a timeout.  If threads share it, each item goes to one of them."""
 
     def __init__(self, caller: FeedCaller, take: Callable[[], Awaitable[T]], seconds: float | None) -> None:
-        """If ``seconds`` is 0, ``take`` raises ``trio.WouldBlock`` where it would wait."""
+        """``take`` fetches one item.  If ``seconds`` is 0, it raises ``trio.WouldBlock`` where it would wait."""
         self._caller = caller
         self._take = take
         self._seconds = seconds
         self._turn = trio.Lock()
         self._kept: deque[T | Exception] = deque()
-        """What Trio's thread has taken, and no caller has got.  An entry's error may come only once, too."""
+        """Items that were fetched but not yet returned; also errors, since an entry's error may be raised only once."""
 
     def __iter__(self) -> Self:
         return self
@@ -90,7 +90,7 @@ class Feed(Generic[T]):
 
 
 class _SubscriptionFeed(Feed[T]):
-    """A task reads one batch ahead.  So a ``timeout`` never cancels a fetch, which might always take longer."""
+    """Iterates over a subscription, which a task prefetches, so that timeouts cannot keep cancelling a slow fetch."""
 
     def __init__(self, caller: FeedCaller, seconds: float | None) -> None:
         super().__init__(caller, self._receive, seconds)
@@ -104,7 +104,7 @@ class _SubscriptionFeed(Feed[T]):
 
     @asynccontextmanager
     async def filling(self, subscribe: Subscribe[T]) -> AsyncIterator[None]:
-        """On Trio.  Only a cancel ends this block."""
+        """Subscribe, and prefetch messages during the block.  Runs on Trio; only a cancellation ends the block."""
         with self._receiver:
             async with subscribe() as subscription:
                 self._kept.extend(await subscription._next_batch())  # noqa: SLF001
@@ -135,7 +135,7 @@ class _SubscriptionFeed(Feed[T]):
 
 @contextmanager
 def subscribed(caller: FeedCaller, subscribe: Subscribe[T], seconds: float | None) -> Iterator[Feed[T]]:
-    """``async with subscribe()`` on Trio.  Its end waits for nothing, so a node that hangs does not hold it up."""
+    """Subscribe in Trio's thread, and yield a blocking iterator.  The exit never waits, even for a hung node."""
     feed = _SubscriptionFeed[T](caller, seconds)
     block = Block(caller.bridge, partial(feed.filling, subscribe), interrupt=bool)
     try:

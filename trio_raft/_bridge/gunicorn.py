@@ -20,11 +20,14 @@ from typing import Any
 PAUSE_SECONDS = 0.05
 
 LONGEST_REQUEST_SECONDS = 3600
-"""In place of gunicorn's ``timeout``, if that is off."""
+"""The longest time that a request is assumed to take if gunicorn's ``timeout`` is turned off."""
 
 
 def pauses_for_old_worker() -> Iterator[float]:
-    """Sleep for each of these seconds before you open a node.  There are none, except during such a reload."""
+    """Yield seconds to sleep before opening a node, until gunicorn's old worker has exited.
+
+    Yields nothing unless gunicorn is reloading its only worker.
+    """
     arbiter = _on_stack("gunicorn.arbiter", "Arbiter")
     worker = _on_stack("gunicorn.workers.base", "Worker")
     if arbiter is None or worker is None or arbiter.num_workers != 1:
@@ -32,7 +35,7 @@ def pauses_for_old_worker() -> Iterator[float]:
     old = [process for process in arbiter.WORKERS if _is_running(process)]
     if old:
         logging.getLogger("trio_raft").warning("the node starts when gunicorn's old worker, %d, has ended", old[-1])
-    # By then gunicorn has killed them.
+    # After this time, gunicorn has killed the old workers.
     seconds = (len(old) + 1) * (worker.cfg.graceful_timeout + (worker.cfg.timeout or LONGEST_REQUEST_SECONDS))
     for _ in range(int(seconds / PAUSE_SECONDS)):
         if not any(map(_is_running, old)):
