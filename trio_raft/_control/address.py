@@ -29,36 +29,39 @@ SECRET_BYTES = 64
 
 IS_ABSTRACT = sys.platform == "linux"
 SOCKETS = Path("/tmp")
-"""Without an abstract namespace.  Not ``TMPDIR``, which may be long, and differs between a service and a shell."""
+"""The directory for control sockets on systems that lack Linux's abstract socket namespace.
+
+It is not ``TMPDIR``, which may be long, and differs between a service and a shell.
+"""
 
 
 class Connected(Protocol):
-    """A socket of Python or of Trio."""
+    """A connected socket, from the standard library or from Trio."""
 
     def getsockopt(self, level: int, option: int, size: int, /) -> bytes: ...
 
 
 @attrs.frozen
 class Address:
-    """The control socket of one run of a node."""
+    """The name of a node's control socket, and the secret that requests must carry, for one run of the node."""
 
     secret: str = attrs.field(repr=False)
     name: str
     user: int
-    """The owner of the secret."""
+    """The id of the user who owns the file with the secret."""
 
     @property
     def path(self) -> str:
-        """For ``bind`` and ``connect``."""
+        """The Unix socket address to pass to ``bind`` and ``connect``."""
         return f"\0{self.name}" if IS_ABSTRACT else str(SOCKETS / self.name / "socket")
 
     def prepare(self) -> None:
-        """Before ``bind``.  Raises OSError."""
+        """Create the socket's private directory, if it needs one, before ``bind``.  Raises OSError."""
         if not IS_ABSTRACT:
             os.mkdir(SOCKETS / self.name, 0o700)
 
     def remove(self) -> None:
-        """Remove what ``prepare`` and ``bind`` have made."""
+        """Remove the socket's file and its directory, if there are any."""
         if IS_ABSTRACT:
             return
         with suppress(OSError):
@@ -70,7 +73,7 @@ class Address:
 
 
 def read_address(directory: Path) -> Address:
-    """The address of the node that has last run in the directory.  Blocks.  Raises OSError."""
+    """Return the control socket's address for the node that last ran in ``directory``.  Blocks.  Raises OSError."""
     files = OsFiles()
     descriptor = files.open(directory / SECRET_NAME, write=False)
     try:
@@ -80,11 +83,14 @@ def read_address(directory: Path) -> Address:
 
 
 def renew_address(directory: Path) -> Address:
-    """Write a new secret, or else keep the old.  Only for the node with the lock.  Blocks.  Raises OSError."""
+    """Write a new secret for the control socket, and return the socket's address.  Blocks.  Raises OSError.
+
+    If the write fails, the old secret is kept.  Only the node that holds the directory's lock may call this.
+    """
     # Overwritten and never removed: so it works on a full disk, and no file vanishes under a program that copies.
     descriptor = os.open(directory / SECRET_NAME, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
     try:
-        _address_in(descriptor, directory).remove()  # Of a node that was killed.
+        _address_in(descriptor, directory).remove()  # A node that was killed leaves its socket behind.
         # A copy, or Kubernetes' fsGroup, may have widened the mode.  Some file systems have none.
         with suppress(OSError):
             os.fchmod(descriptor, 0o600)
@@ -114,5 +120,5 @@ def user_of_peer(connected: Connected) -> int:
 
 
 def is_trusted(user: int, address: Address) -> bool:
-    """Is this root, the user of this process, or the owner of the secret?"""
+    """Is ``user`` root, the user of this process, or the owner of the file with the control socket's secret?"""
     return user in (0, os.geteuid(), address.user)

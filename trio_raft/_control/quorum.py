@@ -1,6 +1,6 @@
-"""Would a change of the members cost the quorum?
+"""Checks whether a membership change would leave the cluster without a quorum.
 
-The leader has the last word (M7), but needs seconds to say no.  This says it at once, and names the members.
+The leader has the last word (M7), but needs seconds to say no.  This check refuses at once, and names the members.
 
 House rule: no I/O.
 """
@@ -9,7 +9,7 @@ from trio_raft._errors import MembershipRefused, RaftError
 from trio_raft._types.status import ClusterStatus
 
 NOT_WORKING = ("disk_full", "disk_stalled", "first_start", "lost_data", "quarantined", "replication_stalled")
-"""The problems of a member that answers, but does not help to commit."""
+"""The status problem codes which mean that a member answers, but does not help to commit entries."""
 
 
 class NoQuorum(RaftError):
@@ -17,9 +17,10 @@ class NoQuorum(RaftError):
 
 
 def require_quorum(status: ClusterStatus, *, leaving: str = "", coming: str = "") -> None:
-    """Raise NoQuorum, or MembershipRefused if too few voters would work after the change.
+    """Check that a quorum would still work after the voter ``leaving`` is removed and the voter ``coming`` is added.
 
-    A new voter that is ``coming`` counts as working, because it votes only when it has caught up.
+    Raises NoQuorum if there is none now, or MembershipRefused if too few voters would work after the change.  A new
+    voter counts as working, because it votes only when it has caught up.
     """
     for problem in status.problems:
         if problem.code == "no_quorum":

@@ -23,16 +23,16 @@ from trio_raft.events import CommandsUnavailable, Event
 
 MOST_CONNECTIONS = 32
 MOST_FOLLOWERS = 8
-"""Of these, readers of events.  They stay for long, and must leave room for the other commands."""
+"""The most control connections that may follow events.  They stay long, and must leave slots for other commands."""
 
 LONGEST_REQUEST = 8192
-"""Bytes."""
+"""The size limit of a request line, in bytes."""
 LONGEST_ARGUMENTS = 32 << 20
-"""Bytes of the second line of ``sql``.  JSON makes a script up to six times as long."""
+"""The size limit, in bytes, of the line with the script of ``trio-raft sql``.  JSON makes it up to 6 times as long."""
 REQUEST_SECONDS = 5.0
 
 ALIVE_SECONDS = 0.25
-"""Between two signs of life."""
+"""The interval between the keep-alive lines that the node sends while it works on a request."""
 
 
 class NotPermitted(RaftError):
@@ -44,7 +44,7 @@ class NotPermitted(RaftError):
 
 @attrs.define(eq=False)
 class ControlService:
-    """Serves the commands for one node."""
+    """Serves ``trio-raft`` commands on one node's control socket."""
 
     _node: Operated
     _directory: Path
@@ -59,7 +59,7 @@ class ControlService:
     _followers: int = attrs.field(default=0, init=False)
 
     async def run(self) -> None:
-        """Serve until cancelled.  Returns if there can be no socket."""
+        """Serve the control socket until cancelled.  Returns if the socket cannot be created."""
         with ExitStack() as stack:
             try:
                 address, listener = await self._open()
@@ -69,7 +69,7 @@ class ControlService:
                 stack.callback(address.remove)
                 await listener.bind(address.path)
                 listener.listen(4 * MOST_CONNECTIONS)
-            except (OSError, RuntimeError) as error:  # The second if the system allows no further thread.
+            except (OSError, RuntimeError) as error:  # RuntimeError if the system allows no further thread.
                 self._publish(CommandsUnavailable(str(error)))
                 return
             async with trio.open_nursery() as nursery:
@@ -84,7 +84,7 @@ class ControlService:
                         self._admit(_Caller(connection), address, nursery)
 
     async def _open(self) -> tuple[Address, trio.socket.SocketType]:
-        """The address, and a socket that is not bound yet.  Waits for file descriptors.  Raises OSError."""
+        """Return a new address and an unbound socket, retrying while file descriptors are short.  Raises OSError."""
         while True:
             try:
                 address = await self._environment.run_blocking(Worker.READ, renew_address, self._directory)
@@ -95,7 +95,7 @@ class ControlService:
             await self._environment.clock.sleep(ALIVE_SECONDS)
 
     def _admit(self, caller: "_Caller", address: Address, nursery: trio.Nursery) -> None:
-        # Before the count, so that other users take no room.
+        # Check the user first, so that other users take up no connection slots.
         if not caller.is_trusted(address):
             caller.end(_failure(NotPermitted()))
         elif self._connections >= MOST_CONNECTIONS:
@@ -116,7 +116,7 @@ class ControlService:
     async def _answer(self, caller: "_Caller", address: Address) -> Plain:
         try:
             verb, arguments = _parsed(await self._receive(caller, LONGEST_REQUEST), address)
-            if verb == "sql":  # Only a caller with the secret may send so much.
+            if verb == "sql":  # Only a caller with the secret may send a long script.
                 await caller.send({"go_on": True})
                 arguments |= _long_arguments(await self._receive(caller, LONGEST_ARGUMENTS))
         except RaftError as error:
@@ -131,13 +131,13 @@ class ControlService:
             nursery.start_soon(self._show_life, caller)
             nursery.start_soon(self._show_progress, caller, request)
             answer = await self._outcome(request, verb, arguments)
-            # Not in the middle of another task's line.
+            # Do not cancel another task in the middle of sending a line.
             async with caller.turn:
                 nursery.cancel_scope.cancel()
         return answer
 
     async def _receive(self, caller: "_Caller", longest: int) -> bytes:
-        """Empty if the caller is too slow."""
+        """Read one line of at most ``longest`` bytes from the caller.  Returns b"" if the caller is too slow."""
         with self._environment.clock.move_on_after(REQUEST_SECONDS):
             return await caller.receive_line(longest)
         return b""
@@ -165,7 +165,7 @@ class ControlService:
                 await self._environment.clock.sleep(ALIVE_SECONDS)
 
     async def _show_progress(self, caller: "_Caller", request: Request) -> None:
-        # Whatever goes wrong, the request and the node go on without it.
+        # Whatever goes wrong here, the request and the node go on, without progress reports.
         with suppress(Exception):
             while True:
                 await self._environment.clock.sleep(1.0)
@@ -174,7 +174,7 @@ class ControlService:
 
 
 class _Caller:
-    """One connection."""
+    """The connection from one ``trio-raft`` command to the control socket."""
 
     def __init__(self, connection: trio.socket.SocketType) -> None:
         self._socket = connection
@@ -187,7 +187,7 @@ class _Caller:
             return False
 
     async def receive_line(self, longest: int) -> bytes:
-        """Ends early at the limit, or if the caller leaves."""
+        """Read one line.  It is cut short after ``longest`` bytes, or if the caller disconnects."""
         line = bytearray()
         while not line.endswith(b"\n") and len(line) < longest:
             if not (more := await self._socket.recv(min(longest - len(line), 1 << 18))):
@@ -207,7 +207,7 @@ class _Caller:
                 data = data[await self._socket.send(data, _NO_SIGNAL) :]
 
     def end(self, message: Plain) -> None:
-        """Close, after a last line if there is room for it.  Never waits."""
+        """Send ``message`` as the last line if the socket's buffer has space, and close the socket.  Never waits."""
         with self._socket, suppress(OSError):
             borrowed = socket.socket(fileno=self._socket.fileno())
             try:
@@ -218,7 +218,7 @@ class _Caller:
 
 
 _NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
-"""The program may not ignore SIGPIPE."""
+"""The ``send`` flag that suppresses SIGPIPE, in case the application does not ignore that signal."""
 
 
 def _parsed(line: bytes, address: Address) -> tuple[str, Plain]:
@@ -243,7 +243,7 @@ def _long_arguments(line: bytes) -> Plain:
 
 def _failure(error: Exception) -> Plain:
     message = error_text(error)
-    # The texts of these two are for programs.
+    # The messages of these two errors are meant for programs, so reword them for an operator.
     if isinstance(error, NotLeader):
         cause = "it does not forward calls, it lacks file descriptors, or its disk is full or stalled"
         advice = f"Run the command on {error.leader_id or 'the leader'}"
