@@ -15,7 +15,7 @@ from trio_raft._storage.packed_files import NotASnapshot
 
 
 def plain(value: object) -> Any:
-    """Convert a report, an error or a path, and everything in it."""
+    """Convert a report, an error or a path, and everything in it, to values that JSON can represent."""
     if isinstance(value, RaftError):
         return error_plain(value)
     if attrs.has(type(value)):

@@ -1,6 +1,6 @@
 """The audit log of a recovered data directory: ``audit.jsonl``, one line of JSON for each recovery.
 
-House rule: the line is durable before the directory gets its name.
+House rule: the line is durable before the directory gets its final name.
 """
 
 import json
@@ -16,7 +16,7 @@ AUDIT_NAME = "audit.jsonl"
 
 
 def write_audit(files: Files, directory: Path, action: str, facts: Mapping[str, object]) -> None:
-    """Write the first line of a new directory.  The caller syncs the directory.
+    """Create the audit log of a new data directory, with its first line.  The caller syncs the directory.
 
     Raises StorageFull, StorageError.
     """

@@ -40,19 +40,22 @@ READ_BYTES = 4 << 20
 
 @attrs.frozen(kw_only=True)
 class SegmentReport:
-    """One file of the log."""
+    """A report on one segment file of the log."""
 
     number: int
     file: str
-    """Its name."""
+    """The name of the segment file."""
     size: int
-    """Bytes of the file."""
+    """The size of the segment file, in bytes."""
     used: int
-    """Bytes up to the end of the last undamaged batch."""
+    """The bytes of the file that are in use, up to the end of the last undamaged batch."""
     batches: int
     """Number of writes to this file, each with one sync.  Its header is not counted."""
     first_index: LogIndex | None
-    """The first entry in it that is part of the log.  None: later files or a snapshot replaced all, or it has none."""
+    """The index of the file's first entry that is still part of the log.
+
+    None if the file has no entries, or if later files or a snapshot have replaced all of them.
+    """
     last_index: LogIndex | None
 
 
@@ -75,7 +78,7 @@ class TornTail:
     file: str
     offset: int
     size: int
-    """Bytes up to the last one that is not zero."""
+    """The length of the interrupted write in bytes, up to the last byte that is not zero."""
 
 
 @attrs.frozen(kw_only=True)
@@ -84,7 +87,7 @@ class LogReport:
 
     directory: Path
     cluster_id: str
-    """Empty in a directory in which nothing was written yet."""
+    """The id of the log's cluster; empty in a directory in which nothing was written yet."""
     node_id: ServerId
     incarnation: Incarnation
     term: Term
@@ -98,20 +101,23 @@ class LogReport:
     members: dict[ServerId, Incarnation]
     """The members with the incarnations of their data directories, as far as this node knows them."""
     configuration_index: LogIndex
-    """Index of the log entry that says who they are; 0 if they are the first members."""
+    """The index of the log entry that defines ``members``; 0 if they are the cluster's first members."""
     members_confirmed: bool
     """True once all first members have agreed on their incarnations and made them durable."""
     snapshot: LogPosition | None
     """The position of the newest undamaged snapshot."""
     damaged_snapshots: tuple[RaftError, ...]
-    """The problems of newer snapshots, and of older ones if they were read.  The log needs none of these snapshots."""
+    """The errors of the damaged snapshots that are newer than ``snapshot``, and of older ones if they were read.
+
+    The log needs none of these snapshots.
+    """
     unread_snapshots: tuple[str, ...]
     """The files of older snapshots that were not read.  They may be damaged; verifying reads them."""
     superseded: bool
     """True if the snapshot replaces the entire log: it ends after the log, or conflicts with it (N1)."""
     segments: tuple[SegmentReport, ...]
     unused: tuple[str, ...]
-    """Prepared files that are empty."""
+    """The names of segment files that were prepared in advance, and are still empty."""
     markers: tuple[SnapshotMarker, ...]
     torn_tail: TornTail | None
     records_checked: int | None
@@ -135,7 +141,7 @@ class OpenLog:
         self.directory = directory
         self.snapshot = snapshot
         self.damaged_snapshots: tuple[RaftError, ...] = ()
-        """The problems of newer snapshots, and of older ones once they were checked."""
+        """The errors of damaged snapshots newer than ``snapshot``, and of older ones once they were checked."""
         self.snapshot_configuration: Configuration | None = None
         """The configuration in the newest undamaged snapshot."""
         self._unread = _older_than(snapshot, newest_first(names_in(files, directory)))
@@ -152,7 +158,7 @@ class OpenLog:
 
     @property
     def identity(self) -> StoreIdentity:
-        """The owner of the log."""
+        """The identity of the node that has written the log."""
         active = self.scanned.active
         return StoreIdentity(active.cluster_id, active.node_id, active.incarnation) if active else NO_OWNER
 
@@ -169,11 +175,11 @@ class OpenLog:
 
     @property
     def segment_bytes(self) -> int:
-        """Of the largest segment; 0 if there is none."""
+        """The size of the log's largest segment file, in bytes; 0 if there is none."""
         return max((each.header.segment_bytes for each in self.scanned.segments), default=0)
 
     def entries(self, first: int, last: int) -> Iterator[Entry]:
-        """Those of the entries ``first`` to ``last`` that exist, each checked.  Raises LogCorrupt, StorageError."""
+        """Yield the entries from ``first`` to ``last`` that exist, each checked.  Raises LogCorrupt, StorageError."""
         first, last = max(first, self.base.index + 1), min(last, self.last.index)
         while first <= last:
             plan = plan_entries(self.scanned.state.entries, LogIndex(first), LogIndex(last), max_bytes=READ_BYTES)
@@ -197,7 +203,7 @@ class OpenLog:
 
     @property
     def configuration(self) -> Configuration:
-        """The newest configuration of the log, or of the snapshot; without either, the first one as far as it is known.
+        """The newest membership in the log, or else in the snapshot, or else the first members as far as known.
 
         Raises LogCorrupt, StorageError.
         """
@@ -209,7 +215,7 @@ class OpenLog:
         return self.snapshot_configuration or first or Configuration()
 
     def report(self, *, records_checked: int | None = None) -> LogReport:
-        """The report for operators."""
+        """Build the report on this log and its files, for operators."""
         scanned, state, torn = self.scanned, self.scanned.state, self.scanned.torn
         configuration = self.configuration
         torn_file = segment_path(self.directory, torn.number).name if torn else ""
@@ -286,7 +292,7 @@ def _older_than(snapshot: LogPosition | None, positions: Iterable[LogPosition]) 
 def open_log(
     files: OfflineFiles, directory: Path, *, shared: bool = True, progress: ReportProgress = no_progress
 ) -> Iterator[OpenLog]:
-    """Lock a data directory for reading, and scan its log beside its newest undamaged snapshot.
+    """Lock a data directory for reading, and scan its log together with its newest undamaged snapshot.
 
     Raises DirectoryInUse, LogCorrupt, SnapshotCorrupt, IncompatibleVersion, DirectoryMismatch, StorageError;
     ConfigurationError if there is no log.
@@ -307,7 +313,7 @@ def open_beside(
     *,
     progress: ReportProgress = no_progress,
 ) -> OpenLog:
-    """Scan the log beside its newest undamaged snapshot.  ``damaged`` are the problems of newer snapshots.
+    """Scan the log together with ``snapshot``, the newest undamaged one.  ``damaged``: the errors of newer snapshots.
 
     Raises the errors of ``OpenLog``.  But if the log is sound together with a damaged snapshot, it raises that
     SnapshotCorrupt, since the snapshot is what has to be repaired.

@@ -26,7 +26,7 @@ def set_mark(
     files: OfflineFiles,
     progress: ReportProgress = no_progress,
 ) -> bool:
-    """See ``trio_raft.recovery.reject_entry``."""
+    """Mark a stopped member's log entry as rejected, or ``undo`` that.  See ``trio_raft.recovery.reject_entry``."""
     for name, number in (("index", index), ("term", term)):
         if type(number) is not int or number < 1:
             raise ConfigurationError(name, f"must be a positive integer, not {number!r:.100}")
@@ -90,7 +90,7 @@ def _require_unapplied(files: OfflineFiles, log: OpenLog, position: LogPosition)
 
 
 def _applied(files: OfflineFiles, log: OpenLog) -> Iterator[tuple[int, int]]:
-    """Index and term of entries that the member has applied.  Damaged notes prove nothing."""
+    """Yield the index and term of entries that the member's notes files show as applied.  Skips damaged files."""
     for name in (APPLIED_NOTES, RECORD_NOTES, *CLOSING_NOTES):
         with suppress(LogCorrupt):
             notes = read_notes(files, log.directory, name, log.identity.new_incarnation)

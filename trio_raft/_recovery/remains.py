@@ -25,17 +25,17 @@ from trio_raft._storage.log_index import MAX_SEGMENT_BYTES
 from trio_raft._types.entry import BadRecord, Entry, decode_entries, record_size_at
 
 BLOCK_BYTES = 4096
-"""The system reads a whole page, or nothing of it."""
+"""The unit in which a file with bad blocks is read, because the system reads a whole page or nothing of it."""
 
 
 @attrs.frozen
 class Remains:
-    """What can be read of one batch."""
+    """The records that can still be read from one batch of a log segment."""
 
     number: int | None
-    """None if the batch is damaged."""
+    """The batch's sequence number; None if the batch is damaged."""
     records: Sequence[tuple[int, Entry]]
-    """Each with its offset in the segment."""
+    """The batch's readable records, as pairs of the offset in the segment and the record."""
 
 
 def is_bad_block(error: BaseException) -> bool:
@@ -97,7 +97,10 @@ def _whole_batch(number: int, data: bytes, start: int, end: int) -> Remains:
 
 
 def _damaged_batch(data: bytes, offset: int, end: int) -> Remains:
-    """Steps over one bad record, but does not search for the next: a command may contain what looks like a record."""
+    """Collect the readable records of a damaged batch.
+
+    Steps over one bad record, but does not search for the next: a command may contain what looks like a record.
+    """
     records: list[tuple[int, Entry]] = []
     follows_bad_record = False
     while offset < end:
@@ -112,7 +115,7 @@ def _damaged_batch(data: bytes, offset: int, end: int) -> Remains:
 
 
 def record_at(data: bytes, offset: int) -> Entry | None:
-    """None if it is damaged."""
+    """Decode the log record at ``offset``; None if it is damaged."""
     try:
         found = decode_entries(data[offset : offset + record_size_at(data, offset)], most=1)
     except BadRecord:

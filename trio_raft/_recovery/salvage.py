@@ -35,7 +35,7 @@ from trio_raft.abc import LogPosition, SaveBootstrap, SaveSnapshot, SaveVote, St
 
 
 class IntactPart:
-    """Of a directory that is locked for reading."""
+    """The snapshot and the entries that can be saved from a damaged data directory, which is locked for reading."""
 
     def __init__(self, files: Files, directory: Path, progress: ReportProgress) -> None:
         """Read the directory.  Raises IncompatibleVersion, DirectoryMismatch, StorageError."""
@@ -48,9 +48,9 @@ class IntactPart:
         self.vote = NO_VOTE
         self.highest_term = max((each.term for each in positions), default=Term(0))
         self.highest_index = max((each.index for each in positions), default=LogIndex(0))
-        """Both are the highest of which there is any trace, also beyond the intact part."""
+        """The highest log index of which there is any trace, even beyond the intact part; like ``highest_term``."""
         self.segment_bytes = 0
-        """Of the largest segment."""
+        """The size of the log's largest segment file, in bytes."""
         self._chain = _Chain(self.snapshot)
         self._next_batch = 1
         numbers = segments_in(files, directory)
@@ -175,13 +175,13 @@ class _Chain:
         self.locations = Locations()
         self.node_id: ServerId | None = None
         self.voters: set[ServerId] = set()
-        """In the newest configuration of the chain; empty if they are not known."""
+        """The voters in the newest configuration of the chain; empty if they are not known."""
         if snapshot:
             self._note_voters(snapshot.meta.configuration)
         self._terms = array("Q", [self.base.term])
-        """Of the base and of each entry."""
+        """The term of ``base``, followed by the term of each entry in the chain."""
         self._has_gap = False
-        """May the log have changed since the chain's last entry was added?"""
+        """Whether records were unreadable or skipped since the chain's last entry, and so may have changed the log."""
         self._contradicts_base = False
 
     @property
@@ -189,18 +189,18 @@ class _Chain:
         return LogPosition(LogIndex(self.base.index + len(self.locations)), Term(self._terms[-1]))
 
     def note_gap(self) -> None:
-        """Something cannot be read."""
+        """Record that a part of the log cannot be read at this point."""
         self._has_gap = True
 
     def note_replaced(self, position: LogPosition) -> None:
-        """A leader's snapshot replaced the whole log, which did not have its last entry."""
+        """Record that a leader's snapshot replaced the whole log, because the log lacked the entry at ``position``."""
         self._remove_from(position.index)
         self._has_gap = True
         if position.index <= self.base.index:
             self._contradicts_base = False
 
     def add(self, entry: Entry, place: _Place) -> None:
-        """The entry replaces those at and above its index.  It joins the chain if it continues it."""
+        """Drop the chain's entries from ``entry.index`` on, and append ``entry`` if it continues the chain."""
         self._remove_from(entry.index)
         if entry.index <= self.base.index:
             self._contradicts_base = entry.index == self.base.index and entry.term != self.base.term
@@ -214,7 +214,7 @@ class _Chain:
         self._has_gap = False
 
     def add_doubtful(self, entry: Entry, place: _Place) -> None:
-        """The entry may be from another place on the disk, so it replaces nothing."""
+        """Append a damaged batch's entry if it continues the chain.  It may be misplaced, so it replaces nothing."""
         if self._continues(entry):
             self.add(entry, place)
         self._has_gap = True

@@ -1,6 +1,6 @@
 """The tools read a snapshot once, from beginning to end, so that it may come from a pipe.
 
-House rule: a block is checked before it is passed on, and a pass ends without an error only if the snapshot is whole.
+House rule: a block is checked before it is yielded, and a pass ends without an error only if the snapshot is whole.
 """
 
 import shlex
@@ -19,13 +19,14 @@ from trio_raft.abc import SnapshotMeta, StoredSnapshot
 
 
 class CheckingReader:
-    """Has read the header.  Call ``blocks``, ``state`` or ``verify``, once.
+    """Reads and checks a snapshot in one pass: the header at once, the rest by ``blocks``, ``state`` or ``verify``.
 
-    It and its methods raise SnapshotCorrupt, IncompatibleVersion and StorageError.
+    Make only one such call.  The constructor and the methods raise SnapshotCorrupt, IncompatibleVersion and
+    StorageError.
     """
 
     def __init__(self, path: Path, blocks: Iterator[bytes], *, size: int | None) -> None:
-        """``blocks``: the first has the whole header.  ``size`` is None for a stream."""
+        """Parse the snapshot's header, which must lie in the first of ``blocks``.  ``size`` is None for a stream."""
         self.path = path
         self.size = size
         self._parser = SnapshotParser(keep_state=True)
@@ -35,26 +36,26 @@ class CheckingReader:
         self._blocks = chain([first], blocks)
 
     def blocks(self, what: str, progress: ReportProgress) -> Iterator[bytes]:
-        """All of its bytes."""
+        """Yield all bytes of the snapshot file, in checked blocks."""
         return (block for block, _ in self._parse(what, progress))
 
     def state(self, what: str, progress: ReportProgress) -> Iterator[bytes]:
-        """The pieces of its state."""
+        """Yield the state that the snapshot holds, in checked chunks."""
         return (piece for _, pieces in self._parse(what, progress) for piece in pieces)
 
     def verify(self, progress: ReportProgress) -> StoredSnapshot:
-        """Only check it."""
+        """Read the snapshot to its end only to check it, and return its description."""
         for _ in self._parse("reading the snapshot", progress):
             pass
         return self.whole()
 
     def whole(self) -> StoredSnapshot:
-        """After the pass: the snapshot with its size and digest."""
+        """Describe the snapshot, with its size and digest.  Call this after it has been read to its end."""
         with snapshot_errors(self.path):
             return stored_snapshot(self._parser, self.path)
 
     def _parse(self, what: str, progress: ReportProgress) -> Iterator[tuple[bytes, list[bytes]]]:
-        parsed = self._parser.size  # The header.
+        parsed = self._parser.size  # The header is parsed already.
         for block in self._blocks:
             with self._explaining(block):
                 pieces = self._parser.feed(memoryview(block)[parsed:])
@@ -92,7 +93,7 @@ class CheckingReader:
 
     @contextmanager
     def _explaining(self, block: bytes) -> Iterator[None]:
-        """Add the likely cause to an error, if the block shows what happened to it on its way."""
+        """Add the likely cause to a parse error, if the bytes of ``block`` show how they were garbled in transit."""
         with snapshot_errors(self.path):
             try:
                 yield
@@ -102,14 +103,14 @@ class CheckingReader:
 
 @contextmanager
 def read_snapshot(files: Files, path: Path) -> Iterator[CheckingReader]:
-    """Open a regular file.  It stays readable if a node removes it.  Raises as ``CheckingReader``."""
+    """Open a snapshot in a regular file.  It stays readable if a node removes it.  Raises as ``CheckingReader``."""
     with SnapshotFile(files, path) as file:
         yield CheckingReader(path, file.blocks(), size=file.size())
 
 
 @contextmanager
 def read_backup(files: Files, path: Path, *, may_be_stream: bool = True) -> Iterator[CheckingReader]:
-    """Open what an operator has named.  Also raises ConfigurationError, if it does not exist or is a terminal."""
+    """Open a backup in a file or a stream.  Also raises ConfigurationError, if it does not exist or is a terminal."""
     with ExitStack() as stack:
         try:
             if may_be_stream and streams.is_stream(path):

@@ -27,7 +27,7 @@ _WITHOUT_TERMINAL = "Run ssh, kubectl exec or docker exec without -t"
 
 
 def is_stream(path: Path) -> bool:
-    """Can it be read or written only once, from beginning to end?"""
+    """Is ``path`` standard input, standard output or a named pipe, which can be read or written only once?"""
     try:
         return path in _DESCRIPTORS or stat.S_ISFIFO(os.stat(path).st_mode)
     except OSError:
@@ -36,7 +36,7 @@ def is_stream(path: Path) -> bool:
 
 @contextmanager
 def reading(path: Path) -> Iterator[Iterator[bytes]]:
-    """Yield its blocks.  All but the last are full.  Raises ConfigurationError and StorageError."""
+    """Open a stream, and yield its blocks, all full but the last.  Raises ConfigurationError and StorageError."""
     with _opened(path, os.O_RDONLY) as descriptor:
         if os.isatty(descriptor):
             raise ConfigurationError("", f"{path} is a terminal. Pipe a backup into the command. {_WITHOUT_TERMINAL}")
@@ -45,7 +45,7 @@ def reading(path: Path) -> Iterator[Iterator[bytes]]:
 
 @contextmanager
 def writing(path: Path) -> Iterator[int]:
-    """Yield the descriptor for ``write_all``.  Raises ConfigurationError and StorageError."""
+    """Open a stream, and yield its descriptor for ``write_all``.  Raises ConfigurationError and StorageError."""
     with _opened(path, os.O_WRONLY) as descriptor:
         if os.isatty(descriptor):
             advice = f"Redirect it to a file or a pipe. {_WITHOUT_TERMINAL}"
@@ -57,7 +57,7 @@ def writing(path: Path) -> Iterator[int]:
 
 
 def write_all(descriptor: int, path: Path, blocks: Iterable[bytes]) -> None:
-    """If the stream is redirected to a file, that is synced.  Raises StorageError, and what ``blocks`` raises."""
+    """Write ``blocks`` to a stream, and sync it if it is a file.  Raises StorageError, and what ``blocks`` raises."""
     with storage_errors(path, "writing"):
         for block in blocks:
             _write(descriptor, memoryview(block))
