@@ -94,7 +94,7 @@ __all__ = [
     "PermissionDenied",
 ]
 
-# Classes show as programs import them.  But Sphinx finds the docstrings of attributes only in ``__module__``.
+# Show classes under their public module, but not for Sphinx, which finds attribute docstrings only in ``__module__``.
 if "sphinx.ext.autodoc" not in sys.modules:
     for _name in __all__:
         if isinstance(globals()[_name], type) and globals()[_name].__module__.startswith(__name__):

@@ -12,24 +12,24 @@ logger = logging.getLogger("trio_raft.store")
 
 
 def log_failure(job_id: str, queue: str, attempts: int, error: bytes = b"") -> None:
-    """A member writes this too, but without the error, which may quote the job's value."""
+    """Log that a job moves to its failed queue.  Members pass no ``error``, which may quote the job's value."""
     why = f". Its last error: {error.decode(errors='replace')!r}" if error else ""
     logger.warning("job %s moves to the queue %r after attempt %d%s", job_id, queue + FAILED, attempts, why)
 
 
 def log_error(error: BaseException, text: str, *arguments: object) -> None:
-    """Log a line with the traceback of a user's exception.  Raises nothing, whatever its class does."""
+    """Log a line with the traceback of a user's exception.  Never raises, even if the exception's methods do."""
     try:
-        # Logging would hide its own failure to format the traceback, and the line with it.
+        # Try the formatting first: if it failed inside logging, the failure would be hidden and the line lost.
         traceback.format_exception(error, limit=0)
-        # A tuple, because an exception may be false.
+        # Pass a tuple, because logging ignores an exception whose truth value is false.
         logger.error(text, *arguments, exc_info=(type(error), error, error.__traceback__), stacklevel=2)
     except Exception:
         logger.error("%s: %r, whose traceback cannot be shown", text % arguments, error_text(error), stacklevel=2)
 
 
 def error_text(error: BaseException) -> str:
-    """The class and message of a user's exception, or of the first failure in a group.  Likewise raises nothing."""
+    """The class and message of a user's exception, or of the first failure in a group.  Never raises."""
     causes = leaves(error)
     cause = next((each for each in causes if not isinstance(each, trio.Cancelled)), causes[0])
     try:

@@ -1,4 +1,4 @@
-"""The store's public state machine, and the subclass that each class of the program's own machines gets."""
+"""The store's public state machine, and its generated subclasses that also run a user's own state machine."""
 
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
@@ -21,7 +21,10 @@ else:
     OwnT_co = TypeVar("OwnT_co", covariant=True)
 
 _classes: dict[type[Any], list[tuple[dict[str, Any], type["StoreMachine"]]]] = {}
-"""By the class of the own machine.  The simulator compares only machines of the same class."""
+"""The generated ``StoreMachine`` subclasses with their attributes, by the class of the user's state machine.
+
+They are cached because the simulator compares only machines of the same class.
+"""
 
 
 class StoreMachine(PlainStore, MachineKind, Generic[OwnT_co]):
@@ -32,10 +35,10 @@ class StoreMachine(PlainStore, MachineKind, Generic[OwnT_co]):
 
     _raft_clients_share_codecs = True
     _raft_clients_follow_restores = True
-    """Callers learn what a restore has lost from HistoryGone, LeaseLost and Conflict."""
+    """Clients keep working after a restore from backup; HistoryGone, LeaseLost and Conflict show what was lost."""
 
     own: OwnT_co
-    """That machine, if there is one."""
+    """Your own state machine, if you passed one as ``machine``."""
 
     def __new__(cls, machine: OwnT_co | None = None, *_: Any, **__: Any) -> Self:
         if machine is None or cls is not StoreMachine:
@@ -64,7 +67,7 @@ def _subclass(own: type[Any], attributes: dict[str, Any]) -> type[StoreMachine]:
 
 
 def _class_for(own: StateMachine[Any, Any]) -> type[StoreMachine]:
-    """The class of a store beside this machine.  Raises ConfigurationError."""
+    """Return the ``StoreMachine`` subclass that also runs the user's machine ``own``.  Raises ConfigurationError."""
     attributes = _attributes_for(own)
     known = _classes.setdefault(type(own), [])
     for its_attributes, made in known:
@@ -76,7 +79,7 @@ def _class_for(own: StateMachine[Any, Any]) -> type[StoreMachine]:
 
 
 def _attributes_for(own: StateMachine[Any, Any]) -> dict[str, Any]:
-    """What a node reads from the class of a store beside this machine."""
+    """Return the class attributes for a ``StoreMachine`` subclass that also runs the user's machine ``own``."""
     guest = Guest(own)
     attributes = _declared(own)
     if not guest.has_check:
@@ -84,7 +87,7 @@ def _attributes_for(own: StateMachine[Any, Any]) -> dict[str, Any]:
     if not guest.has_snapshots:
         attributes["snapshot"] = StateMachine.snapshot  # pyright: ignore[reportUnknownMemberType]
     attributes["runs_in_thread"] = own.runs_in_thread
-    # It changes with either machine.  A snapshot has the store's format, from the instance.
+    # The state version changes with either machine's.  A snapshot has the store's format, from the instance.
     own_part = 1000 * (guest.latest_version + 1)
     attributes["state_version"] = own_part + StoreMachine.state_version
     if type(own).__eq__ is object.__eq__:
@@ -93,7 +96,10 @@ def _attributes_for(own: StateMachine[Any, Any]) -> dict[str, Any]:
 
 
 def class_for_clients(own: object) -> type[StoreMachine]:
-    """What says the types of a store beside a machine of this class.  Raises ConfigurationError."""
+    """Make a ``StoreMachine`` subclass that tells a client the types of the store and of the user's class ``own``.
+
+    Raises ConfigurationError, for example if ``own`` is not a ``StateMachine`` class.
+    """
     if not (isinstance(own, type) and issubclass(own, StateMachine)):
         raise ConfigurationError("machine", f"a client takes the class of your state machine, not {own!r:.200}")
     return _subclass(cast("Any", own), _declared(own))

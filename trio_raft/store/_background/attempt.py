@@ -11,7 +11,8 @@ The first line that is true gives the outcome:
     has met Ctrl-C, or was cancelled as its worker stops        UNUSED
     was cancelled by other code, or has ended the program       CANCELLED
 
-A call that must stop is interrupted.  Its attempt is then over, and its place free, when it has ended or is abandoned:
+A call that must stop is interrupted.  Its attempt is then over, and its concurrency slot free, when the call has ended
+or is abandoned (no longer waited for):
 
     why it must stop   its outcome is reported                  it is abandoned
     SHUTDOWN           when the attempt is over                 a thread at once, a task after its time limit
@@ -44,10 +45,13 @@ from trio_raft.store._format.outcomes import Isolation, JobOutcome
 from trio_raft.store._log import error_text, log_error, log_failure, logger
 
 BLOCKED_SECONDS = 0.25
-"""If the end of a lease is noticed so late, this process has stood still."""
+"""If a lease's end is noticed more than this many seconds late, this process was suspended or blocked."""
 
 STOPPING_SECONDS = 0.25
-"""The end of ``asyncio.run`` cancels a call, and its worker's block within so long."""
+"""How long to wait, after a job's call was cancelled, to see whether its worker is stopping too.
+
+The end of ``asyncio.run`` cancels both within this time.
+"""
 
 
 class Report(NamedTuple):
@@ -63,22 +67,25 @@ _CANCELLED = Report(
 
 
 class Stop(Enum):
-    """Why a call must stop."""
+    """Why a running call of the worker's function must be stopped."""
 
     SHUTDOWN = auto()
     TIME_LIMIT = auto()
     TAKEN_AWAY = auto()
     """An operator has deleted or requeued the job, or ended its namespace's leases."""
     OBSOLETE = auto()
-    """The same for a retry.  But an earlier attempt may as well have reported its success late, after an outage."""
+    """The store has ended the lease of a retried job early.
+
+    Either an operator has intervened, or an earlier attempt has reported its success late, after an outage.
+    """
     EXPIRED = auto()
     """The lease was not renewed in time, or the store was restored."""
     PAUSED = auto()
-    """Likewise, because this process stood still."""
+    """The job's lease ran out because this process was suspended or blocked."""
 
 
 class Workplace(Protocol):
-    """A worker, as its attempts see it."""
+    """The interface of a worker that an ``Attempt`` uses."""
 
     holding: HeldLeases
     process: Process
@@ -90,7 +97,7 @@ class Workplace(Protocol):
     @property
     def may_begin(self) -> bool: ...
     def now(self) -> float:
-        """On the clock of leases."""
+        """Return the current time on the clock that measures leases."""
         ...
 
     def note_trouble(self, error: Exception) -> None: ...
@@ -98,7 +105,7 @@ class Workplace(Protocol):
 
 
 class Attempt:
-    """See the top of this module.  Await ``run``, ``wait_for_release`` and ``wait_for_end``, in turn."""
+    """A worker's attempt at one job.  Await ``run``, ``wait_for_release`` and ``wait_for_end``, in that order."""
 
     def __init__(self, worker: Workplace, delivery: Delivery) -> None:
         self._worker = worker
@@ -113,12 +120,12 @@ class Attempt:
         self._call: FunctionCall | None = None
         self._is_cut_off = False
         self._after_finish: trio.CancelScope | None = None
-        """Around the wait for a call that has finished its job, and so needs no lease any more."""
+        """The cancel scope for awaiting a function that has acknowledged its job, and so needs no lease any more."""
         self._stop: Stop | None = None
 
     @property
     def is_running(self) -> bool:
-        """Does its call still take a place?"""
+        """Is the job's function running, and still counting towards the worker's concurrency?"""
         return self._call is not None and not self._call.released.is_set()
 
     @property
@@ -127,11 +134,11 @@ class Attempt:
 
     @property
     def is_overdue(self) -> bool:
-        """Has a ``Supervisor`` said so?"""
+        """Has the process's ``Supervisor`` marked this job as out of time?"""
         return self.job._overdue is not None  # noqa: SLF001
 
     def last_report(self) -> Report:
-        """Its supervisor ends the process."""
+        """Return the outcome to report for this job when the supervisor is about to end the process."""
         error = self.job._overdue  # noqa: SLF001
         if not isinstance(error, TimeoutError) or self.job.is_finished:
             return UNUSED
@@ -142,7 +149,7 @@ class Attempt:
         return report
 
     def cut_off(self) -> None:
-        """The grace period has ended, or the store closes."""
+        """Stop this attempt, because the worker's grace period has ended or the store is closing."""
         self._is_cut_off = True
         self.delivery.scope.cancel()
         if self._after_finish is not None:
@@ -155,7 +162,7 @@ class Attempt:
             self._call.abandon_after(ABANDON_SECONDS)
 
     async def run(self) -> Report:
-        """Returns when the outcome is known.  The call may still run."""
+        """Call the worker's function on the job, and return the outcome once it is known.  The call may run on."""
         try:
             self.job.value = read_job_value(self.job.value, self._worker.value_type, f"the job {self.job.id}")
         except BaseException as error:  # The value's class may raise anything.  No cancel arrives here.
@@ -179,7 +186,7 @@ class Attempt:
         return await self._conclude(self._call)
 
     async def wait_for_release(self) -> None:
-        """Until its place is free.  An error of a call that has outlasted its report is logged now."""
+        """Wait until the function has ended or is abandoned.  Log an error that it raised after ``run`` returned."""
         if self._call is None:
             return
         if self.is_running:
@@ -188,7 +195,7 @@ class Attempt:
             self._call.log_late_error()
 
     async def wait_for_end(self) -> None:
-        """Until its call has ended, if it ever does.  Then the process may run the job again."""
+        """Wait until the job's function has ended, if it ever does.  Then this process may run the job again."""
         if self._call is None:
             return
         if not self._call.ended.is_set():
@@ -206,7 +213,10 @@ class Attempt:
     # ------------------------------------------------------------------------------------ before the call
 
     async def _wait_for_earlier_call(self) -> bool:
-        """False if this process still runs the job after a whole time limit, or else after a ttl."""
+        """Wait until this process no longer runs an earlier attempt at the same job.
+
+        Returns False on a timeout: the worker's time limit, or the job's ttl if there is no limit.
+        """
 
         def is_over() -> bool:
             return self._key not in self._process.calls or not self._worker.may_begin
@@ -232,7 +242,7 @@ class Attempt:
         return Report(JobOutcome.FAILED, f"the job {why}")
 
     async def _start(self) -> None:
-        """Makes the call, unless the job must go back."""
+        """Start the call of the worker's function, unless the job must return to its queue."""
         worker = self._worker
         if self.delivery.isolation == Isolation.ALONE:
             await self._process.isolator.run_alone(self._wait_for_others)
@@ -253,7 +263,7 @@ class Attempt:
     # ------------------------------------------------------------------------------------ after the call
 
     async def _conclude(self, call: FunctionCall) -> Report:
-        """The call has ended, or must."""
+        """Interrupt the call if it still runs, and decide the attempt's outcome."""
         stopped = None
         if not (call.ended.is_set() and (call.was_in_time or self.job.is_finished)):
             self._stop = self._why_stopped(call)
@@ -269,7 +279,7 @@ class Attempt:
         if ending is not None:
             call.forget_error()
 
-        # The table at the top of this module.
+        # These checks follow the first table at the top of this module.
         if self.job.is_finished or (ending is Ending.RETURNED and call.was_in_time):
             return DONE
         if stopped is not None:
@@ -328,7 +338,7 @@ class Attempt:
                 return Report(JobOutcome.LOST, "the worker lost its lease, because its process was paused or blocked")
 
     async def _interrupt(self, call: FunctionCall, stop: Stop) -> None:
-        """Returns when the outcome must be reported."""
+        """Interrupt the call, and wait until it ends or is abandoned, or its outcome must be reported anyway."""
         if stop is not Stop.SHUTDOWN:
             self.job.lost.set()
         call.interrupt()
@@ -351,6 +361,6 @@ class Attempt:
 
 
 def _may_be_a_signal(error: BaseException) -> bool:
-    """The handler of a signal ends the program from whatever task runs in the main thread."""
+    """Might a signal handler have raised ``error``?  Handlers raise in whatever task runs in the main thread."""
     is_exit = isinstance(error, (KeyboardInterrupt, SystemExit))
     return is_exit and threading.current_thread() is threading.main_thread()

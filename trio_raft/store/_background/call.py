@@ -1,6 +1,6 @@
 """Calls of a user's function: their time limit, interruption and abandonment, for workers and singletons alike.
 
-Each call has a task or thread of its own, so its caller can go on without it.
+Each call has a task or thread of its own, so its caller can *abandon* it: stop waiting for its end.
 
     state         is left by                                                     for
     running       the function's end                                             ended
@@ -31,35 +31,38 @@ from trio_raft.store._errors import LeaseLost
 from trio_raft.store._log import log_error
 
 ABANDON_SECONDS = 1.0
-"""An interrupted call has so long to end beyond its time limit."""
+"""How long an interrupted call may run beyond its time limit before it is abandoned (no longer waited for)."""
 
 FEWEST_ABANDONED = 16
-"""A singleton stops while it has so many abandoned calls.  So does a worker, or at twice its concurrency."""
+"""The number of hung (abandoned) calls at which a singleton or worker stops calling its function.
+
+A worker's limit is twice its concurrency, if that is more.
+"""
 
 
 @attrs.define(eq=False)
 class Caller:
-    """What the calls of one worker or singleton have in common."""
+    """The settings and state that all function calls of one worker or singleton share."""
 
     name: str
-    """Begins each line of the log."""
+    """The name of the worker or singleton, which begins each log message."""
     function: UserFunction
     time_limit: float
-    """Seconds; infinite if there is none."""
+    """The time limit of one call, in seconds; infinite if there is none."""
     most_abandoned: int
     nursery: trio.Nursery
-    """Of the store."""
+    """The store's nursery."""
     abandoned: set["FunctionCall"] = attrs.field(factory=set["FunctionCall"], init=False)
-    """Until they end."""
+    """The calls that still run after being interrupted, and are no longer waited for."""
 
     @property
     def is_at_bound(self) -> bool:
-        """Then it must make no further call."""
+        """Are there so many hung (abandoned) calls that no further call may start?"""
         return len(self.abandoned) >= self.most_abandoned
 
 
 class FunctionCall:
-    """See the top of this module.  It starts at once, or raises RuntimeError if the system has no thread for it."""
+    """One call of a user's function, started at once.  Raises RuntimeError if its thread cannot be started."""
 
     def __init__(self, caller: Caller, lease: Lease, note_begin: Callable[[], object] | None = None) -> None:
         self._caller = caller
@@ -67,23 +70,23 @@ class FunctionCall:
         self._note_begin = note_begin
         self._token = trio.lowlevel.current_trio_token()
         self._trio_thread = threading.get_ident()
-        self._now = trio.lowlevel.current_clock().current_time  # For any thread.
+        self._now = trio.lowlevel.current_clock().current_time  # Works in any thread.
         self.has_begun = False
         self.began = self._now()
-        """When the function did, if it has.  A busy event loop starts it late."""
+        """When the function began; until then, when this call was created.  A busy event loop starts it late."""
         self.ending: Ending | None = None
-        """This and the next two are final once ``ended`` is set."""
+        """How the function ended.  Like ``error`` and ``was_in_time``, it is final once ``ended`` is set."""
         self.error: BaseException | None = None
         self.was_in_time = False
-        """Has it ended while its lease certainly lasted, and before ``lease.lost`` was set?"""
+        """Did the function end while its lease was certainly valid, and before ``lease.lost`` was set?"""
         self.ended = trio.Event()
         self.is_awaited = False
-        """Has a later attempt at its job waited for it?"""
+        """Has a later attempt at the same job waited for this call to end?"""
         self.was_abandoned = False
         self.released = trio.Event()
-        """Set when it has ended or was abandoned."""
+        """Set when the call has ended, or was abandoned and so is no longer waited for."""
         self._last_word = threading.Lock()
-        """Decides whether the function ends first, or is abandoned first."""
+        """A lock that settles the race between the function's end and the decision to abandon the call."""
         self._cancel = caller.function.start(partial(self._run, lease), self._finish)
 
     @property
@@ -92,7 +95,7 @@ class FunctionCall:
 
     @property
     def deadline(self) -> float:
-        """The end of its time limit, on Trio's clock."""
+        """When the call's time limit runs out, on Trio's clock."""
         return self.began + self._caller.time_limit
 
     @property
@@ -101,11 +104,11 @@ class FunctionCall:
 
     @property
     def has_succeeded(self) -> bool:
-        """Has the function returned within its lease?"""
+        """Did the function return while its lease was still valid?"""
         return self.ended.is_set() and self.was_in_time and self.ending is Ending.RETURNED
 
     async def wait(self) -> None:
-        """Until it has ended, or is overdue."""
+        """Wait until the call has ended or has exceeded its time limit."""
         if self._caller.time_limit == math.inf:  # A cancel scope costs a tenth of an empty job.
             await self.ended.wait()
         while not self.ended.is_set() and not self.is_overdue:  # The deadline moves when the function begins.
@@ -116,7 +119,7 @@ class FunctionCall:
 
     @cached_property
     def _patience(self) -> trio.CancelScope:
-        """Around the wait for an interrupted call.  Most calls never need it."""
+        """The cancel scope that limits the wait for an interrupted call.  Lazy, because most calls never need it."""
         return trio.CancelScope()
 
     def interrupt(self) -> None:
@@ -129,7 +132,7 @@ class FunctionCall:
         self._caller.nursery.start_soon(self._abandon_unless_it_ends)
 
     def abandon_after(self, seconds: float) -> None:
-        """Once it is interrupted, wait no longer than this from now."""
+        """Stop waiting for the call at most ``seconds`` from now.  Takes effect only once it is interrupted."""
         self._patience.deadline = min(self._patience.deadline, self._now() + seconds)
 
     @trio.lowlevel.enable_ki_protection
@@ -145,7 +148,7 @@ class FunctionCall:
                 self._caller.abandoned.add(self)
                 self.released.set()
             else:
-                self._note_end()  # The message of its thread may still be on its way.
+                self._note_end()  # The thread's own notification may not have arrived yet.
 
     # ------------------------------------------------------------------------------------ in the function's thread
 
@@ -182,14 +185,14 @@ class FunctionCall:
         self.released.set()
 
     def log_late_error(self) -> None:
-        """For a call that has ended after its outcome was decided."""
+        """Log the exception, if any, of a call that ended after its outcome was decided."""
         has_failed = self.ending is Ending.RAISED and not isinstance(self.error, LeaseLost)
         if has_failed and self.error is not None:
             log_error(self.error, "%s: its function has raised an exception after it was stopped", self._caller.name)
         self.forget_error()
 
     def forget_error(self) -> None:
-        """The variables of its traceback may be large, and often refer to the error."""
+        """Drop the call's exception and its traceback, whose variables may be large and often form a cycle."""
         if self.ending is Ending.RAISED and self.error is not None:
             forget_tracebacks(self.error)
         self.error = None

@@ -17,24 +17,24 @@ NO_GENERATOR = "the function is a generator, so a call would not run its code. R
 
 Cancel = Callable[[], object]
 Abort = Callable[[BaseException], object]
-"""Ends the block of the store, which then raises the exception."""
+"""A callback that ends the store's ``async with`` block, and makes the block raise the given exception."""
 
 
 @attrs.frozen
 class UserFunction:
-    """The function of a worker or singleton, with the style in which it runs."""
+    """The function of a worker or singleton, and how to run it: on Trio, on asyncio or in a thread."""
 
     function: Callable[[Any], object]
     start: Callable[[Callable[[], object], Finish], Cancel | None]
-    """Begins a call in a task or thread of its own.  Returns None for a thread, which nothing can cancel."""
+    """Starts a call in its own task or thread.  Returns a function that cancels the task, or None for a thread."""
     owner: object = None
-    """The task or thread that has passed the function."""
+    """The task or thread that passed the function to ``worker`` or ``singleton``."""
     current_owner: Callable[[], Hashable] = trio.lowlevel.current_task
-    """The task or thread that calls this, as ``lock`` of the same style names it."""
+    """Returns the current task or thread, in the form in which ``Store.lock`` records a lock's owner."""
 
 
 def check_function(function: object) -> None:
-    """Raises TypeError unless it can be called with one argument."""
+    """Raise TypeError unless ``function`` can be called with one argument, and is not a generator function."""
     if isinstance(function, UserFunction):
         function = function.function
     if not callable(function):
@@ -45,7 +45,7 @@ def check_function(function: object) -> None:
     try:
         signature = signature_of(function, follow_wrapped=False)
     except (TypeError, ValueError):
-        return  # Some built-in functions and mocks have none.
+        return  # Some built-in functions and mocks have no signature.
     try:
         signature.bind(None)
     except TypeError as error:
@@ -53,7 +53,10 @@ def check_function(function: object) -> None:
 
 
 def as_user_function(function: Callable[[Any], object] | UserFunction, holding: HeldLeases) -> UserFunction:
-    """On Trio, each call gets a new task of the store, with a copy of the present context."""
+    """Wrap a callable so that each call runs in a new task of the store's nursery, with a copy of the current context.
+
+    A ``UserFunction`` is returned unchanged.
+    """
     if isinstance(function, UserFunction):
         return function
     context = contextvars.copy_context()
@@ -68,7 +71,7 @@ def as_user_function(function: Callable[[Any], object] | UserFunction, holding: 
 
 
 async def run_on_trio(call: Callable[[], object], scope: trio.CancelScope, finish: Finish, abort: Abort) -> None:
-    """The task of one call.  It raises nothing."""
+    """Run ``call`` inside ``scope``, and tell ``finish`` how it ended.  Never raises."""
     with scope:
         try:
             result = call()

@@ -1,4 +1,4 @@
-"""How a process keeps a job apart that was running when a process died.  It has at most one such job at a time.
+"""Isolates a job that was running when a process died, and may be the cause.  A process runs one such job at a time.
 
     level      the workers take      is left by                               for
     TOGETHER   any job               ``admit``                                APART
@@ -7,9 +7,9 @@
     ALONE      no job                ``end``                                  TOGETHER
                                      the end of the job's time alone          APART
 
-One death can leave many jobs that should run alone.  They share an allowance, so that the other jobs are not held up
-for each of them.  Without an allowance, a job runs apart.  That costs no sound job its life: whatever dies beside
-others gets spare attempts (X13).
+One death can leave many jobs that should run alone.  They share a time allowance, so that the other jobs are not held
+up for each of them.  Once it is used up, a job runs at the level APART.  No healthy job fails for good because of that:
+a job that dies beside others gets extra attempts (X13).
 """
 
 import math
@@ -20,16 +20,20 @@ import trio
 from trio_raft.store._format.outcomes import Isolation
 
 ALONE_SECONDS = 60.0
-"""A job waits at most so long for the others of its process, and then keeps new ones out for at most so long."""
+"""The longest that a job which must run alone waits for running jobs, and the longest it then keeps new ones out."""
 
 ALLOWANCE_SECONDS = 2 * ALONE_SECONDS
-"""For which a process takes no job in all, in one period.  Only the first half may be spent on waiting."""
+"""The most time per ``PERIOD_SECONDS`` for which a process stops taking jobs, so that a suspect job can run alone.
+
+A job is suspect if it was running when a process died.  Only the first half of this time may be spent on waiting for
+running jobs to end.
+"""
 
 PERIOD_SECONDS = 600.0
 
 
 class Isolator:
-    """See the top of this module."""
+    """Limits which jobs a process's workers take while it runs a job that is suspected of crashing a process."""
 
     def __init__(self, nursery: trio.Nursery, wake_workers: Callable[[], None]) -> None:
         self._nursery = nursery
@@ -37,17 +41,24 @@ class Isolator:
         self.level = Isolation.TOGETHER
         self._period_ends = -math.inf
         self._spent = 0.0
-        """Seconds at the level ALONE in this period, without the present stay."""
+        """Seconds spent at the level ALONE in the current period, not counting a stretch that is still going on."""
         self._alone_since = 0.0
         self._timer = trio.CancelScope()
-        """Around the wait for the end of a job's time alone."""
+        """The cancel scope of the timer that ends a job's time of running alone."""
 
     def admit(self) -> None:
-        """An isolated job has come.  The others that came with it were asked for, so they may still begin."""
+        """Record the arrival of a job that needs isolation.
+
+        Jobs that arrived with it may still begin, because the workers had asked for them.
+        """
         self.level = Isolation.APART
 
     async def run_alone(self, wait_for_others: Callable[[], Awaitable[None]]) -> None:
-        """Returns when the admitted job may begin.  Cancelled: ``end`` must still follow."""
+        """Stop taking jobs and wait for the running ones, so that the isolated job runs alone.
+
+        Returns when that job may begin, which is earlier if the time allowance runs short.  The caller must call
+        ``end`` afterwards, even if this is cancelled.
+        """
         now = trio.current_time()
         if now >= self._period_ends:
             self._period_ends = now + PERIOD_SECONDS
@@ -64,7 +75,7 @@ class Isolator:
         self._nursery.start_soon(self._let_others_in, until, self._timer)
 
     def end(self) -> None:
-        """The admitted job has given up its place."""
+        """Let the workers take any job again, because the isolated job has given up its concurrency slot."""
         self._timer.cancel()
         self._move_to(Isolation.TOGETHER)
 

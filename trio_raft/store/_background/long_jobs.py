@@ -1,4 +1,4 @@
-"""A job that hangs looks like one that works.  So the log names a worker's oldest job if that takes long.
+"""Names a worker's oldest job in the log if it takes long, because a job that hangs looks like one that works.
 
     the oldest job is named                                    after
     if the worker has no free place, and other jobs wait       one minute without a new job
@@ -25,7 +25,7 @@ LONG_SECONDS = 600.0
 
 
 class LongJobs:
-    """``name`` is the worker's, and ``attempts`` has those that take its places, oldest first."""
+    """Warns when a job of the worker ``name`` takes long.  ``attempts`` has its running jobs, oldest first."""
 
     def __init__(
         self,
@@ -45,9 +45,9 @@ class LongJobs:
         self._scope = trio.CancelScope()
         self._has_job = trio.Event()
         self._named: Attempt | None = None
-        """The last that the log has named."""
+        """The job attempt that the last warning was about."""
         self._next_age = 0.0
-        """At which that is named again."""
+        """The age, in seconds, at which the job in the last warning gets another warning."""
 
     def note_job(self) -> None:
         self._has_job.set()
@@ -56,7 +56,7 @@ class LongJobs:
         self._scope.cancel()
 
     async def run(self) -> None:
-        """Until ``stop``."""
+        """Check the worker's oldest job periodically, and warn if it takes long.  Runs until ``stop``."""
         with self._scope:
             while True:
                 if not self._attempts:

@@ -1,4 +1,4 @@
-"""Tells a mirror at each read whether it is in a forked child.  No hook could: uWSGI forks without Python's.
+"""Tells a mirror at each read whether it is in a forked child.  A fork hook would not do: uWSGI skips Python's.
 
 ``os.getpid`` is a system call, which costs several times as much as the read.  So on Linux the process id is kept in a
 page of memory that the kernel fills with zeros in a child.
@@ -13,7 +13,7 @@ from itertools import repeat
 from operator import itemgetter
 
 _MADV_WIPEONFORK = 18
-"""From Linux 4.14 on.  The module ``mmap`` lacks the name."""
+"""The ``madvise`` flag that zeroes a page in a forked child, from Linux 4.14 on.  ``mmap`` lacks the constant."""
 
 
 def _page_that_a_fork_wipes() -> memoryview | None:
@@ -30,7 +30,7 @@ _page = _page_that_a_fork_wipes()
 
 
 def process_ids() -> Iterator[int]:
-    """Endless, and runs no Python code.  It gives the id of this process, and in a forked child another number."""
+    """An endless iterator that yields this process's id, or another number after a fork.  It runs no Python code."""
     if _page is None:
         return iter(os.getpid, None)
     _page[0] = os.getpid()

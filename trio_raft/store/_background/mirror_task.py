@@ -10,7 +10,7 @@
 After an error, or when the mirror is no longer current, a task that had caught up is behind.  After HistoryGone it is
 loading.  In each state, readers keep the keys that they have.
 
-House rule: it changes only a copy of the items, and shows that when it has a whole revision.
+House rule: the task changes only a copy of the items, and shows the copy to readers when it has a whole revision.
 """
 
 import math
@@ -31,23 +31,23 @@ from trio_raft.store._log import logger
 from trio_raft.store._typed.values import from_plain
 
 CONFIRM_SECONDS = 1.0
-"""A quiet mirror asks so often whether it lacks a change."""
+"""How often an idle mirror asks the store whether it has missed a change."""
 
 CURRENT_SECONDS = 3.0
-"""After an answer, it is current for so long.  That outlasts an election."""
+"""How long a mirror counts as up to date after the store has confirmed it.  This outlasts an election."""
 
 UNCONFIRMED_SECONDS = 1.5
-"""It need not ask while its member's beats say that it was current less than so long ago."""
+"""For how long after a member's heartbeat has confirmed that a mirror is up to date, the mirror need not poll."""
 
 CHANGES_PER_STEP = 500
-"""Converting more would delay the heartbeats of a member in this process."""
+"""How many changes are converted between checkpoints.  More would delay a member's heartbeats in this process."""
 
 Publish = Callable[[Callable[[], None]], object]
-"""Calls a function where the mirror's readers run."""
+"""A callback that runs a function in the thread or event loop of the mirror's readers."""
 
 
 class MirrorTask:
-    """See the top of this module.  ``watch`` makes a new watch of the prefix."""
+    """Keeps a ``Mirror`` up to date in the background.  ``watch`` makes a new watch of the prefix."""
 
     def __init__(self, background: Background, prefix: str, watch: Callable[[], Watch], value_type: Any) -> None:
         self._background = background
@@ -57,7 +57,7 @@ class MirrorTask:
         self._now = lease_clock()
         self._mirror = Mirror[Any](prefix)
         self._view = View(Items(), current_until=-math.inf)
-        """What ``_show`` gives to the mirror."""
+        """The latest items and how long they count as up to date; ``_show`` hands them to the mirror."""
         self._publish: Publish = lambda show: show()
         self._watch = watch()
         self._is_loading = True
@@ -68,7 +68,11 @@ class MirrorTask:
 
     @asynccontextmanager
     async def follow(self, publish: Publish | None, wait: float, guard: Guard) -> AsyncIterator[Mirror[Any]]:
-        """``wait``: seconds.  If it is finite, the block begins although the guard has ended the wait."""
+        """Yield a mirror, and keep it up to date during the block.
+
+        Waits up to ``wait`` seconds for the first load.  If ``wait`` is finite, a NoLeader from ``guard`` only ends
+        that wait, and is not raised.
+        """
         passing = () if wait == math.inf else (NoLeader,)
         async with self._background.run(self._run, grace=0):
             with suppress(*passing), trio.move_on_after(wait), guard(may_write=False):
@@ -113,7 +117,7 @@ class MirrorTask:
         self._background.end_trouble()
 
     async def _wait_for_changes(self) -> list[Batch]:
-        """Returns the batches that are not applied yet.  Without any, it is time to ask."""
+        """Wait briefly for changes, and return the batches not yet applied.  If none, the caller should poll."""
         seconds = await self._take_sent_changes()
         if seconds > 0:
             with trio.move_on_after(seconds):
@@ -127,7 +131,8 @@ class MirrorTask:
     async def _take_sent_changes(self) -> float:
         """Apply the changes that the member sends, while it confirms that there are no others.
 
-        Returns for how many seconds an ordinary query should wait in its place.  That also raises an error which lasts.
+        Returns for how many seconds the caller should then wait for changes with an ordinary query.  If an error
+        persists, that query raises it.
         """
         with self._watch._open() as query:  # noqa: SLF001
             if query is None:
@@ -147,11 +152,11 @@ class MirrorTask:
                 await self._update(batches, current_at=current_at)
             if not query.failed:
                 return 0
-            # No beat is on its way any more, so it asks as early as a mirror without beats would.
+            # No further heartbeat will come, so poll as early as a mirror without heartbeats would.
             return gives_up_at - self._now() - (UNCONFIRMED_SECONDS - CONFIRM_SECONDS)
 
     def _load_again(self, error: HistoryGone) -> None:
-        """It was away for too long, or the store was restored."""
+        """Begin to reload all keys, because the mirror was disconnected for too long or the store was restored."""
         self._background.begin_trouble(error, "the store no longer has its revision, so it loads all keys again")
         self._watch = self._new_watch()
         self._is_loading = True
@@ -162,7 +167,7 @@ class MirrorTask:
     # ------------------------------------------------------------------------------------ showing
 
     async def _update(self, batches: list[Batch], *, current_at: float) -> None:
-        """With these batches, it has every write that had completed at ``current_at``."""
+        """Apply the batches and publish the result, which has every write that had completed at ``current_at``."""
         items = self._view.items
         if batches:
             items = Items(None if self._is_loading else items, batches[-1].revision)

@@ -28,11 +28,11 @@ from trio_raft.store._log import error_text, log_error, logger
 
 
 class _Stop(NamedTuple):
-    """Of a call that has not ended by itself."""
+    """The outcome and the reason for a singleton's run that did not end by itself."""
 
     outcome: JobOutcome
     why: str
-    """Follows the words "the run"."""
+    """Why the run was stopped, worded to follow "the run", as in "has lost its lock"."""
 
 
 _LOST = _Stop(JobOutcome.LOST, "has lost its lock")
@@ -40,21 +40,24 @@ _SHUTDOWN = _Stop(JobOutcome.CANCELLED, "was cancelled by a stop")
 
 
 class Run:
-    """What became of the call is in its attributes, because a cancel would keep it from being returned."""
+    """One run of a singleton's function.  The outcome is in attributes, since a cancel would lose a return value."""
 
     def __init__(self, caller: Caller, background: Background, timetable: Timetable | None = None) -> None:
         self._caller = caller
         self._background = background
         self._timetable = timetable
         self.outlook = ""
-        """Ends each line of the log.  Empty without a schedule."""
+        """A suffix for log messages that says when the next run is due.  Empty without a schedule."""
         self.outcome = JobOutcome.UNUSED
         self.error = ""
         self.began: float | None = None
-        """When the function did, on Trio's clock."""
+        """When the function began, on Trio's clock; None if it never did."""
 
     async def make(self, lock: Lock) -> None:
-        """Raises LeaseLost.  Cancelled: so is the function, and it has ended or was abandoned."""
+        """Call the singleton's function once, and record the outcome.  Raises LeaseLost if the lock is lost.
+
+        If cancelled, this cancels the function too, and waits until it has ended or is abandoned.
+        """
         await trio.lowlevel.checkpoint_if_cancelled()
         lock.check()
         call = FunctionCall(self._caller, lock)
@@ -75,10 +78,10 @@ class Run:
             self._judge(call, stop)
         await trio.lowlevel.checkpoint_if_cancelled()
         if stop is None:
-            lock.check()  # The function may have noticed that first.
+            lock.check()  # The function may have been the first to notice that the lock is lost.
 
     async def _watch(self, call: FunctionCall) -> None:
-        """Wait for its end or its time limit.  A run that delays the next is logged, at growing intervals."""
+        """Wait for the call's end or time limit.  Warn, at growing intervals, while it delays the next run."""
         if self._timetable is None:
             await call.wait()
             return

@@ -1,7 +1,8 @@
-"""One shutdown for the nested blocks of a task or thread, so that their grace periods do not add up.
+"""One shutdown for a task's or thread's nested workers and singletons, so that their grace periods do not add up.
 
-They end one after the other, and none knows whether the next will end too.  So while one ends, the workers around it
-take no job.  A worker's grace period counts from when it stopped taking jobs, so no job gets less than that.
+Their ``with`` blocks end one after the other, and none knows whether the next will end too.  So while one ends, the
+workers around it take no job.  A worker's grace period counts from when it stopped taking jobs, so no job gets less
+than that.
 
     state     the workers   is left by                        for
     open      take jobs     a block that begins to end        ending
@@ -16,24 +17,24 @@ from contextlib import contextmanager
 import trio
 
 LAST_SECONDS = 2.0
-"""After the grace period, leaving waits so long for cancelled functions and for the release of their leases."""
+"""How long a stopping worker or singleton waits, after its grace period, for cancelled calls and lease releases."""
 
 GAP_SECONDS = 1.0
 
 
 class Shutdown:
-    """See the top of this module."""
+    """Lets the nested ``worker`` and ``singleton`` blocks of one task or thread share one grace period."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self.blocks: dict[object, Callable[[], object] | None] = {}
-        """Those that are open.  For a worker, what tells it to look whether it must pause."""
+        """The open worker and singleton blocks.  A worker's value is a callback that makes it pause or resume."""
         self._began: float | None = None
-        """None in the state open."""
+        """When the shutdown began, on Trio's clock; None if none is in progress."""
         self._ending = 0
-        """How many blocks are ending now.  More than one only if they were left by other tasks."""
+        """How many worker or singleton blocks are being exited now.  Above 1 only if other tasks exit them."""
         self.gap: trio.CancelScope | None = None
-        """Only in the state gap.  Cancelling it ends the gap."""
+        """The cancel scope of the short wait, after one block has ended, for the next to end too; otherwise None."""
 
     @property
     def is_under_way(self) -> bool:
@@ -41,7 +42,7 @@ class Shutdown:
 
     @contextmanager
     def ending(self) -> Iterator[float]:
-        """Around the end of one block.  Gives the time at which the shutdown began."""
+        """Pause the workers while one worker or singleton stops.  Yields the time at which the shutdown began."""
         self._leave_gap()
         if self._began is None:
             self._began = trio.current_time()
@@ -57,7 +58,7 @@ class Shutdown:
                 self._nursery.start_soon(self._resume_after, self.gap)
 
     def resume(self) -> None:
-        """The program goes on, so no further block ends with the last one."""
+        """Let the workers take jobs again, because the program goes on after an inner block has ended."""
         if self.gap is not None:
             self._leave_gap()
             self._began = None

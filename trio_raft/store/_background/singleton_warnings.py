@@ -8,7 +8,7 @@ from trio_raft.store._background.cron import Cron
 from trio_raft.store._log import logger
 
 MOST_REMEMBERED = 20_000
-"""As many as a store has schedules.  After so many different warnings, each may come again."""
+"""How many logged warnings are remembered before each may be repeated: as many as a store can have schedules."""
 
 SECOND_BLOCK = (
     "it is already open in this store. Blocks of one name share one lock, so one of them does not run while the other "
@@ -17,16 +17,19 @@ SECOND_BLOCK = (
 
 
 class SingletonWarnings:
-    """Of one store.  Each is logged once, however often its block is opened."""
+    """Warns about one store's misconfigured singletons.  Reopening a singleton does not repeat its warning."""
 
     def __init__(self) -> None:
         self._open: Counter[str] = Counter()
-        """The number of blocks, by name."""
+        """How many singletons of each name are open."""
         self._logged: set[str] = set()
 
     @contextmanager
     def block(self, name: str, rule: float | Cron | None, title: str) -> Iterator[None]:
-        """Around the body of a block, without its end: one that is stopping may have a successor."""
+        """Count a singleton as open, and warn of a duplicate name or a misleading cron expression.
+
+        Exit this before the singleton stops: a new one of the same name may rightly open during the stop.
+        """
         if isinstance(rule, Cron) and rule.warning is not None:
             self._warn_once(f"{title}: {rule.warning}")
         if name in self._open:

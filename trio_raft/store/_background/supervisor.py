@@ -11,26 +11,29 @@ class Supervised(Protocol):
     """A worker, as its supervisor sees it.  Use it only in the store's event loop."""
 
     token: trio.lowlevel.TrioToken
-    """Of that loop."""
+    """The Trio token of the event loop in which the worker runs."""
 
     @property
     def has_only_overdue_jobs(self) -> bool: ...
 
     def last_commands(self) -> list[LastCommand]:
-        """They report all its jobs.  Another process must send them, and the worker must never run again."""
+        """Return the commands that report the outcomes of all of the worker's jobs.
+
+        Another process must send them, and the worker must never run again.
+        """
         ...
 
 
 class Supervisor(Protocol):
     time_limit: float
-    """Seconds; infinite if there is none."""
+    """The time limit of one job, in seconds; infinite if there is none."""
     workers: list[Supervised]
-    """Each adds itself."""
+    """The supervised workers.  Each worker adds itself when it starts."""
 
     async def cut(self) -> NoReturn:
-        """The grace period has ended, and calls are left."""
+        """End the process, because jobs are still running after the worker's grace period."""
         ...
 
 
 supervisors: dict[str, Supervisor] = {}
-"""By queue.  Only such a child fills it."""
+"""The supervisor of each queue.  Filled only in a child process of ``trio-raft worker --processes``."""

@@ -1,4 +1,4 @@
-"""The task behind a ``mirror`` or a ``singleton``: it tries again for ever, and stops in order.
+"""The task behind a ``mirror`` or a ``singleton``: it retries for ever, and stops gracefully.
 
 It runs in the store's nursery, not in one around the caller's block.  So a cancel of the block leaves running work its
 grace period, and a function that ignores its cancel keeps its lock, but does not keep the block from ending.
@@ -22,13 +22,13 @@ from trio_raft.store._errors import LeaseLost
 from trio_raft.store._log import logger
 
 ECHO_SECONDS = 2.0
-"""For so long after the end of an outage, an error is still about that outage."""
+"""How long after an outage has ended an error is still put down to that outage, and is not logged as a new one."""
 
 Step = Callable[[], Awaitable[object]]
 
 
 class Background(TroubleLog):
-    """See the top of this module."""
+    """Runs the background task of a mirror or singleton: retries after errors, and stops it with a grace period."""
 
     def __init__(self, holding: HeldLeases, name: str) -> None:
         super().__init__(holding.calls, name)
@@ -37,14 +37,14 @@ class Background(TroubleLog):
         self._scope = trio.CancelScope()
         self._ended = trio.Event()
         self._busy_since: float | None = None
-        """None while it is idle."""
+        """When the task entered ``busy``, on Trio's clock; None while the task is idle."""
         self.is_stopping = False
         self._errors = 0
-        """Of all attempts so far."""
+        """How many errors ``keep_trying`` has caught so far."""
 
     @asynccontextmanager
     async def run(self, function: Step, *, grace: float, shutdown: Shutdown | None = None) -> AsyncIterator[None]:
-        """Run the function in a task during a block."""
+        """Run ``function`` in a background task while the ``async with`` block lasts."""
         await trio.lowlevel.checkpoint_if_cancelled()
         self._holding.check_open()
         self._nursery.start_soon(self._task, function, name=self.name)
@@ -70,7 +70,7 @@ class Background(TroubleLog):
 
     @contextmanager
     def busy(self) -> Iterator[None]:
-        """The task gets the grace period to finish the block."""
+        """Mark the task as busy, so that a stop gives it the grace period to finish this ``with`` block."""
         self._busy_since = trio.current_time()
         try:
             yield
@@ -99,7 +99,10 @@ class Background(TroubleLog):
     # ------------------------------------------------------------------------------------ trying again
 
     async def keep_trying(self, attempt: Step, probe: Step) -> None:
-        """Repeat an attempt that may wait for ever.  After an error, a quick ``probe`` shows that the store is back."""
+        """Call ``attempt`` over and over, with a pause after each error.
+
+        An attempt may block for ever, so after an outage the quick call ``probe`` detects that the store is back.
+        """
         step = attempt
         while True:
             try:
@@ -129,14 +132,17 @@ class Background(TroubleLog):
         self._nursery.start_soon(self._end_unless_refused_again, self._errors)
 
     async def _end_unless_refused_again(self, errors: int) -> None:
-        """No probe shows that a refusal has ended, and an attempt that is accepted may wait for ever."""
+        """Wait a while after the store has refused a call.  If no further error comes, log that the task has resumed.
+
+        No probe shows that the refusals have ended, and an attempt that is accepted may wait for ever.
+        """
         await trio.sleep(2 * REFUSAL_PAUSE)
         if self._errors == errors and not self.is_stopping:
             self.end_trouble()
 
 
 def _is_outage(error: Exception) -> bool:
-    """Has it ended when the store answers again?  A refusal, such as StoreFull, may last."""
+    """Is this an error that ends once the store answers again?  A refusal, such as StoreFull, may last."""
     if isinstance(error, LeaseLost):
         return True
     return isinstance(error, RaftError) and not isinstance(error, Rejected)

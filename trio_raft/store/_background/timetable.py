@@ -8,7 +8,8 @@
     running     the end of the run                        reporting
     reporting   the store's answer to the report          waiting
 
-House rule: each claim that may have got a run is reported, however long an outage lasts, and before the next claim.
+A *claim* is a command that asks the store for the run that is due.  House rule: each claim that may have got a run is
+reported, however long an outage lasts, and before the next claim.
 """
 
 import math
@@ -35,23 +36,23 @@ from trio_raft.store._format.schedules import SHORT_PERIOD, Claim
 from trio_raft.store._log import logger
 
 LEAST_PAUSE = 0.01
-"""After a claim that came too early.  Log time moves in steps."""
+"""The least wait, in seconds, after asking the store for a run too early.  The cluster's clock moves in steps."""
 
 REPORT_SECONDS = 0.5
-"""The end of a run waits so long for its report, which then goes on in the background."""
+"""How long to wait for the store to accept a run's outcome.  After that, the report goes on in the background."""
 
 QUIET_SECONDS = 60.0
-"""Between two warnings of one kind.  With a short period, each run may be late."""
+"""The least time between two warnings of one kind.  With a short period, each run may be late."""
 
 EARLY_SECONDS = 30.0
-"""If an instant comes so much sooner than the store has said, the members' clocks were set forward."""
+"""If a cron run is due this much sooner than the store had announced, the members' clocks were set forward."""
 
 Rule = float | Cron
-"""A period in seconds, or instants."""
+"""A singleton's schedule: a period in seconds, or a cron expression."""
 
 
 def rule_of(period: float | None, cron: str | None, zone: str | tzinfo | None) -> Rule | None:
-    """Raises TypeError and InvalidArgument."""
+    """Return the schedule that a singleton's arguments give, or None.  Raises TypeError and InvalidArgument."""
     if cron is None:
         if zone is not None:
             raise InvalidArgument("zone applies only to cron. For a time of day, pass cron in place of every")
@@ -62,33 +63,33 @@ def rule_of(period: float | None, cron: str | None, zone: str | tzinfo | None) -
 
 
 class Timetable:
-    """Of one singleton in one process."""
+    """Asks the store when one singleton's runs are due, claims them for this process, and reports their outcomes."""
 
     def __init__(self, holding: HeldLeases, name: str, rule: Rule, title: str) -> None:
-        """``title`` begins each line of the log."""
+        """``name`` is the singleton's name in the store, and ``title`` begins each log message."""
         self._calls = holding.calls
         self._last_runs = holding.last_runs
         self._name = name
         self.rule = rule
         self._title = title
         self._claim = Claim(time=0.0)
-        """The store's last answer."""
+        """The store's answer to the last request for a due run."""
         self._claim_received = 0.0
-        """On Trio's clock."""
+        """When the store's answer to the last request for a run arrived, on Trio's clock."""
         self._time = 0.0
-        """On the schedule's clock, as the store has last told it; or 0."""
+        """The current time as the store last reported it, on the clock that this schedule uses; or 0."""
         self._place: Place | None = None
-        """Of its lock, if that is in a group."""
+        """The singleton's entry in a group of locks that share one lease; None if its lock has its own lease."""
         self._awaited = 0.0
-        """The instant of cron that the store has announced to this holder; or 0."""
+        """The time of the next cron run, as the store announced it since this process got the lock; or 0."""
         self._last_due = 0.0
-        """The instant of the last run that began in this process."""
+        """The scheduled time of the last run that began in this process."""
         self._undo_start: Callable[[], object] | None = None
-        """From just before a run until its report."""
+        """Undoes ``note_start`` if the run never begins.  Set from just before a run until it is reported."""
         self._attempt = Attempt(self._calls, name)
         self._reported: trio.Event | None = None
         self._warned_at: dict[str, float] = {}
-        """By the kind of the warning."""
+        """When each kind of warning was last logged, on Trio's clock."""
 
     @property
     def next_at(self) -> float:
@@ -100,14 +101,14 @@ class Timetable:
         return self._text(self._claim.next)
 
     def take_over(self, place: Place | None) -> None:
-        """This process has got the lock."""
+        """Reset the timetable for a process that has just acquired the singleton's lock."""
         self._place = place
         self._awaited = 0.0
         if place is not None:
             self._time = place.group.date
 
     async def wait(self) -> None:
-        """Return when a claim is worth making again."""
+        """Wait until a run may be due, so that it is worth calling ``claim`` again."""
         if not self._claim.next:
             return
         if isinstance(self.rule, float) and self.rule <= SHORT_PERIOD:
@@ -125,7 +126,11 @@ class Timetable:
             await self._reported.wait()
 
     async def claim(self, lock: Lock) -> datetime | None:
-        """The instant of the run that this process must make now.  ``report`` must follow, however this ends."""
+        """Ask the store for the run that is due, which this process must then start.
+
+        Returns the run's scheduled time, or None if the store grants no run.  The caller must call ``report``
+        afterwards, even after an error or a cancel.
+        """
         self._attempt = Attempt(self._calls, self._name)
         if self._place is not None:
             self._place.has_news = trio.Event()
@@ -146,7 +151,10 @@ class Timetable:
         return self._date(claim.due) if claim.due else None
 
     def _forget_future_run(self, time: float) -> None:
-        """The schedule's clock has gone back: log time by a restore, and the calendar by a correction."""
+        """Correct the remembered time of the last run if the store's clock, now at ``time``, has gone back.
+
+        A restore sets back log time, which periods use.  A correction sets back the wall clock, which cron uses.
+        """
         if not isinstance(self.rule, Cron):
             self._last_due = min(self._last_due, time)
         elif self._last_due > time + WEEK:
@@ -160,7 +168,7 @@ class Timetable:
         self._awaited = claim.next if is_final else 0.0
 
     def note_start(self) -> None:
-        """The run of the last claim is about to begin.  A restore may come before its end."""
+        """Record locally that a run is about to begin, in case the store is restored from backup during the run."""
         due = self._claim.due
         if isinstance(self.rule, Cron):
             runs = self._last_runs.with_instant(self._name, due, self._claim.next)
@@ -180,7 +188,7 @@ class Timetable:
         return command(cron=self.rule.text, instant=instant, following=following)
 
     async def report(self, outcome: JobOutcome, error: str, began: float | None) -> None:
-        """Begin to report the last claim, and wait a moment for that, also when cancelled."""
+        """Send the claimed run's outcome to the store in the background, and wait briefly, even if cancelled."""
 
         async def run(attempt: Attempt, reported: trio.Event) -> None:
             try:
@@ -202,7 +210,7 @@ class Timetable:
                 await self._reported.wait()
 
     def warn(self, kind: str, text: str) -> None:
-        """About a run that is late or skipped."""
+        """Log a warning about a late or skipped run, at most once per ``QUIET_SECONDS`` for each ``kind``."""
         if trio.current_time() >= self._warned_at.get(kind, -math.inf) + QUIET_SECONDS:
             self._warned_at[kind] = trio.current_time()
             logger.warning("%s: %s", self._title, text)

@@ -1,4 +1,4 @@
-"""The log of a block's trouble with the store: one line when it begins, and one when it ends."""
+"""Logs *trouble*, a time in which a background task cannot use the store: one line at its start, one at its end."""
 
 import math
 import textwrap
@@ -10,19 +10,22 @@ from trio_raft.store._client.calls import Calls
 from trio_raft.store._log import logger
 
 REASON_CHARACTERS = 500
-"""Enough for the first cause, even behind a long host name.  The whole reason may name every member."""
+"""The most characters of an error's reason that are logged.  The whole reason may name every member.
+
+This is enough for the first cause, even behind a long host name.
+"""
 
 
 class TroubleLog:
-    """``name`` begins each line."""
+    """Logs once when the background task ``name`` is interrupted by errors, and once when it resumes."""
 
     def __init__(self, calls: Calls, name: str) -> None:
         self.name = name
         self._calls = calls
         self._trouble_began: float | None = None
-        """None while there is no trouble."""
+        """When errors began to interrupt the task, on Trio's clock; None while it works."""
         self.trouble_ended = -math.inf
-        """When the last trouble did."""
+        """When the task last resumed after errors, on Trio's clock."""
 
     @property
     def has_trouble(self) -> bool:
@@ -37,7 +40,7 @@ class TroubleLog:
         logger.warning(text, self.name, type(error).__name__, why or _reason(error), exc_info=is_bug)
 
     def begin_outage(self, consequence: str) -> None:
-        """Before a call has failed."""
+        """Log that the store is unreachable, and with what ``consequence``, although no call has failed yet."""
         error = NoLeader(0, self._calls.why_not_connected() or "the store has not answered yet")
         self.begin_trouble(error, f"{consequence}: {_reason(error)}")
 
@@ -51,7 +54,7 @@ class TroubleLog:
 
 
 def _reason(error: Exception) -> str:
-    """Without the advice for a caller: there is none."""
+    """Return an error's cause, shortened, and without its advice for callers: a background task has no caller."""
     if isinstance(error, NoLeader):
         text = error.why
     elif isinstance(error, OutcomeUnknown):

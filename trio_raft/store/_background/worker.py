@@ -1,4 +1,4 @@
-"""``Store.worker``: makes an attempt at each job that its session gets, and stops in order.
+"""``Store.worker``: makes an attempt at each job that its session gets, and stops gracefully.
 
     state      takes jobs    running calls      is left by                            for
     working    yes           go on              the end of its block                  stopping
@@ -8,7 +8,7 @@
 The end of the store cuts a worker off at once.  A worker also pauses during a ``Shutdown`` of a block inside it, while
 a job of its process runs alone, and while it has too many abandoned calls.
 
-House rule: a delivery gets exactly one outcome.  It takes one of the ``concurrency`` places until its call has ended or
+House rule: a delivery gets exactly one outcome.  It takes one of the ``concurrency`` slots until its call has ended or
 is abandoned.
 """
 
@@ -38,13 +38,13 @@ from trio_raft.store._format.outcomes import Isolation
 from trio_raft.store._log import logger
 
 FAREWELL_SECONDS = 0.25
-"""A worker waits so long for its calls and the store, even if the blocks inside it have used up its time."""
+"""The least time a stopping worker gives its calls and the store, even if nested blocks used up its grace period."""
 
 QUIET_SECONDS = 60.0
-"""Between two errors about a lack of threads."""
+"""The least time between two logged errors about a lack of threads."""
 
 at_bound: list[Callable[[], object]] = []
-"""Called when a worker has too many abandoned calls.  ``trio-raft worker`` then exits."""
+"""Callbacks for when a worker has too many hung (abandoned) calls.  ``trio-raft worker`` then exits."""
 
 _NO_DEMAND = Demand(room=0, takes_isolated=False)
 
@@ -55,12 +55,15 @@ class Options:
     concurrency: int
     grace: float
     time_limit: float
-    """Infinite if there is none."""
+    """The time limit of one job, in seconds; infinite if there is none."""
     value_type: Any
 
 
 class Worker:
-    """The ``Receiver`` of a session, a ``Neighbour`` in its process, and the ``Workplace`` of its attempts."""
+    """Takes jobs from one queue, and runs the user's function on each.
+
+    It implements ``Receiver`` for its session, ``Neighbour`` for its process, and ``Workplace`` for its attempts.
+    """
 
     def __init__(self, holding: HeldLeases, process: Process, function: UserFunction, options: Options) -> None:
         queue = options.request.queue
@@ -75,15 +78,15 @@ class Worker:
         self.caller = Caller(self._name, function, options.time_limit, most_abandoned, self._nursery)
         self.now = lease_clock()
         self._attempts: dict[Attempt, None] = {}
-        """Those that take a place, oldest first."""
+        """The job attempts that count towards ``concurrency``, oldest first."""
         self.stopping = trio.Event()
         self._idle = trio.Event()
-        """Set when it is stopping, and all places are free."""
+        """Set when the worker is stopping and has no job left."""
         self._shutdown = Shutdown(self._nursery)
         self._trouble = TroubleLog(holding.calls, self._name)
         self._quiet_until = -math.inf
         self._was_at_bound = False
-        """As the log has last said."""
+        """Whether the worker last logged that it takes no more jobs, because too many calls hang."""
         self.token = trio.lowlevel.current_trio_token()
         self._supervisor = supervisors.get(queue)
         time_limit = options.time_limit if self._supervisor is None else self._supervisor.time_limit
@@ -123,7 +126,7 @@ class Worker:
         return Demand(room, takes_isolated=isolation is Isolation.TOGETHER)
 
     def receive(self, delivery: Delivery) -> None:
-        # The demand may have fallen while the delivery was on its way.
+        # The worker's capacity may have fallen while the job was in flight.
         demand = self.demand()
         is_wanted = demand.room > 0 and (demand.takes_isolated or not delivery.isolation)
         if is_wanted and delivery.isolation:
@@ -141,7 +144,8 @@ class Worker:
         report = await attempt.run() if may_run else UNUSED
         attempt.job.lost.set()
         if attempt.is_overdue:
-            await trio.sleep_forever()  # Its programs may still run, so the report is among the ``last_commands``.
+            # The job's subprocesses may still run, so its report is left to ``last_commands``.
+            await trio.sleep_forever()
         await self._session.report(attempt.delivery, report.outcome, error_bytes(report.error))
         if attempt.is_running:
             self.wake()  # The store need not wait for the call.
@@ -157,7 +161,10 @@ class Worker:
             self._note_end_of_abandoned()
 
     async def _catch_up(self) -> bool:
-        """A job may read the member's own state.  False if that stays behind so long that another should have it."""
+        """Wait until the local member's state is up to date, because a job may read it.
+
+        Returns False after an error or the job's ttl: then another process should get the job.
+        """
         with trio.move_on_after(self.request.ttl), suppress(RaftError, trio.ClosedResourceError):
             await self.holding.calls.catch_up()
             return True

@@ -1,7 +1,7 @@
-"""What the calls with a block return: objects that can be entered again, as a ``threading.Lock`` can.
+"""The context managers that calls such as ``store.lock`` return.  Like a ``threading.Lock``, they are reusable.
 
-Each ``with`` gets a lease of its own.  Python does not tell ``__exit__`` which ``with`` has ended, so that is the one
-job here: leaving the wrong block would acknowledge a job that is not done.
+Each ``with`` gets a lease of its own.  Python does not tell ``__exit__`` which ``with`` has ended, so this module works
+that out: leaving the wrong block would acknowledge a job that is not done.
 """
 
 import sys
@@ -26,14 +26,14 @@ T = TypeVar("T")
 
 
 class AsyncBlocks(AsyncContextDecorator, Generic[T]):
-    """Each ``async with``, and each call of a decorated function, enters a new context manager."""
+    """A reusable async context manager and decorator: each use enters a new context manager from ``make``."""
 
     def __init__(self, make: Callable[[], AbstractAsyncContextManager[T]], current_task: Callable[[], object]) -> None:
         self._make = make
         self._current_task = current_task
         self._uses: list[_Use] = []
         self.note_entered: Callable[[], object] = lambda: None
-        """See ``must_be_entered``."""
+        """Called on each entry.  ``must_be_entered`` sets it, to disarm its "never entered" warning."""
 
     async def __aenter__(self) -> T:
         self.note_entered()
@@ -49,13 +49,13 @@ class AsyncBlocks(AsyncContextDecorator, Generic[T]):
 
 
 class Blocks(ContextDecorator, Generic[T]):
-    """Each ``with``, and each call of a decorated function, enters a new context manager."""
+    """A reusable context manager and decorator: each use enters a new context manager from ``make``."""
 
     def __init__(self, make: Callable[[], AbstractContextManager[T]]) -> None:
         self._make = make
         self._uses: list[_Use] = []
         self.note_entered: Callable[[], object] = lambda: None
-        """See ``must_be_entered``."""
+        """Called on each entry.  ``must_be_entered`` sets it, to disarm its "never entered" warning."""
 
     def __enter__(self) -> T:
         self.note_entered()
@@ -75,7 +75,10 @@ BlocksT = TypeVar("BlocksT", AsyncBlocks[None], Blocks[None])
 
 
 def must_be_entered(blocks: BlocksT, call: str) -> BlocksT:
-    """Warn, as Python does of a coroutine that is never awaited.  Nothing else would show the mistake."""
+    """Make ``blocks`` warn if it is never entered, like an unawaited coroutine.
+
+    Nothing else would show the mistake.
+    """
     text = f"store.{call}(...) was never entered, so its function never ran. Use it in a with statement"
     warning = weakref.finalize(blocks, warnings.warn, text, RuntimeWarning)
     warning.atexit = False
@@ -85,17 +88,20 @@ def must_be_entered(blocks: BlocksT, call: str) -> BlocksT:
 
 @attrs.frozen(eq=False)
 class _Use:
-    """A block that runs."""
+    """One ``with`` block that has been entered and not yet left."""
 
     manager: Any
     caller: object
-    """See ``_caller``."""
+    """Identifies the stack frame that has the ``with`` statement, as ``_caller`` returns it."""
     owner: object
-    """The task or thread that has entered it."""
+    """The task or thread that entered the ``with`` block."""
 
 
 def _caller() -> object:
-    """Identifies the frame that has the ``with``.  A generator's frame may go on in another task or thread."""
+    """Identify the stack frame with the ``with`` statement.
+
+    The task or thread is not enough, because a generator may resume in another one.
+    """
     frame = sys._getframe(2)  # noqa: SLF001
     return id(frame), frame.f_code
 
@@ -131,7 +137,10 @@ def _end(uses: list[_Use], caller: object, owner: object) -> Any:
 
 @asynccontextmanager
 async def for_other_thread(block: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
-    """A lease counts as unused until ``received``: its caller may be cancelled while it crosses."""
+    """Enter ``block`` on behalf of another thread, and mark its lease as unused until that thread calls ``received``.
+
+    The caller may be cancelled while the lease is being handed over.
+    """
     async with block as value:
         if isinstance(value, Lease):
             value._was_seen = False  # noqa: SLF001
@@ -139,7 +148,10 @@ async def for_other_thread(block: AbstractAsyncContextManager[T]) -> AsyncIterat
 
 
 def received(value: T) -> T:
-    """Call this in the step in which the caller's block begins."""
+    """Mark a lease as having reached its caller, and return it.
+
+    Call this just as the caller's ``with`` body begins.
+    """
     if isinstance(value, Lease):
         value._was_seen = True  # noqa: SLF001
     return value

@@ -23,26 +23,29 @@ class Delivery:
 
     job: Job[Any]
     number: int = 0
-    """The store's, which grows with each delivery.  0 in store formats 1 and 2."""
+    """The serial number that the store gave this delivery.  0 in store formats 1 and 2."""
     isolation: int = Isolation.TOGETHER
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
-    """Cancelled when the lease may have ended, and by the worker."""
+    """The cancel scope of the work on the job.  Cancelled when the lease may have ended, or by the worker."""
     has_begun: bool = False
-    """Has it reached the function?"""
+    """Whether the job has been passed to the worker's function."""
     to_taker: "trio.MemorySendChannel[Report] | None" = None
-    """In store formats 1 and 2: carries its report to the task that has taken the job."""
+    """In store formats 1 and 2, the channel that carries the job's outcome to the task that took the job."""
 
     @property
     def was_taken_away(self) -> bool:
-        """Did somebody end its lease, as by deleting the job?  False if it may have expired, and after a restore."""
+        """Whether somebody ended the job's lease, as by deleting the job.
+
+        False if the lease may simply have expired, or was lost in a restore from a backup.
+        """
         return self.job._was_taken_away  # noqa: SLF001
 
     def note_begin(self) -> None:
-        """Any thread may call this."""
+        """Record that the job has been passed to the worker's function.  Any thread may call this."""
         self.has_begun = True
 
     def prolong(self, deadline: float, safe_until: float) -> None:
-        """After a renewal.  Both arguments are the same moment: on Trio's clock, and on the clock of leases."""
+        """Extend the job's deadline after a renewal, given both on Trio's clock and on ``lease_clock``."""
         # A call that outlasts its worker's stop is cancelled too, but keeps its lease.
         if not self.job.lost.is_set() and trio.current_time() < self.scope.deadline:
             self.scope.deadline = deadline
@@ -53,13 +56,13 @@ class Delivery:
         self.scope.cancel()
 
     def note_end(self) -> None:
-        """The store has just said that its lease has ended."""
+        """Mark the job as lost and cancel its work, because the store has just reported that its lease has ended."""
         self.job._note_end()  # noqa: SLF001
         self.lose()
 
 
 class Report(NamedTuple):
-    """How the work on a delivery has ended."""
+    """The outcome of the work on one delivered job, to be sent to the store."""
 
     delivery: Delivery
     outcome: JobOutcome
@@ -67,39 +70,39 @@ class Report(NamedTuple):
 
 
 class Demand(NamedTuple):
-    """What a worker wants now."""
+    """How many more jobs a worker wants now, and of which kind."""
 
     room: int
-    """How many more jobs."""
+    """How many more jobs the worker can take."""
     takes_isolated: bool
-    """May one of them be isolated?"""
+    """Whether the worker accepts a job that must run in isolation from other jobs."""
 
 
 class Receiver(Protocol):
-    """The worker that runs the function."""
+    """The interface through which a ``WorkerSession`` hands jobs and events to the worker that runs them."""
 
     @property
     def has_trouble(self) -> bool:
-        """Has no ``note_answer`` followed the last ``note_trouble``?"""
+        """Whether calls to the store are failing: ``note_trouble`` was called, and no ``note_answer`` since."""
         ...
 
     def now(self) -> float:
-        """On the clock of leases."""
+        """Return the current time on the clock that measures leases (``lease_clock``)."""
         ...
 
     def demand(self) -> Demand: ...
 
     def receive(self, delivery: Delivery) -> None:
-        """It must report each delivery once, also one that it no longer wants."""
+        """Take a delivered job.  The worker must report each one exactly once, even if it no longer wants it."""
 
     def note_trouble(self, error: Exception) -> None:
-        """The store has refused a call, or does not answer."""
+        """Called when the store has refused one of the worker's calls, or does not answer."""
 
     def note_answer(self) -> None:
-        """The store serves the worker."""
+        """Called when the store answers normally, which ends any failure reported by ``note_trouble``."""
 
     def note_exchange(self) -> None:
-        """The store has confirmed outcomes, or delivered jobs."""
+        """Called after the store has confirmed the outcomes of jobs, or delivered new jobs."""
 
     def close(self) -> None:
-        """Give all jobs back at once, and leave."""
+        """Stop the worker, and give all its jobs back at once."""

@@ -1,4 +1,4 @@
-"""``fail_fast``: the application's calls end in a known outage.  Renewals and background tasks go on waiting."""
+"""With ``fail_fast``, the program's calls fail at once in a known outage.  Renewals and background tasks still wait."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
@@ -12,7 +12,7 @@ _WAITING = ("propose", "propose_as_is", "query", "query_as_is", "require_format_
 
 
 class Guard(Protocol):
-    """``Outage.failing_fast`` of a client."""
+    """Makes a context manager that fails the call inside it during a known outage (``Outage.failing_fast``)."""
 
     def __call__(self, *, may_write: bool = True) -> AbstractContextManager[None]: ...
 
@@ -22,7 +22,7 @@ def no_guard(*, may_write: bool = True) -> AbstractContextManager[None]:  # noqa
 
 
 class _GuardedCalls:
-    """Stands in for ``Calls``.  The methods that wait run inside the guard; all else is that of ``calls``."""
+    """A proxy for ``Calls`` whose methods fail fast during a known outage, instead of waiting for a leader."""
 
     def __init__(self, calls: Calls, guard: Guard) -> None:
         self._calls = calls
@@ -40,7 +40,7 @@ class _GuardedCalls:
 
 
 def guarded(calls: Calls, guard: Guard) -> Calls:
-    """The same calls, each inside the guard."""
+    """Wrap ``calls`` so that each method that may wait for a leader runs inside the context manager ``guard()``."""
     if guard is no_guard:
         return calls
     return cast("Calls", _GuardedCalls(calls, guard))

@@ -1,6 +1,6 @@
 """The periodic runs that one store has made.  It tells them to a restored cluster, whose backup may lack them.
 
-House rule: they outlast the block of their singleton, because another process may get its lock.
+House rule: these records outlast the block of their singleton, because another process may get its lock.
 """
 
 from collections.abc import Iterator
@@ -14,14 +14,14 @@ from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.run_history import RunHistory, Span
 
 MOST_REMEMBERED = 20_000
-"""As many as a store has schedules.  A further one displaces the one that has not run for the longest time."""
+"""The most schedules whose runs are remembered: as many as a store can have.  The least recently run is evicted."""
 
 _BYTES_OF_SPAN = 28
 _BYTES_OF_ROW = 40
 
 
 class LastRuns:
-    """See the top of this module."""
+    """Remembers this process's latest scheduled runs, to report them to a cluster that is restored from a backup."""
 
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
@@ -29,7 +29,7 @@ class LastRuns:
         self._telling = trio.CancelScope()
 
     def with_instant(self, name: str, instant: float, following: float) -> v4.LastRunsV4:
-        """Those of this schedule, and a run by cron."""
+        """Return the remembered runs of the cron schedule ``name``, plus a run at ``instant``.  Stores nothing."""
         earlier = self._by_name[name].spans if name in self._by_name else []
         history = RunHistory(spans=tuple(Span(*span) for span in earlier)).without_far_future(instant, 0.0)
         following = max(following, instant)  # A run by hand may repeat one from before the clocks were set back.
@@ -38,7 +38,7 @@ class LastRuns:
         return v4.LastRunsV4(name, started=0.0, spans=spans)
 
     def replace(self, name: str, runs: v4.LastRunsV4 | None) -> v4.LastRunsV4 | None:
-        """Returns what was remembered before."""
+        """Set the remembered runs of the schedule ``name``, or forget them if None.  Returns the previous ones."""
         before = self._by_name.pop(name, None)
         if runs is not None:
             self._by_name[name] = runs
@@ -47,7 +47,7 @@ class LastRuns:
         return before
 
     def tell(self) -> None:
-        """Begin to tell all of them."""
+        """Start reporting all remembered runs to the cluster, in the background."""
         self._telling.cancel()
         self._telling = trio.CancelScope()
         if self._by_name and not self._calls.nursery.cancel_scope.cancel_called:
@@ -78,7 +78,7 @@ class LastRuns:
                 return  # An earlier version has restored the cluster.
             except RaftError:
                 await trio.sleep(RETRY_SECONDS)
-            except ValueError:  # A member has a smaller limit.
+            except ValueError:  # A member has a smaller limit on a command's size.
                 if len(runs) > 1:
                     await self._tell(runs[: len(runs) // 2])
                     await self._tell(runs[len(runs) // 2 :])

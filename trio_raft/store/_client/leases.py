@@ -27,23 +27,26 @@ else:
 
 
 class Lease:
-    """A lease that is renewed while its block runs.  Any thread may use it."""
+    """A lease that is renewed while its ``with`` block runs.  Any thread may use it."""
 
     def __init__(self, ttl: float) -> None:
         self.ttl = ttl
-        """Seconds."""
+        """The lease's time to live: the seconds for which it lasts without a renewal."""
         self._lost = threading.Event()
         self._process = os.getpid()
-        """The id of the process that renews it."""
+        """The id of the process that renews the lease, to detect a fork."""
         self._now = lease_clock()
         self._safe_until = -math.inf
-        """The holder's deadline, on the clock ``_now``."""
+        """The time until which the holder may rely on the lease, on the clock ``_now``."""
         self._was_seen = True
-        """False if the caller was cancelled just when it got this from another thread."""
+        """Whether the lease reached its caller.  False if the caller was cancelled as another thread handed it over."""
         self._was_taken_away = False
-        """Has the store said that it has ended, at a time when it cannot have expired?"""
+        """Whether somebody ended the lease: the store reported its end at a time when it cannot have expired."""
         self._overdue: TimeoutError | InterruptedError | None = None
-        """Set by a worker's ``Supervisor``.  The lease then only keeps others from the job, and permits no write."""
+        """The error with which a worker's ``Supervisor`` gave up on the job's function; None unless it has.
+
+        The lease then only keeps other workers from the job, and permits no write.
+        """
 
     @cached_property
     def lease_id(self) -> str:
@@ -52,13 +55,13 @@ class Lease:
 
     @property
     def lost(self) -> threading.Event:
-        """Set when the lease has ended, or may have.  For code that cannot be cancelled."""
+        """An event that is set when the lease has ended, or may have.  For code that cannot be cancelled."""
         if os.getpid() != self._process:
             self._lost.set()  # A forked child does not learn when its parent releases the lease.
         return self._lost
 
     def check(self) -> None:
-        """Raise LeaseLost if the lease may have ended.  Never waits.  It also notices a pause of this process."""
+        """Raise LeaseLost if the lease may have ended, even while this process was suspended.  Never waits."""
         if not self._is_safe():
             raise LeaseLost(f"the lease has ended, or was not renewed within its ttl of {self.ttl:g} s")
 
@@ -66,7 +69,7 @@ class Lease:
         return not self.lost.is_set() and self._now() < self._safe_until
 
     def _note_end(self) -> None:
-        """The store has just said that this lease has ended."""
+        """Handle the store's report that the lease has ended: if it cannot have expired yet, mark it as taken away."""
         if not self._lost.is_set() and self._now() < self._safe_until:
             self._was_taken_away = True
 
@@ -76,25 +79,25 @@ class _Group(Protocol):
 
 
 class Lock(Lease):
-    """A lock that is held while its block runs."""
+    """A lock that is held while its ``with`` block runs."""
 
     token = ""
     """A fencing token: higher than that of each earlier holder."""
     due: datetime | None = None
-    """In a singleton with ``cron`` or ``every``: the instant that this run is for, in the schedule's zone.
+    """In a singleton with ``cron`` or ``every``: the time for which this run was scheduled, in the schedule's zone.
 
-    For a run that you start by hand, this is its start time; after a failed run of ``cron``, the instant of the failed
-    run.
+    For a run that you start by hand, this is its start time; after a failed run of ``cron``, the scheduled time of the
+    failed run.
     """
     _group: _Group | None = None
-    """If it shares a lease, that has the holder's deadline.  So a renewal need not visit thousands of locks."""
+    """The lock group whose lease and deadline this lock shares, if any, so a renewal need not visit each lock."""
 
     def _is_safe(self) -> bool:
         safe_until = self._safe_until if self._group is None else self._group.safe_until
         return not self.lost.is_set() and self._now() < safe_until
 
     def _for_run(self, due: datetime) -> "Lock":
-        """The same lock.  A function may keep it, and must not see the instant of a later run."""
+        """Return a copy of the lock with ``due`` set.  A function may keep it, and must not see a later run's time."""
         lock = copy.copy(self)
         lock.due = due
         # Renewals move only the deadline of the original.
@@ -103,17 +106,17 @@ class Lock(Lease):
 
 
 class Job(Lease, Generic[ValueT]):
-    """A job that is being worked on while its block runs.
+    """A job that is being worked on while its ``with`` block runs.
 
     ``error`` has the first 1,000 bytes of the last exception's text.  Escape it before you display it.
     """
 
     id = ""
-    """As ``push`` returned it."""
+    """The job's id, as ``push`` returned it."""
     value: ValueT = cast("Any", None)
     attempt = 0
-    """1 at the first delivery."""
+    """Which attempt at the job this is, counting from 1."""
     error = ""
-    """Why its last attempt failed; empty if none has."""
+    """Why the job's last attempt failed; empty if none has."""
     is_finished = False
-    """Has a commit acknowledged it?"""
+    """Whether a commit has marked the job as done."""

@@ -1,6 +1,7 @@
 """The locks of a process's singletons that have the same ttl, under one lease (``_machine/lock_groups.py``).
 
-One command at a time renews the lease, enters and leaves places, and brings the news.  One query waits for more news.
+A *place* is the group's request for one lock, and *news* are the store's notifications about places.  One command at a
+time renews the lease, enters and leaves places, and brings the news.  One query waits for more news.
 
     a group is   shown by           until
     new          no ``_number``     its first result: *renewing*.  A refusal: *stopped*
@@ -35,21 +36,21 @@ from trio_raft.store._format.results import GroupResult, PlaceNews, unpack_group
 
 @attrs.define(eq=False)
 class Place:
-    """One try for one lock."""
+    """One attempt to acquire and hold one lock through a lock group."""
 
     name: str
     group: "LockGroup"
     block: trio.CancelScope = attrs.field(factory=trio.CancelScope)
-    """Around ``acquire`` and the caller's block."""
+    """The cancel scope around ``acquire`` and the caller's ``with`` body.  Cancelled if the lock is lost."""
     lock: Lock | None = None
     is_refused: bool = False
-    """Then its lock needs a lease of its own."""
+    """Whether the store refused to add this lock to the group, so that the lock needs a lease of its own."""
     may_exist: bool = False
-    """Has a command entered it, or is that in doubt?"""
+    """Whether the store may have this request for the lock: its command succeeded, or has an unknown outcome."""
     has_begun: bool = False
     is_left: bool = False
     has_news: trio.Event = attrs.field(factory=trio.Event)
-    """Set at the grant, and then whenever a run is due.  Who has waited for it replaces it."""
+    """Set when the lock is granted, and then whenever a scheduled run is due.  The waiter replaces the event."""
     released: trio.Event = attrs.field(factory=trio.Event)
 
     def lose(self) -> None:
@@ -63,7 +64,10 @@ class Place:
 
 
 class LockGroup:
-    """See the top of this module.  It begins at once, so a place must be entered before the next checkpoint."""
+    """Holds or waits for many locks under one lease, which it renews in the background.
+
+    Its tasks start at once, so ``enter`` must be called before the next checkpoint.
+    """
 
     def __init__(self, calls: Calls, renewers: Renewers, ttl: float, holder: bytes) -> None:
         self._calls = calls
@@ -73,19 +77,19 @@ class LockGroup:
         self.id = secrets.token_hex(8)
         self.lease_ids = [self.id]
         self.places: dict[str, Place] = {}
-        """By name, until a command may leave them."""
+        """The group's request for each lock, by the lock's name, until its release is ready to be sent."""
         self._entering: dict[Place, None] = {}
         self._leaving: dict[Place, None] = {}
         self._most_changes = v1.MOST_ITEMS
-        """In one command."""
+        """The most locks to request or release in one command."""
 
         self.is_open = True
         self.is_left = False
         self._may_exist = False
         self._has_ended = False
-        """Has the store said that it has no such lease?"""
+        """Whether the group's lease is over: the store has refused it or reported it gone, or ``_run`` has ended."""
         self._error: RaftError | None = None
-        """That has refused its first command, and would refuse a lease for one lock, too."""
+        """The error that refused the group's first command, if it would also refuse a lock with its own lease."""
 
         self._number = 0
         self._sequence = 0
@@ -93,20 +97,20 @@ class LockGroup:
         self._latest = 0
         self._is_asked = False
         self.date = 0.0
-        """Calendar time, as of the last result."""
+        """The store's calendar time, which cron follows, as of the last command's result."""
 
         self.confirmed_at = -math.inf
-        """When the last command was sent that the store has confirmed."""
+        """The send time of the latest command that the store has confirmed."""
         self._now = lease_clock()
         self.safe_until = -math.inf
-        """The holders' deadline, on the clock ``_now``."""
+        """The time until which the group's locks may be relied on, on the clock ``_now``."""
         self._renew_at = math.inf
         self._confirmed = trio.lowlevel.ParkingLot()
         self._sending = trio.CancelScope()
         self._renewing = trio.CancelScope()
-        """Around the wait for news.  Its deadline is the holders'."""
+        """The cancel scope of ``_listen``.  Its deadline stops the group when the lease can no longer be relied on."""
         self._pause = trio.CancelScope()
-        """Around the wait for the next command.  Cancel it when there is a new reason for one."""
+        """The cancel scope of the sleep between commands.  Cancel it when there is something new to send."""
         renewers.add(self)
         calls.nursery.start_soon(self._run)
         calls.nursery.start_soon(self._listen)
@@ -114,7 +118,7 @@ class LockGroup:
     # ------------------------------------------------------------------------------------ places
 
     def enter(self, name: str) -> Place:
-        """``leave`` must follow."""
+        """Queue a request for the lock ``name``, and return it.  The caller must later pass it to ``leave``."""
         place = Place(name, self)
         self.places[name] = place
         self._entering[place] = None
@@ -122,7 +126,10 @@ class LockGroup:
         return place
 
     async def acquire(self, place: Place, gives_up: float) -> None:
-        """Wait for the lock, inside ``place.block``.  That is cancelled if the store has not answered by then."""
+        """Wait until the group gets the lock that ``place`` requests.  Call this inside the scope ``place.block``.
+
+        That scope is cancelled if the store has confirmed none of the group's commands by the time ``gives_up``.
+        """
         if not self._number:
             place.block.deadline = gives_up
             await self._confirmed.park()
@@ -136,12 +143,15 @@ class LockGroup:
         place.has_begun = self._now() < self.safe_until
 
     def check_accepted(self) -> None:
-        """Raises what has refused the group, unless a lease for one lock may do."""
+        """Raise the error that refused the group, unless a lock with a lease of its own might still succeed."""
         if self._error is not None:
             raise twin_of(self._error)
 
     def leave(self, place: Place) -> bool:
-        """Begin to release it.  True if ``place.released`` is worth waiting for."""
+        """Start to release a lock, or withdraw the request.
+
+        Returns whether ``place.released`` is worth waiting for.
+        """
         place.is_left = True
         place.lose()
         if self._calls.nursery.cancel_scope.cancel_called:
@@ -179,7 +189,7 @@ class LockGroup:
             self._sending.cancel()
 
     def stop(self) -> None:
-        """Renew no more, and cancel all blocks."""
+        """Stop renewing the group's lease, and cancel each ``with`` block that holds or awaits one of its locks."""
         self.is_open = False
         self._entering.clear()
         self._renewing.cancel()
@@ -234,7 +244,10 @@ class LockGroup:
             self._take_result(result, left, entered)
 
     async def _take_error(self, error: Exception, left: list[Place], entered: list[Place]) -> None:
-        """A name may be invalid, or too long for a member's limit.  It must not cost the others their lease."""
+        """Handle a refused command.  If a lock's name may be the cause, send fewer at a time until it is found.
+
+        A name may be invalid, or too long for a member's limit.  It must not cost the other locks their lease.
+        """
         may_be_about_names = type(error) is InvalidArgument or not isinstance(error, RaftError)
         changes = len(left) + len(entered)
         if may_be_about_names and changes > 1:
@@ -249,7 +262,10 @@ class LockGroup:
             await trio.sleep(RETRY_SECONDS)
 
     def _next_changes(self) -> tuple[list[Place], list[Place]]:
-        """As many as fit.  No place is entered before an earlier one of the same name is left."""
+        """Return the locks to release and to request in the next command, as many as fit.
+
+        Releases come first, so no lock is requested again before its earlier request is released.
+        """
         left: list[Place] = []
         entered: list[Place] = []
         size = 0
@@ -320,7 +336,10 @@ class LockGroup:
         place.has_news.set()
 
     def _note_refusal(self, error: Exception) -> None:
-        """Of the first command, usually because a member runs an earlier version; or by a node that is closed."""
+        """End the group and refuse all its locks, because its first command was refused, or the node is closed.
+
+        The usual cause of a refusal is a member that runs an earlier version.
+        """
         is_general = isinstance(error, StoreFull | PermissionDenied) or not isinstance(error, Rejected)
         if isinstance(error, RaftError) and is_general:
             self._error = error
@@ -331,7 +350,7 @@ class LockGroup:
 
     async def _release(self) -> None:
         command = v2.StoreReleaseV2(self.id, self.ttl, int(JobOutcome.UNUSED), b"")
-        with trio.move_on_after(self.ttl + self._calls.patience):  # After that the lease expires by itself.
+        with trio.move_on_after(self.ttl + self._calls.patience):  # By then the lease expires by itself.
             while True:
                 with suppress(RaftError):
                     await self._calls.propose(command, urgent=True)
@@ -358,7 +377,7 @@ class LockGroup:
         try:
             latest, is_asked = await self._calls.query(v4.StoreGroupNewsV4(self.id, self._seen))
         except LeaseLost:
-            self._is_asked = True  # The next command finds that out, too.
+            self._is_asked = True  # Trigger a command, which also finds that the lease has ended.
         except (RaftError, ValueError):
             await trio.sleep(RETRY_SECONDS)
         else:

@@ -1,6 +1,6 @@
 """The lock groups of one store: holding a singleton's lock during a block.
 
-``hold`` makes tries as ``renewal.py`` does, each with a new place in the open group of its ttl.
+``hold`` retries as in ``renewal.py``, each time with a new request (``Place``) in the open group of its ttl.
 """
 
 import math
@@ -13,35 +13,38 @@ from trio_raft.store._client.lock_group import LockGroup, Place
 from trio_raft.store._client.renewal import RELEASE_SECONDS, HeldLeases, Tries
 
 BLOCKS_IN_A_ROW = 200
-"""So many blocks of singletons begin before other tasks get a turn.  That takes some 50 ms."""
+"""How many singletons may start in a row before other tasks get a turn.  That many take about 50 ms."""
 
 MANY_PLACES = 200
-"""With so many, a commit for each would make a shutdown take seconds."""
+"""The number of locks in a group from which consecutive releases share one time limit for waiting.
+
+Waiting for a commit for each lock would make a shutdown take seconds.
+"""
 
 
 class LockGroups:
-    """See the top of this module."""
+    """Holds the locks of one client's singletons, with one shared lease (``LockGroup``) for each ttl."""
 
     def __init__(self, holding: HeldLeases) -> None:
         self._holding = holding
         self._by_ttl: dict[float, LockGroup] = {}
         self._waited = 0.0
-        """Seconds for which the blocks that have ended in a row have waited, as far as that is shared."""
+        """Seconds that consecutive lock releases have used of the ``RELEASE_SECONDS`` that they share."""
         self._last_left = -math.inf
         self._blocks = 0
 
     async def pace(self) -> None:
-        """Before a singleton's block.  A loop over thousands of them would otherwise hold up all renewals."""
+        """Now and then, let other tasks run before a singleton starts.  Starting thousands would delay all renewals."""
         self._blocks += 1
         if self._blocks % BLOCKS_IN_A_ROW == 0:
             await trio.lowlevel.checkpoint()
 
     @asynccontextmanager
     async def hold(self, name: str, ttl: float, holder: bytes) -> AsyncIterator[Place | None]:
-        """Wait for a lock, and keep it during a block.  If it is lost, that raises LeaseLost.
+        """Wait for a lock, and hold it during the ``with`` block.  Raises LeaseLost if the lock is lost.
 
-        Gives None at once if the lock needs a lease of its own: the store lacks format 4 or room for a place, the lock
-        is in use with another limit, or this process has another block of the same name.
+        Gives None at once if the lock needs a lease of its own: the store lacks format 4 or is at its limit for lock
+        groups, the lock is in use with another limit, or this process has another block of the same name.
         """
         tries = Tries(self._holding.calls)
         while (place := await self._enter(name, ttl, holder)) is not None:
@@ -76,14 +79,15 @@ class LockGroups:
         return self._by_ttl[ttl].enter(name)
 
     def _open_places(self, ttl: float) -> dict[str, Place]:
-        """An open group has at least one."""
+        """Return the lock requests of the open group with this ttl, by name; empty only if there is no such group."""
         group = self._by_ttl.get(ttl)
         return group.places if group is not None and group.is_open else {}
 
     async def _leave(self, place: Place) -> None:
-        """Nested blocks end one by one.  In an outage, or if they are many, they share one wait for their releases.
+        """Release a lock, and wait up to ``RELEASE_SECONDS`` for the store to confirm that.
 
-        The last of a group has its own, for all of them.
+        Nested blocks end one by one, so in an outage, or if they are many, they share that time.  The last lock of a
+        group gets a full wait of its own, which covers them all.
         """
         if not place.group.leave(place):
             return

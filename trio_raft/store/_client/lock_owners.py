@@ -11,13 +11,13 @@ from trio_raft.store._log import logger
 
 
 class LockOwners:
-    """Of one store.  An *owner* is the program's task or thread that has entered the block of a lock."""
+    """Tracks which task or thread (the *owner*) holds each lock of one store, to warn if it waits for its own lock."""
 
     def __init__(self) -> None:
         self._held: dict[tuple[str, Hashable], list[Lock]] = {}
-        """By name and owner.  With a ``limit``, an owner may have several."""
+        """The held locks, by ``(name, task or thread)``.  With a ``limit`` above 1, one owner may hold several."""
         self._lent: dict[str, tuple[Hashable, Lock]] = {}
-        """By name.  The lock of a singleton, with the task or thread in which its function runs."""
+        """For each singleton's name, the task or thread in which its function runs, and the singleton's lock."""
 
     def add(self, name: str, owner: Hashable, lock: Lock) -> None:
         self._held.setdefault((name, owner), []).append(lock)
@@ -29,14 +29,14 @@ class LockOwners:
             del self._held[name, owner]
 
     def lend(self, name: str, owner: Hashable, lock: Lock) -> None:
-        """A singleton's function begins.  Any thread may call this."""
+        """Record that a singleton's function starts in the task or thread ``owner``.  Any thread may call this."""
         self._lent[name] = (owner, lock)
 
     def take_back(self, name: str) -> None:
         self._lent.pop(name, None)
 
     def warn_if_held(self, name: str, owner: Hashable) -> None:
-        """The store has made this owner wait for the lock."""
+        """Log a warning if the task or thread ``owner``, which must wait for the lock ``name``, already holds it."""
         borrower, lent = self._lent.get(name, (None, None))
         if lent is not None and borrower is owner and not lent.lost.is_set():
             logger.warning(

@@ -19,13 +19,13 @@ T = TypeVar("T")
 
 
 def with_prefix(prefix: str, call: T) -> T:
-    """The call inside the namespace.  Raises InvalidArgument."""
+    """Return the command or query with the namespace's prefix added to its names.  Raises InvalidArgument."""
     prefixer: Callable[[str, T], T] = _BY_CLASS.get(call.__class__) or _by_rule
     return prefixer(prefix, call)
 
 
 def without_prefix(prefix: str, answer: Sequence[Any]) -> list[Any]:
-    """In an answer, only names are texts that may begin with a prefix.  Values are bytes."""
+    """Strip the namespace's prefix from each string in an answer.  Only names can have it, since values are bytes."""
     return [part.removeprefix(prefix) if part.__class__ is str else part for part in answer]
 
 
@@ -52,7 +52,7 @@ def _put(prefix: str, put: v1.PutV1) -> v1.PutV1:
 
 
 def _name_or_empty(prefix: str, name: str) -> str:
-    """An empty name stands for none, and stays empty."""
+    """Return ``prefix + name``, except that an empty name, which stands for none, stays empty."""
     return prefix + name if name else ""
 
 
@@ -85,7 +85,7 @@ _PREFIXERS: dict[rules.Test, Callable[[str, Any], object]] = {
     rules.are_operations: lambda prefix, operations: [_operation(prefix, each) for each in operations],
     rules.are_inside: lambda prefix, parts: [with_prefix(prefix, part) for part in parts],
 }
-"""How to prefix a field, by the test that it must pass.  A batch needs none: its commits have their prefix."""
+"""Maps each field test in ``RULES`` to the function that prefixes such a field.  Batches arrive already prefixed."""
 
 _BY_CLASS: dict[type, Callable[[str, Any], Any]] = {
     **dict.fromkeys(rules.OF_WHOLE_STORE, lambda _, call: call),
@@ -95,4 +95,4 @@ _BY_CLASS: dict[type, Callable[[str, Any], Any]] = {
     v1.PutV1: _put,
     v2.StoreCommitV2: _commit,
 }
-"""The calls that do not go through ``_by_rule``."""
+"""The function that adds the namespace's prefix, for each class of call that bypasses the generic ``_by_rule``."""

@@ -21,7 +21,10 @@ AnswerT = TypeVar("AnswerT")
 
 @contextmanager
 def _name_missing_machine() -> Iterator[None]:
-    """A member that lacks the machine knows only that it cannot decode the class that carries the call."""
+    """Turn a member's "unknown class" error into one that says that it runs without the program's state machine.
+
+    The member itself knows only that it cannot decode the class that wraps the call.
+    """
     try:
         yield
     except ValueError as error:
@@ -34,7 +37,10 @@ def _name_missing_machine() -> Iterator[None]:
 
 
 class OwnCalls:
-    """Each method takes its argument at once, in any thread, and returns the rest of the call."""
+    """Sends commands and queries to the program's own state machine, which runs beside the store.
+
+    Each method captures its argument at once, in any thread, and returns an async function that completes the call.
+    """
 
     def __init__(self, calls: Calls, source: "trio_raft.Node[Any] | Client[Any]") -> None:
         self._calls = calls

@@ -1,4 +1,4 @@
-"""What all that renew leases have in common.
+"""What the classes that renew leases have in common.
 
 A holder has its own deadline, counted from when it *sent* the last command that the store confirmed.  That is always
 before the store ends the lease (``docs/leases.md``).  So it needs no message to stop in time.
@@ -10,7 +10,10 @@ from typing import Protocol
 import trio
 
 MOST_REFRESHES = 3
-"""Renewals before a block, if each takes so long that the next is due.  In so slow a cluster, more are of no use."""
+"""The most renewals of a new lease before its work starts, if each is so slow that the next is already due.
+
+In so slow a cluster, more are of no use.
+"""
 
 
 def safe_seconds(ttl: float) -> float:
@@ -19,20 +22,20 @@ def safe_seconds(ttl: float) -> float:
 
 
 class Renewer(Protocol):
-    """Keeps leases: ``LeaseRenewer`` one, a ``WorkerSession`` those of a worker, and a ``LockGroup`` a shared one."""
+    """An object that keeps leases alive: a ``LeaseRenewer``, a ``WorkerSession`` or a ``LockGroup``."""
 
     is_left: bool
-    """Has its block ended, so that only the release remains?"""
+    """Whether the caller has left its ``with`` block, so that only the release of the leases remains."""
 
     @property
     def lease_ids(self) -> list[str]: ...
 
     def stop(self) -> None:
-        """The store closes, or its cluster was restored."""
+        """Give up the leases and cancel the work under them, because the store closes or its cluster was restored."""
 
 
 class Renewers:
-    """Those of one store, oldest first.  Each is here while the cluster may have one of its leases."""
+    """The lease renewers of one store, oldest first.  Each is listed while the cluster may have one of its leases."""
 
     def __init__(self) -> None:
         self._all: dict[Renewer, None] = {}

@@ -1,4 +1,4 @@
-"""How a worker gets jobs from a cluster that lacks store format 3: a task for each free place takes one job.
+"""How a worker gets jobs from a cluster that lacks store format 3: a task for each free slot takes one job.
 
 a task is  shown by                    until
 waiting    its scope is in _waiting    it gets a job: *holding*; or ``adjust`` cancels it
@@ -22,7 +22,7 @@ from trio_raft.store._format.outcomes import JobOutcome
 
 
 class Takers:
-    """The tasks of one worker."""
+    """The tasks that fetch a worker's jobs, one job each, from a cluster that lacks store format 3."""
 
     def __init__(self, holding: HeldLeases, receiver: Receiver, request: v2.StoreTakeV2) -> None:
         self._holding = holding
@@ -30,7 +30,7 @@ class Takers:
         self._request = request
         self.are_used = False
         self.tasks = 0
-        """How many there are, in any state."""
+        """How many tasks are waiting for, holding or releasing a job."""
         self._waiting: list[trio.CancelScope] = []
 
     def use(self, *, are_used: bool) -> None:
@@ -39,7 +39,7 @@ class Takers:
             self.adjust()
 
     def adjust(self) -> None:
-        """Let as many tasks wait as the worker has room for."""
+        """Start or cancel tasks, so that one is waiting for each further job that the worker can take."""
         room = self._receiver.demand().room if self.are_used else 0
         while len(self._waiting) > room:
             self._waiting.pop().cancel()
@@ -73,13 +73,16 @@ class Takers:
             delivery = Delivery(job, to_taker=to_taker)
             self._receiver.receive(delivery)
             report = await _wait_for_report(delivery, reports)
-            if report.outcome == JobOutcome.LOST:  # These formats lack that outcome.
+            if report.outcome == JobOutcome.LOST:  # Formats 1 and 2 lack the outcome LOST.
                 raise Returned(JobOutcome.FAILED, report.error)
             if report.outcome != JobOutcome.DONE:
                 raise Returned(report.outcome, report.error)
 
     async def _recover(self, error: Exception) -> None:
-        """The next ``take`` may wait for ever, so a query shows that the store is back."""
+        """Report a failed ``take`` to the worker, and back off.  In an outage, poll until the store answers again.
+
+        The next ``take`` may wait for ever, so it could not show that the store is back.
+        """
         self._receiver.note_trouble(error)
         if isinstance(error, Rejected) or not isinstance(error, RaftError):
             await trio.sleep(REFUSAL_PAUSE)
@@ -93,7 +96,10 @@ class Takers:
 
 
 async def _wait_for_report(delivery: Delivery, reports: trio.MemoryReceiveChannel[Report]) -> Report:
-    """A cancel means that the lease is lost.  The worker is told so, and still decides the outcome."""
+    """Wait for the worker to report the job's outcome.
+
+    A cancellation means that the lease is lost.  The worker is told so, and still decides the outcome.
+    """
     try:
         report = await reports.receive()
     except trio.Cancelled:

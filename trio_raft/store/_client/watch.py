@@ -28,28 +28,28 @@ from trio_raft.store._format.results import unpack_page
 from trio_raft.store._typed.values import ANY, from_plain
 
 STARTS = 5
-"""Attempts to read the first batch."""
+"""How many times a new watch tries to read the existing keys, before it raises HistoryGone."""
 
 _KINDS: dict[int, Literal["put", "deleted", "expired"]] = {PUT: "put", DELETED: "deleted", EXPIRED: "expired"}
 
 
 class Poll(NamedTuple):
-    """What a watch has got by asking the store once."""
+    """The changes that a watch received from one poll of the store."""
 
     batches: list[Batch]
-    """Their values are plain."""
+    """The changes, grouped by revision.  Their values are not yet converted to the watch's ``value_type``."""
     is_complete: bool
-    """Do they have all changes from before the call?"""
+    """Whether ``batches`` has every change that was made before the poll began."""
 
 
 class _Changes(NamedTuple):
-    """The answer to ``StoreWatchV1``."""
+    """The decoded answer to a watch's query (``StoreWatchV1``): key changes, grouped by revision."""
 
     reached: bytes
-    """The revision up to which it has all changes."""
+    """The revision up to which the answer has every change."""
     batches: list[Batch]
     is_complete: bool
-    """False if the store may have cut it short."""
+    """Whether the answer has all changes so far.  False if the store may have cut it short at a size limit."""
 
 
 class Watch(Generic[ValueT]):
@@ -62,11 +62,14 @@ class Watch(Generic[ValueT]):
         self._after = after
         """The revision up to which all changes were returned, or are in ``_batches``."""
         self._batches: deque[Batch | InvalidArgument] = deque()
-        """Not returned yet.  An error comes before the batch that lacks the values which it names."""
+        """The batches fetched but not returned yet.  An error about unconvertible values precedes their batch."""
         self._filling = trio.Lock()
-        """After Ctrl-C, a plain thread may call again before its last call has ended."""
+        """Serialises ``_fill``: after Ctrl-C, a non-Trio thread may call again before its last call has ended."""
         self.revision = None if after is None else as_text(after)
-        """Pass it as ``after`` to resume.  It also advances while nothing matches."""
+        """The revision that the watch has reached.  Pass it as ``after`` to resume.
+
+        It also advances while no watched key changes.
+        """
 
     def __aiter__(self) -> Self:
         return self
@@ -74,15 +77,16 @@ class Watch(Generic[ValueT]):
     # Protected: Ctrl-C between two steps could skip a change.
     @trio.lowlevel.enable_ki_protection
     async def __anext__(self) -> Batch[ValueT]:
-        """Raises HistoryGone and NoLeader; after NoLeader you may go on.  Cancelled: no change is skipped.
+        """Wait for the next batch of changes, and return it.  Cancelling the wait skips no change.
 
-        Raises InvalidArgument for values that do not fit ``value_type``.  If you go on, their batch lacks them.
+        Raises HistoryGone and NoLeader; after NoLeader you may go on.  Raises InvalidArgument for values that do not
+        fit ``value_type``; if you go on, their batch lacks them.
         """
         await self._fill()
         return self._pop()
 
     async def _fill(self, *, wait: bool = True) -> None:
-        """Get a batch, unless there is one.  Without ``wait``, only one that the store has now."""
+        """Fetch changes into the buffer, if it is empty.  Without ``wait``, fetch only what the store has now."""
         async with self._filling:
             while not self._batches:
                 if self._after is not None:
@@ -96,7 +100,7 @@ class Watch(Generic[ValueT]):
                     return
 
     async def _poll(self, *, wait: bool) -> Poll:
-        """Ask the store once, and move ``_after`` past the batches."""
+        """Fetch the next changes, or at first all existing keys, and advance the watch's position past them."""
         if self._after is None:
             changes = await self._present_items()
         else:
@@ -105,12 +109,12 @@ class Watch(Generic[ValueT]):
         return Poll(changes.batches, changes.is_complete)
 
     def _open(self) -> AbstractContextManager[OpenQuery | None]:
-        """A query that stays open, in place of polls that wait.  Pass each of its answers to ``_note``."""
+        """Open a query that streams the changes, in place of long polls.  Pass each of its answers to ``_note``."""
         query = v1.StoreWatchV1(self._prefix, self._after or b"", wait=True)
         return self._calls.open_query(self._calls.inside(query))
 
     def _note(self, answer: list[Any]) -> list[Batch]:
-        """Move ``_after`` past an answer to the open query, and return its plain batches."""
+        """Advance the watch's position past one streamed answer, and return its batches with unconverted values."""
         reached, *parts = self._calls.outside(answer)
         self._after = reached
         return _batches_in(parts)
@@ -137,14 +141,14 @@ class Watch(Generic[ValueT]):
         return _Changes(reached, batches, is_complete)
 
     async def _present_items(self) -> _Changes:
-        """All keys, as one batch of puts."""
+        """Read all existing keys under the watched prefix, as one batch of puts."""
         for _ in range(STARTS - 1):
             with suppress(HistoryGone):  # This process was paused between two pages, or the store was restored.
                 return await self._read_pages()
         return await self._read_pages()
 
     async def _read_pages(self) -> _Changes:
-        """Each page is from a later state than the one before.  The changes in between make them one state."""
+        """Read all watched keys page by page, applying the changes made meanwhile to get one consistent state."""
         items: dict[str, Change] = {}
         start = ""
         reached = b""  # The revision of ``items``; empty before the first page.
@@ -168,7 +172,7 @@ class Watch(Generic[ValueT]):
 
 
 def _batches_in(parts: list[Any]) -> list[Batch]:
-    """``parts`` has the key, record and kind of each change, in the order of their revisions."""
+    """Group changes into one ``Batch`` per revision.  ``parts`` has the key, record and kind of each, in order."""
     rows = zip(parts[::3], parts[1::3], parts[2::3], strict=True)
     batches: list[Batch] = []
     for revision, group in groupby(rows, revision_of):
@@ -178,7 +182,7 @@ def _batches_in(parts: list[Any]) -> list[Batch]:
 
 
 def _typed(batches: list[Batch], value_type: Any) -> list[Batch | InvalidArgument]:
-    """Each batch with its values converted.  If some do not fit, it lacks them, and one error comes before it."""
+    """Convert the values to ``value_type``.  Any that do not fit are dropped, and one error precedes their batch."""
     found: list[Batch | InvalidArgument] = []
     for batch in batches:
         changes: list[Change] = []
@@ -198,7 +202,7 @@ def _typed(batches: list[Batch], value_type: Any) -> list[Batch | InvalidArgumen
 
 
 def _typed_change(change: Change, value_type: Any) -> Change:
-    """Raises InvalidArgument if its value does not fit."""
+    """Return the change with its value converted to ``value_type``.  Raises InvalidArgument if that does not fit."""
     if change.kind != "put":
         return change
     value = from_plain(change.value, value_type, f"the key {change.key!r}")

@@ -23,23 +23,23 @@ from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.results import Offer
 
 REPORT_BYTES = 10
-"""Of a report in a command, without its error."""
+"""Bytes that one job's outcome takes in a worker's command, not counting its error text."""
 
 
 class WorkerLedger:
-    """Begins as a worker of which the cluster knows nothing."""
+    """Tracks a worker's jobs and unconfirmed outcomes, and builds its commands.  Each ledger has a new worker id."""
 
     def __init__(self, request: v2.StoreTakeV2, process: str, holder: bytes) -> None:
         self._request = request
         self._holder = holder
         self.id = f"{process}-{secrets.token_hex(4)}"
-        """Of the worker's own lease."""
+        """The id of the worker, which is also that of its own lease."""
         self._seen = 0
-        """The number of the last delivery that it has accepted."""
+        """The serial number of the last job delivery that the worker has accepted."""
         self.held: dict[int, Delivery] = {}
-        """By their numbers."""
+        """The worker's jobs by delivery number, each until the store has confirmed its outcome."""
         self.reports = deque[Report]()
-        """Oldest first."""
+        """The job outcomes that the store has not confirmed yet, oldest first."""
 
     @property
     def running(self) -> int:
@@ -58,12 +58,12 @@ class WorkerLedger:
         return delivery
 
     def report(self, report: Report) -> None:
-        """Ignores a delivery from before a restore, whose number another may have now."""
+        """Queue a job's outcome for sending.  Ignores a job from before a restore, whose number may be reused."""
         if self.held.get(report.delivery.number) is report.delivery:
             self.reports.append(report)
 
     def next_reports(self) -> list[Report]:
-        """The oldest ones, as many as fit into a command."""
+        """Return the oldest unconfirmed job outcomes, as many as fit into one command."""
         reports: list[Report] = []
         size = 0
         for report in islice(self.reports, v1.MOST_ITEMS):
@@ -101,7 +101,7 @@ class WorkerLedger:
         )
 
     def confirm(self, reports: list[Report]) -> None:
-        """The store has these, which ``next_reports`` has returned."""
+        """Forget the jobs whose outcomes the store has confirmed.  ``reports`` must come from ``next_reports``."""
         for report in reports:
             self.reports.popleft()
             del self.held[report.delivery.number]

@@ -1,4 +1,4 @@
-"""The writes of one store that are under way, so that the end of a block can wait for them (X9).
+"""The writes of one store that are in flight, so that the end of a block can wait for them (X9).
 
 Writes are counted in groups, so that a wait covers the writes before it and no later ones.
 
@@ -19,20 +19,20 @@ from trio_raft import Rejected
 
 @attrs.define(eq=False)
 class _Group:
-    """The writes that began between two waits.  Counting them costs less than a record for each."""
+    """The writes that began between two calls of ``Writes.wait``.  Counting them costs less than a record for each."""
 
     running: int = 0
     ended: trio.Event = attrs.field(factory=trio.Event)
 
 
 class Writes:
-    """Counts the writes of one store."""
+    """Counts one store's writes in flight, so that the release of a lease can wait for the writes before it."""
 
     def __init__(self) -> None:
         self.in_doubt = 0
         """How many writes have ended without an outcome so far.  Each may still be on its way to the log."""
         self.awaited_ends = 0
-        """How many writes have ended while the end of a block waited for them."""
+        """How many writes have ended while ``wait`` was waiting for them.  A closing store reads this as progress."""
         self._newest = _Group()
         self._older: dict[_Group, None] = {}
 
@@ -41,7 +41,7 @@ class Writes:
         return not self._newest.running and not self._older
 
     async def run(self, send: Callable[[Any], Awaitable[Any]], command: object) -> Any:
-        """Make one write."""
+        """Await ``send(command)``, and count it as a write in flight meanwhile."""
         group = self._newest
         group.running += 1
         try:
@@ -59,7 +59,7 @@ class Writes:
                     group.ended.set()
 
     async def wait(self) -> None:
-        """Return when all writes have ended that are under way now.  If there are none, this is no checkpoint."""
+        """Wait until all writes that are now in flight have ended.  If there are none, this is not a checkpoint."""
         if self._newest.running:
             self._older[self._newest] = None
             self._newest = _Group()

@@ -2,7 +2,8 @@
 
 Both are flat msgpack, because the general codecs take longer for a small commit than the machine does.
 
-* A commit is ``[changes, expect, holding, finish]``.  A change is its place in ``_CHANGES``, and then its fields.
+* A commit is ``[changes, expect, holding, finish]``.  A change is its class's index in ``_CHANGES``, and then its
+  fields.
 * An outcome is the commit's result, or ``[name of the refusal, text]``.
 
 House rule: once released, these layouts never change.
@@ -28,7 +29,7 @@ _CHANGES: list[tuple[Any, list[tuple[type, ...]]]] = [
     (v1.PushV1, [(str, bytes)]),
     (v2.PushV2, [(str, bytes, float)]),
 ]
-"""Each class, with the types that its fields may have."""
+"""Each class of change that a batch can hold, with the combinations of types that its fields may have."""
 
 _LAYOUTS = {kind: (place, attrgetter(*attrs.fields_dict(kind))) for place, (kind, _) in enumerate(_CHANGES)}
 _CLASSES = {(place, *types): kind for place, (kind, choices) in enumerate(_CHANGES) for types in choices}
@@ -37,7 +38,7 @@ _REFUSALS = {kind.__name__: kind for kind in (Conflict, InvalidArgument, LeaseLo
 
 
 def pack_commit(commit: v2.StoreCommitV2) -> bytes:
-    """A part of a batch.  Raises InvalidArgument."""
+    """Validate a commit, and encode it as one item of a batch.  Raises InvalidArgument."""
     commit.validate()
     return msgpack.packb((list(map(_flat, commit.changes)), commit.expect, commit.holding, commit.finish))
 
@@ -47,7 +48,7 @@ def batch_of(commits: Sequence[bytes]) -> v2.StoreBatchV2:
 
 
 def commits_in(batch: v2.StoreBatchV2) -> list[v2.StoreCommitV2]:
-    """Raises InvalidArgument for any other bytes that a client may have sent."""
+    """Decode the commits in a batch.  Raises InvalidArgument for any malformed bytes that a client may have sent."""
     try:
         flat: Any = msgpack.unpackb(batch.commits, use_list=False)
         commits = [_commit(*each) for each in flat]
@@ -58,7 +59,7 @@ def commits_in(batch: v2.StoreBatchV2) -> list[v2.StoreCommitV2]:
 
 
 def refusal(error: Rejected) -> tuple[str, str]:
-    """The outcome of a commit that raised this."""
+    """Encode the error that refused a commit as ``(class name, message)``, for the result of its batch."""
     return type(error).__name__, str(error)
 
 
@@ -67,7 +68,7 @@ def pack_outcomes(outcomes: Sequence[object]) -> v1.Result:
 
 
 def outcomes_in(result: Sequence[bytes]) -> list[Any]:
-    """For each commit its result, or the error to raise."""
+    """Decode the result of a batch: for each commit, its result or the error to raise."""
     outcomes: Any = msgpack.unpackb(result[0])
     return [each if each[0].__class__ is bytes else _REFUSALS[each[0]](each[1]) for each in outcomes]
 

@@ -14,19 +14,22 @@ from trio_raft.store._format.outcomes import JobOutcome
 
 HOLDER_BYTES, CRON_BYTES, RUN_ERROR_BYTES = 400, 400, 300
 LATEST_TIME = 2e11
-"""Of an instant: before the year 9999, so that it has a date."""
+"""The latest Unix time that a schedule may name: before the year 9999, so that it converts to a date."""
 STARTED = "trio_raft/started/"
-"""Followed by the name of a schedule.  0.4.0 knows only this key, which has the period as its value and as its ttl."""
+"""The prefix of the key that marks a schedule's current period.  The schedule's name follows it.
+
+Release 0.4.0 knows a schedule only by this key, which has the period as its value and as its ttl.
+"""
 STATES = "waiting", "delayed", "running", "failed"
 SEPARATORS = "/:"
-"""Each ends a prefix in ``StoreSharesV3``."""
+"""The characters that end a key prefix when ``StoreSharesV3`` groups keys for its usage report."""
 
 # ---------------------------------------------------------------------------------------------- commands
 
 
 @attrs.frozen
 class StoreRestoredV3:
-    """Begins a restored cluster, so that its first revision already has format 3: see ``records.py``."""
+    """The first command after a restore from a backup, so that the first new revision has format 3 (``records.py``)."""
 
     def validate(self) -> None:
         pass
@@ -34,32 +37,32 @@ class StoreRestoredV3:
 
 @attrs.define
 class StoreWorkV3:
-    """All that a worker has to say at one moment: see ``_machine/workers.py``.  Repeating it does no harm.
+    """A worker's idempotent command to report outcomes, renew leases and ask for jobs: see ``_machine/workers.py``.
 
-    A *delivery* is a job with a lease of its own, and is known by a number that grows with each.
+    A *delivery* is a job with a lease of its own, and is known by a serial number.
 
-    The result has whether the store lacked room for a lease; the count and the numbers of the ``renewed`` deliveries
+    The result has whether the store was at its limit of leases; the count and the numbers of the ``renewed`` deliveries
     that have ended; the count and the numbers of the ``returned`` ones that have moved to the failed queue; and then
     number, job id, value, attempt, isolation and last error of each delivery after ``seen``.
     """
 
     worker: str
-    """The id of its lease: that of its process, a dash, and one of its own."""
+    """The id of the worker and of its lease: the id of its process, a dash, and a part unique to the worker."""
     queue: str
     ttl: float
     attempts: int
     backoff: float
     holder: bytes
-    """A packed value that says where it runs."""
+    """A packed value that says where the worker runs."""
     seen: int
-    """The last delivery that it has received.  No later one has reached its function."""
+    """The number of the last job delivery that the worker has received.  It has started no later one."""
     room: int
-    """How many more it wants; -1 if it leaves."""
+    """How many more jobs the worker wants; -1 if it is stopping."""
     takes_isolated: bool
     renewed: list[int]
     done: list[int]
     returned: list[tuple[int, int, bytes]]
-    """Number, outcome and error."""
+    """``(delivery number, outcome, error)`` of each job that the worker gives back unfinished."""
 
     def validate(self) -> None:
         v2.StoreTakeV2(self.worker, self.ttl, self.queue, True, self.attempts, self.backoff).validate()
@@ -74,18 +77,18 @@ class StoreWorkV3:
 
 
 def lease_of(worker: str, delivery: int) -> str:
-    """The id of a delivery's lease."""
+    """Return the id of the lease under which the worker holds the job with this delivery number."""
     return f"{worker}.{delivery}"
 
 
 def process_of(worker: str) -> str:
-    """The id of a worker's process.  Its namespace may have dashes, too."""
+    """Return the process id within a worker's id: all before the last dash, since a namespace may have dashes too."""
     return worker.rpartition("-")[0] or worker
 
 
 @attrs.frozen
 class StoreRepairJobV3:
-    """As ``StoreRepairJobV2``, in the namespace with this prefix.  A job outside counts as absent."""
+    """Delete or retry a job, like ``StoreRepairJobV2``.  A job outside the namespace ``prefix`` counts as absent."""
 
     job: bytes
     delete: bool
@@ -98,24 +101,30 @@ class StoreRepairJobV3:
 
 @attrs.frozen
 class StoreClaimV3:
-    """Say what a schedule is, and ask for its run: see ``_machine/schedules.py``.  The result is a packed ``Claim``."""
+    """A command that defines a schedule and asks for its due run (``_machine/schedules.py``).
+
+    The result is a packed ``Claim``.
+    """
 
     name: str
     lease: str
-    """It must hold the lock of that name.  Empty from the shell, which claims first."""
+    """The lease that must hold the schedule's lock.  Empty from the command line, which claims before it locks."""
     run: str
-    """An id for ``StoreEndRunV3``."""
+    """An id for the run, by which ``StoreEndRunV3`` later reports its outcome."""
     holder: bytes
     period: float = 0.0
     lead: float = 0.0
-    """The run may start so many seconds early."""
+    """How many seconds before its due time the run may start."""
     cron: str = ""
-    """In place of a period.  The store only shows it."""
+    """The cron expression, for a schedule without a period.  The store shows it, but never evaluates it."""
     instant: float = 0.0
     following: float = 0.0
-    """The instants of ``cron`` before and after the log time that the caller has last seen."""
+    """The next time that ``cron`` matches, counted from the store's time as the caller last saw it.
+
+    ``instant`` is the match before that one.
+    """
     last: float = 0.0
-    """What the caller's last run was for.  A restored store may not know of it."""
+    """The scheduled time of the caller's last run, which a store restored from a backup may not know of."""
 
     def validate(self) -> None:
         v1.check_size("name", v1.check_name("name", self.name), v1.KEY_BYTES - len(STARTED))
@@ -132,16 +141,16 @@ class StoreClaimV3:
 
 @attrs.frozen
 class StoreEndRunV3:
-    """The outcome of a claim.  UNUSED gives the run back.  After a later claim, this has no effect."""
+    """A command that reports how a schedule's run ended; UNUSED gives the run back.  Ignored after a later claim."""
 
     name: str
     run: str
     outcome: int
     error: bytes
     delay: float
-    """Seconds from sending the claim to the start of the function."""
+    """Seconds from sending ``StoreClaimV3`` to the start of the scheduled function."""
     seconds: float
-    """From then to sending this."""
+    """Seconds from the start of the scheduled function to sending this command."""
 
     def validate(self) -> None:
         v1.check_name("name", self.name)
@@ -155,7 +164,7 @@ class StoreEndRunV3:
 
 @attrs.frozen
 class StoreRepairScheduleV3:
-    """Ask for a run now, or remove the schedule."""
+    """An operator's command to run a schedule now, or to remove it."""
 
     name: str
     remove: bool
@@ -172,14 +181,14 @@ Command = v2.Command | NewCommand
 
 @attrs.frozen
 class StoreJobV3:
-    """The answer has queue, place in ``STATES``, value, attempts, due time, holder, since and error; or nothing.
+    """A query for the status of one job.  The answer is a packed ``JobAnswer``, or empty if there is no such job.
 
-    A query has no time.  So a job counts as delayed if it was not due at the last command.
+    A query does not know the time, so a job counts as delayed if it was not due at the last command.
     """
 
     job: bytes
     prefix: str = ""
-    """Of the caller's namespace.  A job outside counts as absent."""
+    """The prefix of the caller's namespace.  A job outside that namespace counts as absent."""
 
     def validate(self) -> None:
         v2.StoreRepairJobV2(self.job, delete=False).validate()
@@ -187,7 +196,10 @@ class StoreJobV3:
 
 @attrs.frozen
 class StoreDueV3:
-    """Waits until the schedule is due, or absent.  The answer has the packed log time of the last command or expiry."""
+    """A query that waits until a schedule is due, or absent.
+
+    The answer has the packed time of the last command or expiry: calendar time for cron, otherwise log time.
+    """
 
     name: str
 
@@ -197,27 +209,31 @@ class StoreDueV3:
 
 @attrs.frozen
 class StoreSchedulesV3(v1.StoreListV1):
-    """A page.  Each row packs a ``Schedule``, whether its lock is held, the holder's value, and the log time."""
+    """A query for a page of schedules.
+
+    Each row packs a ``Schedule``, whether its lock is held, the holder's value, and the time on the schedule's clock.
+    """
 
 
 @attrs.frozen
 class StoreSizesV3(v1.StoreListV1):
-    """A page, with the key, its revision and the size of its packed value for each item."""
+    """A query for a page of keys without values.  Each row has the key, its revision and its packed value's size."""
 
 
 @attrs.frozen
 class StoreSharesV3:
-    """The answer has the next ``start`` and ``job``, and then name, number of items and bytes of each row.
+    """A query for a page of the store's usage, by key prefix or by queue.
 
-    A row is a queue, or the keys that agree up to the first of ``SEPARATORS`` after the prefix.  The last row may go on
-    in the next answer.  After the last answer, ``start`` is empty.
+    The answer has the next ``start`` and ``job``, and then the name, number of items and bytes of each row.  A row is a
+    queue, or the keys that agree up to the first of ``SEPARATORS`` after the prefix.  The last row may continue in the
+    next answer.  After the last answer, ``start`` is empty.
     """
 
     of_jobs: bool
     prefix: str
     start: str
     job: str
-    """Where to go on in the queue ``start``."""
+    """The cursor of the job at which to continue, within the queue named by ``start``."""
 
     def validate(self) -> None:
         v1.check_queue(self.prefix or "any")

@@ -23,7 +23,10 @@ from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.run_history import MOST_SPANS
 
 GROUP_BYTES = 24 << 10
-"""Of the names in one command of a lock group, and of the news in its result.  Both then fit into a frame of 64 KiB."""
+"""The size in bytes at which a lock group's command takes no more lock names, and its result no more notifications.
+
+Each then fits into a frame of 64 KiB.
+"""
 
 # ---------------------------------------------------------------------------------------------- commands
 
@@ -38,7 +41,7 @@ class StoreFormatV4:
 
 @attrs.frozen
 class StoreNamespacesV4:
-    """Clients write in these namespaces: see ``_machine/namespaces.py``.  Repeating it does no harm."""
+    """An idempotent command that tells the store in which namespaces clients write: see ``_machine/namespaces.py``."""
 
     namespaces: list[str]
 
@@ -51,11 +54,11 @@ class StoreNamespacesV4:
 
 @attrs.frozen
 class StoreBlockV4:
-    """Block a namespace.  The result has the number of its leases that this has ended."""
+    """Block the clients that are limited to a namespace.  The result has the number of leases that this ended."""
 
     namespace: str
     end_leases: bool
-    """At most ``MOST_ITEMS`` of them.  Repeat the command for the next ones."""
+    """Whether to also end the namespace's leases, up to ``MOST_ITEMS``.  Repeat the command to end more."""
 
     def validate(self) -> None:
         check_namespace(self.namespace)
@@ -63,7 +66,7 @@ class StoreBlockV4:
 
 @attrs.frozen
 class StoreUnblockV4:
-    """The result has whether the namespace was blocked."""
+    """A command that lifts the block on a namespace.  The result says whether the namespace was blocked."""
 
     namespace: str
 
@@ -73,7 +76,7 @@ class StoreUnblockV4:
 
 @attrs.frozen
 class StoreLockGroupV4:
-    """Renew the lease of a lock group, and change its places: see ``_machine/lock_groups.py``.
+    """Renew the lease of a lock group, and request or give up some of its locks: see ``_machine/lock_groups.py``.
 
     The result is a packed ``GroupResult``.  A later command may repeat the names of one whose result was lost.
     """
@@ -81,16 +84,16 @@ class StoreLockGroupV4:
     lease: str
     ttl: float
     holder: bytes
-    """The packed value of its locks."""
+    """The packed value that the group publishes as the holder of each of its locks."""
     number: int
-    """From an earlier result.  With 0, this grants the lease if there is none."""
+    """The serial number of the group's lease, from an earlier result.  With 0, a missing lease is granted."""
     sequence: int
-    """Higher than in each earlier command of the group."""
+    """The command's sequence number, which is higher than that of every earlier command of the group."""
     seen: int
-    """From the last result."""
+    """The number of the last notification that the process has received: ``seen`` of the last ``GroupResult``."""
     left: list[str]
     entered: list[str]
-    """Names of locks.  Those in ``left`` come first."""
+    """The names of the locks to queue for.  The locks named in ``left`` are given up first."""
 
     def validate(self) -> None:
         v1.check_lease(self.lease, self.ttl)
@@ -104,7 +107,10 @@ class StoreLockGroupV4:
 
 @attrs.frozen
 class StoreCalendarV4:
-    """From the leader: see ``_machine/calendar.py``.  In another term, this has no effect."""
+    """The leader's command to correct the clock that cron follows (``_machine/calendar.py``).
+
+    The correction is ignored unless it is applied in the Raft term ``term``.
+    """
 
     term: int
     offset: float
@@ -117,7 +123,7 @@ class StoreCalendarV4:
 
 @attrs.frozen
 class StoreRestoredV4:
-    """Begins a restored cluster, as ``StoreRestoredV3`` does.  Runs then wait for ``StoreLastRunsV4``."""
+    """The first command after a restore from a backup.  Scheduled runs then wait briefly for ``StoreLastRunsV4``."""
 
     def validate(self) -> None:
         pass
@@ -125,13 +131,13 @@ class StoreRestoredV4:
 
 @attrs.frozen
 class LastRunsV4:
-    """Those of one schedule in one process."""
+    """The latest runs that one process has made of one schedule."""
 
     name: str
     started: float
-    """What the last run by period was for, in log time; or 0."""
+    """For a periodic schedule, the log time for which the last run was scheduled; otherwise 0."""
     spans: list[tuple[float, float, float]]
-    """Of the runs by cron: see ``run_history.py``."""
+    """For a cron schedule, the ranges of scheduled times that have had their run: see ``run_history.py``."""
 
     def validate(self) -> None:
         v1.check_name("name", self.name)
@@ -143,7 +149,7 @@ class LastRunsV4:
 
 @attrs.frozen
 class StoreLastRunsV4:
-    """A process tells a restored store of the runs that it has made.  Repeating it does no harm."""
+    """An idempotent command by which a process reports its scheduled runs to a store restored from a backup."""
 
     runs: list[LastRunsV4]
 
@@ -171,7 +177,7 @@ Command = v3.Command | NewCommand
 
 @attrs.frozen
 class StoreBlocksV4:
-    """The answer has the blocked namespaces, in order."""
+    """A query for the blocked namespaces, in sorted order."""
 
     def validate(self) -> None:
         pass
@@ -179,10 +185,10 @@ class StoreBlocksV4:
 
 @attrs.frozen
 class StoreUsageV4:
-    """The answer has a ``NamespaceRow`` for each of the ``limit`` largest users of each limit."""
+    """A query for usage by namespace: a ``NamespaceRow`` for each of the top ``limit`` users of each resource."""
 
     prefix: str
-    """Of the only namespace to report, or empty."""
+    """The prefix of the only namespace to report; empty to report the largest namespaces."""
     limit: int
 
     def validate(self) -> None:
@@ -192,10 +198,10 @@ class StoreUsageV4:
 
 @attrs.frozen
 class StoreNumberedLeasesV4:
-    """The answer has the ids of the numbered leases, in order."""
+    """A query for the ids of the numbered leases, in sorted order."""
 
     prefix: str
-    """Of the only namespace to report, or empty."""
+    """The prefix of the namespace whose leases to list; empty to list all."""
 
     def validate(self) -> None:
         v1.check_name("prefix", self.prefix or "any")
@@ -203,9 +209,9 @@ class StoreNumberedLeasesV4:
 
 @attrs.frozen
 class StoreGroupNewsV4:
-    """Waits until a lock group has news after ``seen``, or is asked to renew.
+    """A query that waits until a lock group has a notification numbered above ``seen``, or is asked to renew.
 
-    The answer has the number of its last item of news, and whether it is asked.
+    The answer has the number of the group's latest notification, and whether the group is asked to renew its lease.
     """
 
     lease: str

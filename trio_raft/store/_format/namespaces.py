@@ -25,14 +25,17 @@ from trio_raft.store._format.operations import Compare, Erase, Read, Transaction
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
 
 RANDOM_BITS = 32
-"""Of the id of a numbered lease in a namespace."""
+"""How many low bits of a numbered lease's id are random, in a namespace.  The rest is the namespace's hash."""
 
 OUTSIDE = ""
-"""In place of a namespace."""
+"""The placeholder namespace of names that belong to no namespace."""
 
 
 def permits(namespace: str, call: object) -> bool:
-    """Raises InvalidArgument for a malformed call.  Programs for etcd often begin their keys with a slash."""
+    """Whether a client limited to ``namespace`` may make this call.  Raises InvalidArgument for a malformed call.
+
+    The namespace may follow a leading slash, with which programs for etcd often begin their keys.
+    """
     return is_inside(f"{namespace}/", call) or is_inside(f"/{namespace}/", call)
 
 
@@ -51,19 +54,19 @@ def are_inside(prefix: str, calls: Iterable[object]) -> bool:
 
 
 def namespace_of(name: str) -> str:
-    """Of a key, lease or schedule.  The key of a schedule belongs to the schedule's."""
+    """Return the namespace of a key, lease or schedule, or ``OUTSIDE``.  A schedule's key has that of its schedule."""
     first, slash, _ = name.removeprefix(v3.STARTED).removeprefix("/").partition("/")
     return first if slash and is_namespace(first) else OUTSIDE
 
 
 def lease_id_in(prefix: str, random: int) -> int:
-    """For a numbered lease in the namespace with this prefix, if that is not empty.  ``random`` has 63 bits."""
+    """Make a numbered lease's id from 63 ``random`` bits.  With a ``prefix``, it begins with that namespace's hash."""
     return hash_of(prefix) << RANDOM_BITS | random % (1 << RANDOM_BITS) if prefix else random or 1
 
 
 @functools.lru_cache(maxsize=1024)
 def hash_of(prefix: str) -> int:
-    """Of a namespace, with or without its slashes.  Never 0."""
+    """Return the hash of a namespace, given with or without its slashes, for the ids of numbered leases.  Never 0."""
     return int.from_bytes(hashlib.sha256(prefix.strip("/").encode()).digest()) % ((1 << 63 - RANDOM_BITS) - 1) + 1
 
 
@@ -87,12 +90,15 @@ def is_prefix(prefix: str, name: str) -> bool:
 
 
 def is_end(prefix: str, end: str | None) -> bool:
-    """Of a range that begins inside.  ``0`` follows the slash."""
+    """Whether a key range that starts under ``prefix`` also ends under it.  ``0`` is the character after ``/``."""
     return end is None or end <= prefix[:-1] + "0"
 
 
 def is_queue(prefix: str, queue: str) -> bool:
-    """``shop/failed`` is not: it has the failed jobs of the queue ``shop``, and returns them there."""
+    """Whether the queue is in the namespace with this prefix.
+
+    ``shop/failed`` is not in ``shop/``: it has the failed jobs of the queue ``shop``, and returns them there.
+    """
     return not prefix or (queue.startswith(prefix) and queue[len(prefix) - 1 :].replace(v1.FAILED, "") != "")
 
 
@@ -162,7 +168,7 @@ RULES = {
     **_rule(v1.StoreTakeV1, v2.StoreTakeV2, lease=is_name, queue=is_queue),
     **_rule(v3.StoreWorkV3, worker=is_worker, queue=is_queue),
     **_rule(v3.StoreJobV3, v3.StoreRepairJobV3, prefix=is_prefix),
-    # It names nothing, and any worker or taker asks for it.
+    # The upgrade to format 4 names nothing, and any worker or taker asks for it.
     **_rule(v4.StoreFormatV4),
     **_rule(v4.StoreUsageV4, v4.StoreNumberedLeasesV4, prefix=is_prefix),
     # ``raw``, and so the gateway
@@ -194,4 +200,7 @@ OF_WHOLE_STORE = (
     v4.StoreUnblockV4,
     v4.StoreBlocksV4,
 )
-"""These have no rule on purpose."""
+"""The calls that concern the whole store.
+
+They have no entry in ``RULES`` on purpose, so limited clients are refused.
+"""

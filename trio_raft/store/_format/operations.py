@@ -1,6 +1,6 @@
 """The operations of ``raw``, and their layout in a command.
 
-An operation is flat msgpack: its place in ``_KINDS``, and then its fields.  An outcome is
+An operation is flat msgpack: its class's index in ``_KINDS``, and then its fields.  An outcome is
 ``[revision, count, items]``, with a key and a record for each key; or, of a transaction, with the outcomes of the
 branch that has run.
 
@@ -19,34 +19,40 @@ from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format.commands_v1 import COMMIT_BYTES, KEY_BYTES, MOST_ITEMS, VALUE_BYTES, check_name, check_size
 
 DEEPEST = 32
-"""Transactions inside each other."""
+"""The deepest that transactions may be nested."""
 
 AFTER_ALL_KEYS = "\U0010ffff" * (KEY_BYTES // 4 + 1)
-"""An ``end`` for a range without one.  A prefix followed by this is the ``end`` of the keys that begin with it."""
+"""A string that sorts after every key, to use as the ``end`` of a range without an upper bound.
+
+A prefix followed by this string is the ``end`` of the keys that begin with that prefix.
+"""
 
 
 @attrs.frozen
 class Read:
-    """Read a key; or, with ``end``, the keys from ``key`` up to but without that, in their order."""
+    """Read one key; or, if ``end`` is given, the keys from ``key`` up to but excluding ``end``, in order."""
 
     key: str
     end: str | None = None
     limit: int | None = None
-    """Return only so many records.  The count is that of the whole range; above 10,000, with keys that just expired."""
+    """The most records to return.
+
+    The result still counts the whole range.  A count above 10,000 may include keys that have just expired.
+    """
     values: bool = True
-    """If false, the values are left empty."""
+    """Whether to return the keys' values.  If false, the records' values are left empty."""
 
 
 @attrs.frozen
 class Write:
-    """Set a key.  A value or lease of None stays as it is, and raises Conflict if the key is absent."""
+    """Set a key.  A ``value`` or ``lease`` of None keeps the current one, and raises Conflict if the key is absent."""
 
     key: str
     value: bytes | None
     lease: int | None = 0
     """The id of a numbered lease with which the key ends, or 0.  Raises LeaseLost if there is no such lease."""
     previous: bool = False
-    """Return the record that this replaces."""
+    """Whether to return the record that the write replaces."""
 
 
 @attrs.frozen
@@ -56,14 +62,15 @@ class Erase:
     key: str
     end: str | None = None
     previous: bool = False
-    """Return the deleted records."""
+    """Whether to return the deleted records."""
 
 
 @attrs.frozen
 class Compare:
-    """Holds if ``field operator operand`` is true of the key's ``Record``, or of every one in the range.
+    """A condition of a transaction: ``field operator operand`` must be true of the key's ``Record``.
 
-    Without any record, the numbers count as 0, and no comparison of the value holds.
+    With ``end``, it must be true of every record in the range.  If there is no record, the numeric fields count as 0,
+    and no comparison of the value holds.
     """
 
     key: str
@@ -94,7 +101,7 @@ _KINDS: list[tuple[Any, list[tuple[type, ...]]]] = [
     (Compare, [(str,), (str,), (str,), (bytes, int), (str, NoneType)]),
     (Transaction, [(tuple,), (tuple,), (tuple,)]),
 ]
-"""Each class, with the types that each of its fields may have."""
+"""Each class of operation or comparison, with the types that each of its fields may have."""
 
 _LAYOUTS = {kind: (place, attrgetter(*attrs.fields_dict(kind))) for place, (kind, _) in enumerate(_KINDS)}
 
@@ -102,7 +109,7 @@ _MALFORMED = "a part of the operation has the wrong type or is too large: see Re
 
 
 def pack_operation(operation: Operation) -> bytes:
-    """Raises InvalidArgument.  Only ``operation_in`` checks all of it."""
+    """Encode an operation as msgpack.  Raises InvalidArgument, but only ``operation_in`` validates it fully."""
     try:
         packed = msgpack.packb(_flat(operation, DEEPEST))
     except (KeyError, TypeError, OverflowError, UnicodeEncodeError):
@@ -112,7 +119,7 @@ def pack_operation(operation: Operation) -> bytes:
 
 
 def operation_in(packed: bytes) -> Operation:
-    """Raises InvalidArgument for any other bytes that a client may have sent."""
+    """Decode and validate an operation.  Raises InvalidArgument for any malformed bytes that a client may send."""
     check_size("transaction", len(packed), COMMIT_BYTES)
     try:
         flat = msgpack.unpackb(packed, use_list=False, max_array_len=MOST_ITEMS, max_map_len=0)

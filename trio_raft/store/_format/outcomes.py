@@ -7,23 +7,26 @@ from enum import IntEnum
 
 
 class JobOutcome(IntEnum):
-    """Of the work on a job, or of a schedule's run."""
+    """How an attempt at a job, or a run of a schedule, has ended."""
 
     UNUSED = 0
-    """The function never got it, or its worker has stopped in order."""
+    """The attempt does not count: the job never reached the worker's function, or the worker shut down cleanly."""
     CANCELLED = 1
     FAILED = 2
     # Format 3 adds:
     LOST = 3
-    """Its process died, or stood still until the lease had ended."""
+    """The process that ran the job died, or stalled until the lease had ended."""
     DONE = 4
 
 
 class Isolation(IntEnum):
-    """Of a job.  It grows when the job's process dies, so that the next death shows which job is to blame."""
+    """How strictly a job must run apart from other jobs.
+
+    The level rises when the job's process dies, so that the next death shows which job is to blame.
+    """
 
     TOGETHER = 0
     APART = 1
-    """Its process runs no other isolated job meanwhile."""
+    """While a process runs this job, it runs no other job marked APART or ALONE."""
     ALONE = 2
-    """Its process runs no other job meanwhile."""
+    """While a process runs this job, it runs no other job."""

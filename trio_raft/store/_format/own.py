@@ -1,4 +1,4 @@
-"""The commands and queries that carry those of the program's own machine."""
+"""Envelopes for the commands and queries of the program's own state machine, which runs beside the store."""
 
 from typing import Any, Generic
 
@@ -9,7 +9,7 @@ from trio_raft._guest import GuestT
 
 @attrs.frozen
 class OwnMachineCommand(Generic[GuestT]):
-    """The result has one item: the machine's result, as a session would store it."""
+    """Wraps a command for the program's own state machine.  The result is one item, encoded as a session stores it."""
 
     command: GuestT
     holding: str
@@ -17,13 +17,13 @@ class OwnMachineCommand(Generic[GuestT]):
 
 @attrs.frozen
 class OwnMachineQuery(Generic[GuestT]):
-    """Likewise."""
+    """Wraps a query for the program's own state machine.  The answer has one item: that machine's encoded answer."""
 
     question: GuestT
 
 
 @attrs.frozen
 class LocalQuery:
-    """On a member.  As with ``Node.query``, neither it nor its answer is encoded."""
+    """Wraps a member's local query for the program's own state machine.  As in ``Node.query``, nothing is encoded."""
 
     question: Any

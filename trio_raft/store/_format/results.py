@@ -18,14 +18,14 @@ from trio_raft.store._format.commands_v3 import STATES
 
 
 class GrantResult(NamedTuple):
-    """What a lease has got: the result of its request, or the answer to ``StoreGrantV1``."""
+    """The lock or job granted to a lease: the result of its request, or the answer to ``StoreGrantV1``."""
 
     stamp: bytes
     """The token of a lock, or the id of a job.  Empty for a plain lease."""
     value: bytes
-    """Of a job, packed."""
+    """The packed value of the granted job; empty for a lock or a plain lease."""
     attempt: int
-    """At a job; otherwise 0."""
+    """Which attempt at the job this is, counting from 1; 0 for a lock or a plain lease."""
     error: bytes | None = None
     """Why the job's last attempt failed.  Only ``StoreTakeV2`` gets this part."""
 
@@ -45,27 +45,27 @@ def unpack_grant(parts: Sequence[Any]) -> GrantResult:
 
 
 class Offer(NamedTuple):
-    """A delivery that the worker has not seen yet."""
+    """A job that is newly delivered to a worker, in the result of the worker's command."""
 
     number: int
     job_id: bytes
     value: bytes
     attempt: int
     isolation: int
-    """The number of an ``Isolation``."""
+    """How strictly the job must run apart from other jobs, as the value of an ``Isolation``."""
     error: bytes
     """Why the job's last attempt failed."""
 
 
 class WorkResult(NamedTuple):
-    """Of ``StoreWorkV3``."""
+    """The result of a worker's command (``StoreWorkV3``): what became of its jobs, and which new ones it gets."""
 
     is_full: bool
-    """Did the store lack room for a lease?"""
+    """Whether the store was at its limit of leases, and so could not grant one that the worker needs."""
     ended: list[int]
-    """The ``renewed`` deliveries whose leases had ended."""
+    """The delivery numbers of the jobs that the worker tried to renew, but whose leases had ended."""
     failed: list[int]
-    """The ``returned`` deliveries whose jobs have moved to the failed queue."""
+    """The delivery numbers of the jobs that the worker gave back, and that moved to the failed queue."""
     offers: list[Offer]
 
 
@@ -91,13 +91,13 @@ def unpack_work_result(flat: Sequence[Any]) -> WorkResult:
 
 
 class PageAnswer(NamedTuple):
-    """Of each query for a page."""
+    """The answer to any paginated query: one page of rows, and where the next page starts."""
 
     revision: bytes
     next: str
     """The ``start`` of the next page.  Empty after the last."""
     parts: list[Any]
-    """Those of all rows, one row after the other."""
+    """The fields of all rows in one flat list, row after row."""
 
 
 def pack_page(page: PageAnswer) -> Answer:
@@ -110,7 +110,7 @@ def unpack_page(answer: Sequence[Any]) -> PageAnswer:
 
 
 class HolderRow(NamedTuple):
-    """Of ``StoreHoldersV1``, and inside a ``LockRow``."""
+    """One holder of a lock, in the answer to ``StoreHoldersV1`` or inside a ``LockRow``."""
 
     token: bytes
     value: bytes
@@ -125,7 +125,7 @@ def unpack_holders(parts: Sequence[Any]) -> list[HolderRow]:
 
 
 class LockRow(NamedTuple):
-    """Of ``StoreLocksV2``."""
+    """One lock in the answer to ``StoreLocksV2``, with its holders and its number of waiters."""
 
     name: str
     limit: int
@@ -147,7 +147,7 @@ def unpack_locks(flat: Sequence[Any]) -> list[LockRow]:
 
 
 class QueueRow(NamedTuple):
-    """Of ``StoreQueuesV2``."""
+    """One queue in the answer to ``StoreQueuesV2``, with its numbers of waiting and taken jobs."""
 
     name: str
     waiting: int
@@ -163,7 +163,7 @@ def unpack_queues(parts: Sequence[Any]) -> list[QueueRow]:
 
 
 class JobRow(NamedTuple):
-    """Of ``StoreJobsV2``."""
+    """One job in a listing of a queue, the answer to ``StoreJobsV2``."""
 
     id: bytes
     value: bytes
@@ -188,16 +188,16 @@ def unpack_jobs(parts: Sequence[Any]) -> list[JobRow]:
 
 
 class JobAnswer(NamedTuple):
-    """Of ``StoreJobV3``, if there is such a job.  Otherwise the answer is empty."""
+    """The status of one job, as the answer to ``StoreJobV3``.  If there is no such job, the answer is empty instead."""
 
     queue: str
     state: str
-    """One of ``STATES``."""
+    """The job's state, one of ``STATES``: waiting, delayed, running or failed."""
     value: bytes
     attempts: int
     due: float
     holder: bytes
-    """Packed, or empty."""
+    """The packed description of the worker that runs the job, or that last tried it; or empty."""
     since: float
     """When a running job was delivered; or 0."""
     error: bytes
@@ -217,27 +217,30 @@ def unpack_job_answer(answer: Sequence[Any]) -> JobAnswer:
 
 
 class PlaceNews(NamedTuple):
-    """The place has its lock, or has ended.  If the process knows of that lock already, a run is due."""
+    """A notification that a lock group has got a lock, or no longer holds or waits for it.
+
+    If the process already knows that it has the lock, this means that a run of the lock's schedule is due.
+    """
 
     name: str
     number: int
-    """Of the lock's lease; 0 if the place has ended."""
+    """The serial number of the lock's lease; 0 if the group no longer holds or waits for the lock."""
     token: bytes
 
 
 class GroupResult(NamedTuple):
-    """Of ``StoreLockGroupV4``."""
+    """The result of a lock group's command (``StoreLockGroupV4``), with notifications about the group's locks."""
 
     number: int
-    """Of the group's lease."""
+    """The serial number of the lock group's lease."""
     seen: int
-    """The number of the last item of ``news``."""
+    """The serial number of the last notification in ``news``, which the next command acknowledges."""
     latest: int
-    """If this is higher, more news is left."""
+    """The serial number of the group's newest notification.  If it is above ``seen``, more remain to be fetched."""
     date: float
-    """Calendar time."""
+    """The store's calendar time, which cron follows, when the command was applied."""
     refused: list[str]
-    """The entered names that have got no place."""
+    """The names of the requested locks for which the store refused to queue the group."""
     news: list[PlaceNews]
 
 
@@ -246,7 +249,7 @@ def pack_group_result(result: GroupResult) -> list[bytes | int]:
 
 
 def unpack_group_result(parts: Sequence[Any], prefix: str) -> GroupResult:
-    """Without the prefix of the caller's namespace."""
+    """Decode a ``GroupResult``, and strip the caller's namespace ``prefix`` from its lock names."""
     [packed] = parts
     fields: Any = msgpack.unpackb(packed)
     number, seen, latest, date, names, rows = fields
@@ -259,7 +262,7 @@ def unpack_group_result(parts: Sequence[Any], prefix: str) -> GroupResult:
 
 
 class NamespaceRow(NamedTuple):
-    """In the answer to ``StoreUsageV4``."""
+    """One namespace's use of each of the store's limits, in the answer to ``StoreUsageV4``."""
 
     namespace: str
     size: int
@@ -277,5 +280,5 @@ def unpack_namespaces(answer: Sequence[Any]) -> list[NamespaceRow]:
 
 
 def _rows(parts: Iterator[Any], width: int) -> Iterator[tuple[Any, ...]]:
-    """Takes the parts of a row only when it is asked for that row."""
+    """Group ``parts`` into tuples of ``width`` items, lazily: a row's items are consumed only when it is requested."""
     return zip(*[parts] * width, strict=True)

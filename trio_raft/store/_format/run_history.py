@@ -1,4 +1,4 @@
-"""Which instants of a cron schedule have had their run.  So none runs twice when the calendar goes back.
+"""Which of a cron schedule's times, or *instants*, have had their run, so that none runs twice if clocks go back.
 
 The latest run would not tell that.  After a few minutes on a clock that was eight hours ahead, the eight hours between
 must still get their runs.  So the instants are kept as *spans*, and each missed instant begins a new one.
@@ -12,41 +12,51 @@ from math import inf, nextafter
 from typing import Any, NamedTuple
 
 MOST_SPANS = 8
-"""Instead of one more, the two closest of the earlier half are joined.  The instants between them then count as run.
+"""The most spans (ranges of consecutive runs) in the history of a cron schedule.
 
-A later gap may be one that a wrong clock has left, and that the calendar is about to pass again.
+Beyond this, the two closest spans of the earlier half are joined, and the times between them count as run.  A later gap
+may be one that a wrong clock has left, and that the calendar is about to pass again.
 """
 
 WEEK = 7 * 86400.0
-"""A run that lies further ahead was made in a wrong month or year.  It must not silence its schedule until then."""
+"""Seconds in a week.  A recorded run that lies further in the future is forgotten.
+
+It was made on a clock with the wrong month or year, and must not silence its schedule until then.
+"""
 
 
 class Span(NamedTuple):
-    """Instants in a row, in calendar time."""
+    """A range of consecutive cron times that have all had their run, in calendar time."""
 
     first: float
     last: float
     following: float
-    """The instant after ``last``."""
+    """The next time after ``last`` that the cron expression matches."""
 
 
 class RunHistory(NamedTuple):
-    """Of one schedule.  A time of 0 stands for none."""
+    """The record of which times of one cron schedule have had their run.  A time of 0 stands for none."""
 
     spans: tuple[Span, ...] = ()
-    """In order, and apart."""
+    """The ranges of cron times that have had their run, sorted and not overlapping."""
     since: float = 0.0
-    """The log time at which the schedule got its expression."""
+    """The log time at which the schedule got its current cron expression."""
     forgotten: tuple[float, ...] = ()
-    """The last instant of each span that was more than a week ahead.  Perhaps it is the present time that is wrong."""
+    """The last cron time of each range of runs that was dropped for lying over a week in the future.
+
+    These times are kept because it may be the current date that is wrong.
+    """
     forgotten_until: float = 0.0
-    """Until this log time, those instants still count as run."""
+    """The log time until which the cron times in ``forgotten`` still count as having run."""
 
     def has_run(self, instant: float, log_time: float) -> bool:
         return self._is_recalled(instant, log_time) or any(span.first <= instant <= span.last for span in self.spans)
 
     def with_recalled(self, instant: float, following: float, log_time: float) -> "RunHistory":
-        """If the calendar is back at a forgotten instant so soon, it was the other date that was wrong."""
+        """Return the history with ``instant`` recorded as run again, if it was recently dropped as too far ahead.
+
+        If the calendar is back at that time so soon, it was the earlier date that was wrong.
+        """
         if not self._is_recalled(instant, log_time):
             return self
         return self.with_spans([Span(instant, instant, following)])
@@ -55,7 +65,7 @@ class RunHistory(NamedTuple):
         return instant in self.forgotten and log_time < self.forgotten_until
 
     def first_owed(self, date: float) -> float:
-        """From when on instants lack their run, if the calendar goes back to this date."""
+        """Return the time from which runs are still to be made, if the calendar is set back to ``date``."""
         earlier = [span for span in self.spans if span.first <= date]
         if not earlier:
             return date
@@ -75,7 +85,7 @@ class RunHistory(NamedTuple):
         return self._replace(spans=tuple(joined))
 
     def without(self, instant: float) -> "RunHistory":
-        """Its run was given back."""
+        """Return the history with ``instant`` no longer counted as run, because its run was given back unused."""
         spans: list[Span] = []
         for span in self.spans:
             if not span.first <= instant <= span.last:
@@ -88,7 +98,7 @@ class RunHistory(NamedTuple):
         return self._replace(spans=tuple(spans))
 
     def without_far_future(self, date: float, log_time: float) -> "RunHistory":
-        """Cut each span at this date that ends more than a week after it."""
+        """Return the history with every span that ends over a week after ``date`` dropped, or cut off at ``date``."""
         near = [span for span in self.spans if span.last <= date + WEEK]
         far = self.spans[len(near) :]
         if not far:
@@ -106,6 +116,6 @@ def _join(earlier: Span, later: Span) -> Span:
 
 
 def history_in(fields: Sequence[Any]) -> RunHistory:
-    """From its unpacked fields."""
+    """Build a ``RunHistory`` from its fields as msgpack has decoded them."""
     plain = RunHistory(*fields)
     return plain._replace(spans=tuple(Span(*span) for span in plain.spans), forgotten=tuple(plain.forgotten))

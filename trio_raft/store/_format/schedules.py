@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from trio_raft.store._format.outcomes import JobOutcome
 
 RUNNING, UNKNOWN = 5, 6
-"""Beside the outcomes of jobs.  UNKNOWN: there was no run, or 0.4.0 has made it."""
+"""Values of ``Run.outcome`` beyond those of ``JobOutcome``.  UNKNOWN: there was no run, or release 0.4.0 made it."""
 
 OUTCOMES = {
     JobOutcome.DONE: "done",
@@ -24,10 +24,13 @@ OUTCOMES = {
 }
 
 OVERDUE_SECONDS = 60.0
-"""Enough for an election, a dead holder's lease and a restart."""
+"""Seconds after which a due run counts as overdue: enough for an election, a dead holder's lease and a restart."""
 
 SHORT_PERIOD = 2.0
-"""The store announces a due run with its next heartbeat.  For periods of up to so many seconds, a timer is closer."""
+"""The longest period, in seconds, for which a client times its runs itself instead of waiting to be notified.
+
+The store announces a due run only with its next heartbeat, so a timer is more punctual.
+"""
 
 
 class Run(NamedTuple):
@@ -43,10 +46,10 @@ class Run(NamedTuple):
 class Schedule(NamedTuple):
     name: str
     cron: str
-    """The expression and its zone; or empty."""
+    """The cron expression and its time zone; empty for a schedule with a period."""
     period: float
     lead: float
-    """A run may start so many seconds early."""
+    """How many seconds before its due time a run may start."""
     base: float = 0.0
     """When the present period began."""
     next: float = 0.0
@@ -55,9 +58,9 @@ class Schedule(NamedTuple):
     is_due: bool = False
     last: Run = Run()
     before: tuple[float, float, float, Run] | None = None
-    """``base``, ``next``, ``requested`` and ``last`` before the last claim, while that may be given back."""
+    """``(base, next, requested, last)`` from before the latest run was claimed, kept while that can be undone."""
     blocked: float = 0.0
-    """Since when claims of the shell wait for the lock of a run that has not ended."""
+    """Since when runs claimed from the command line have waited for the lock of an unfinished run; or 0."""
 
     @property
     def due(self) -> float:
@@ -65,26 +68,26 @@ class Schedule(NamedTuple):
 
     @property
     def overdue(self) -> float:
-        """When somebody should look."""
+        """The time from which the schedule is reported as overdue, if its run has not started."""
         return min(self.due, self.blocked or math.inf) + self.lead + OVERDUE_SECONDS
 
 
 def schedule_in(fields: Sequence[Any]) -> Schedule:
-    """From its unpacked fields."""
+    """Build a ``Schedule`` from its fields as msgpack has decoded them."""
     plain = Schedule(*fields)
     before = plain.before and (*plain.before[:3], Run(*plain.before[3]))
     return plain._replace(last=Run(*plain.last), before=before)
 
 
 class Claim(NamedTuple):
-    """The result of ``StoreClaimV3``."""
+    """The result of ``StoreClaimV3``: whether the caller may run the schedule now, and when it is next due."""
 
     time: float
     due: float = 0.0
-    """What the caller's run is for, if it has got one."""
+    """The scheduled time of the run that the caller is granted; 0 if it gets none."""
     next: float = 0.0
-    """0 if the caller's instants were out of date.  It must claim again, with those around ``time``."""
+    """When the next run is due.  0 if the caller's cron times were stale: it must retry with those around ``time``."""
     missed: float = 0.0
-    """The first instant that gets no run of its own."""
+    """The first scheduled time that was skipped without a run; 0 if none was."""
     lost: float = 0.0
-    """The start of the last run, if that has lost its lock without an outcome."""
+    """The start time of the previous run, if that run lost its lock without reporting an outcome; otherwise 0."""

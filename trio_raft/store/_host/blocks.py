@@ -11,20 +11,20 @@ from trio_raft._errors import one_line
 from trio_raft.store._machine.apply import PlainStore
 
 LOGGED_NAMES = 10
-"""In one line.  A snapshot may bring thousands."""
+"""The most namespaces to name in one log line.  A snapshot may block thousands at once."""
 
 logger = logging.getLogger("trio_raft.node")
 
 
 class Blocks:
-    """This follows the blocked namespaces in the store's machine on one member."""
+    """Tracks on one member which namespaces the store has blocked, and logs each change."""
 
     def __init__(self, store: PlainStore, node_id: str, last_applied: Callable[[], int]) -> None:
         self._store = store
         self._node_id = node_id
         self._last_applied = last_applied
         self._blocked = frozenset[str]()
-        """After the last applied entry.  The machine's own may be half restored."""
+        """The blocked namespaces as of the last applied entry.  The state machine's own set may be half restored."""
         self.note_applied()
 
     def is_blocked(self, namespace: str) -> bool:
@@ -38,7 +38,7 @@ class Blocks:
             self._log("no longer blocks", before - self._blocked)
 
     def _log(self, verb: str, namespaces: Set[str]) -> None:
-        """With the entry, because a member that starts applies old ones again."""
+        """Log a change of the blocked namespaces, with the entry's index, since a starting member replays old ones."""
         if not namespaces:
             return
         names = ", ".join(repr(each) for each in sorted(namespaces)[:LOGGED_NAMES])
@@ -46,5 +46,5 @@ class Blocks:
             names += f" and {len(namespaces) - LOGGED_NAMES:,} more"
         noun = "namespace" if len(namespaces) == 1 else "namespaces"
         line = f"{self._node_id}: {verb} the {noun} {names}, as of entry {self._last_applied()}"
-        with suppress(Exception):  # A handler may raise anything.
+        with suppress(Exception):  # A logging handler may raise anything.
             logger.info("%s", one_line(line), extra={"node_id": self._node_id})

@@ -1,7 +1,8 @@
 """The leader keeps a store's calendar on the wall clocks, which cron follows (``store/_machine/calendar.py``).
 
 The leader compares the two in each heartbeat interval.  The calendar is right while it lies between the earliest and
-the latest date that a majority vouches for, as for log time.  So one wrong clock among three changes nothing.
+the latest wall-clock time that a majority vouches for, as for log time.  So one wrong clock among three changes
+nothing.
 
     the leader finds                                              and then
     the calendar wrong, by the same amount for PATIENCE_SECONDS   sets it to the nearest such date
@@ -16,17 +17,20 @@ from typing import NamedTuple
 from trio_raft._guest import SLEW
 
 TOLERANCE = 0.5
-"""Seconds by which the calendar may be wrong."""
+"""Seconds by which the store's calendar may differ from the wall clocks, and still count as right."""
 
 PATIENCE_SECONDS = 30.0
-"""Clocks that are wrong for a shorter time, as between a boot and NTP's first answer, do not move the calendar."""
+"""Seconds for which the store's calendar must differ from the wall clocks before the leader corrects it.
+
+So clocks that are wrong only briefly, as between a boot and NTP's first answer, do not move the calendar.
+"""
 
 SAME_ERROR = 5.0
-"""Seconds by which an error may change, and still count as the same."""
+"""Seconds by which the calendar's offset from the wall clocks may vary, and still count as one lasting error."""
 
 
 class Dates(NamedTuple):
-    """These are the times that the leader reads at one moment, in seconds since 1970."""
+    """Log time, and the range of wall-clock times that a majority vouches for, at one moment, as Unix times."""
 
     log_time: float
     earliest: float
@@ -34,34 +38,37 @@ class Dates(NamedTuple):
 
 
 class CalendarReading(NamedTuple):
-    """This says how the calendar stands to log time."""
+    """How the store's calendar, the clock that cron follows, currently relates to log time."""
 
     offset: float
-    """Seconds by which it is ahead."""
+    """Seconds by which calendar time is ahead of log time."""
     rate: float
-    """Its seconds in one second of log time."""
+    """Seconds of calendar time that pass in one second of log time."""
     is_in_doubt: bool
-    """Does the store wait for this leader to set it?"""
+    """Whether the store holds back cron runs until this leader has set the calendar."""
 
 
 class Setting(NamedTuple):
-    """This is a correction of the calendar.  Its fields are as in ``CalendarReading``."""
+    """A correction of the store's calendar: its new offset from log time, and its rate, as in ``CalendarReading``."""
 
     offset: float
     rate: float
 
 
 class CalendarWatch:
-    """This decides, during one leadership, when the calendar needs a correction."""
+    """Decides, during one leadership, when the store's calendar must be corrected to match the wall clocks."""
 
     def __init__(self) -> None:
         self._error = 0.0
-        """The calendar's, when it was first seen."""
+        """Seconds by which the calendar was ahead of the wall clocks when its current error was first seen."""
         self._wrong_since = math.inf
-        """Log time."""
+        """The log time at which the calendar's current error was first seen; infinity while the calendar is right."""
 
     def correction(self, calendar: CalendarReading | None, dates: Dates) -> Setting | None:
-        """None if the store needs none now.  Without a use for its calendar, that is log time, and is only watched."""
+        """Return the correction that the store's calendar needs now, or None.
+
+        ``calendar`` is None if the store has no use for one.  It then equals log time, and its error is only tracked.
+        """
         offset = 0.0 if calendar is None else calendar.offset
         error = _error_of(dates.log_time + offset, dates)
         has_lasted = self._has_lasted(error, dates.log_time)
@@ -86,12 +93,12 @@ class CalendarWatch:
 
 
 def _error_of(time: float, dates: Dates) -> float:
-    """Positive if it is ahead."""
+    """Return the seconds by which ``time`` is outside the wall clocks' range in ``dates``; positive if it is ahead."""
     return time - max(dates.earliest, min(time, dates.latest))
 
 
 def _rate_for(dates: Dates) -> float:
-    """Real seconds in one second of log time."""
+    """Return how many real seconds pass in one second of log time, which is slewed towards the wall clocks."""
     skew = _error_of(dates.log_time, dates)
     if skew > TOLERANCE:
         return 1 / (1 - SLEW)

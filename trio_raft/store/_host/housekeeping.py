@@ -1,6 +1,6 @@
 """This module proposes the commands that a store needs and that no client sends.
 
-It tells the namespaces in which limited clients write, because a client of an earlier version would not.  As the
+It tells the store in which namespaces limited clients write, because a client of an earlier version would not.  As the
 leader, it also corrects the calendar (``calendar_watch.py``).
 
 The leader refuses both while a member runs an earlier version.  No caller is told of that, and this server tries again.
@@ -22,40 +22,43 @@ if TYPE_CHECKING:
     from trio_raft._server.raft.core.server import Server
 
 PAUSE_SECONDS = 2.0
-"""After a command has failed."""
+"""Seconds to back off after a housekeeping command has failed."""
 
 WAIT_SECONDS = 1.0
-"""So long at most, a client's request waits until its namespace is known."""
+"""The most seconds that a client's request waits for the store to register its namespace."""
 
 NAMES_AT_ONCE = 50
-"""They fit into a small ``limits.max_command_bytes``."""
+"""The most namespaces to register in one command, so that it fits a small ``limits.max_command_bytes``."""
 
 MOST_NAMES = 10_000
-"""That wait to be told."""
+"""The most namespaces that may be waiting to be registered with the store."""
 
 
 class Housekeeping:
-    """This proposes them for one member.  It reads the state on the event loop, even during an apply or a restore."""
+    """Proposes, on one member, the commands that register namespaces and correct the store's calendar.
+
+    It reads the store's state on the event loop, even during an apply or a restore.
+    """
 
     def __init__(self, store: PlainStore, server: "Server") -> None:
         self._store = store
         self._server = server
         self._clock = server.environment.clock
         self._names: dict[str, None] = {}
-        """Those to tell, as an ordered set."""
+        """The namespaces that are waiting to be registered with the store, as an ordered set."""
         self._has_failed = False
-        """Has the last command?"""
+        """Whether the last command to register namespaces has failed."""
         self._watch = CalendarWatch()
         self._watched_term = 0
         self._correction: object = None
-        """The command for the calendar that waits or is under way."""
+        """The command to correct the calendar that is queued or in flight; None if there is none."""
         self.is_calendar_wrong = False
-        """Has the last such command failed?"""
+        """Whether the calendar needs a correction, and the last command to make it was refused."""
         self._idle_lot = trio.lowlevel.ParkingLot()
         self._tried_lot = trio.lowlevel.ParkingLot()
 
     def note_writer(self, namespace: str) -> None:
-        """A client that is limited to this namespace writes."""
+        """Queue a namespace to be registered with the store, if it is new, because a client limited to it writes."""
         if namespace in self._store._state.namespaces.known:
             return
         if len(self._names) < MOST_NAMES:
@@ -63,7 +66,7 @@ class Housekeeping:
             self._idle_lot.unpark_all()
 
     async def make_known(self, namespace: str) -> None:
-        """As ``note_writer``, and waits a little for the store to learn the name.  No checkpoint if it knows it."""
+        """Register a namespace with the store, waiting up to ``WAIT_SECONDS``.  No checkpoint if it is known."""
         self.note_writer(namespace)
         if namespace not in self._names:
             return
@@ -72,7 +75,7 @@ class Housekeeping:
                 await self._tried_lot.park()
 
     def check_calendar(self, leadership: "Leadership") -> None:
-        """The leader calls this once per heartbeat interval."""
+        """Queue a correction if the calendar is off the wall clocks.  The leader calls this each heartbeat interval."""
         server = self._server
         is_current = server.state.last_applied >= leadership.no_op_index
         if is_current and server.knows_log_time(leadership) and leadership.time and self._correction is None:
@@ -90,7 +93,7 @@ class Housekeeping:
         self._idle_lot.unpark_all()
 
     def _read_calendar(self, time: float, term: int) -> CalendarReading | None:
-        """At this log time.  None if the store has no use for it."""
+        """Return the calendar's state at the log time ``time``; None if it equals log time and no cron uses it."""
         schedules = self._store._state.schedules
         calendar = schedules.calendar
         if calendar.is_log_time and not schedules.has_cron:
@@ -98,7 +101,7 @@ class Housekeeping:
         return CalendarReading(calendar.offset_at(time), calendar.rate, calendar.in_term(term, time).is_in_doubt)
 
     async def run(self, propose: Propose) -> None:
-        """Until cancelled."""
+        """Propose the queued calendar corrections and namespace registrations, until cancelled."""
         while True:
             while not self._names and self._correction is None:
                 await self._idle_lot.park()

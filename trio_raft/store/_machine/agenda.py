@@ -1,4 +1,4 @@
-"""The schedules of one clock, in the order in which they are due."""
+"""An index of the schedules that follow the same clock, sorted by the time at which they are due."""
 
 import math
 
@@ -8,20 +8,20 @@ from trio_raft.store._format.schedules import Schedule
 
 
 class Agenda:
-    """All times are those of its clock: log time for periods, and calendar time for cron."""
+    """Schedules sorted by due time, all on one clock: log time for periods, or calendar time for cron."""
 
     def __init__(self) -> None:
         self.waiting = SortedList[tuple[float, str]]()
-        """The names of those that are not due, each after the time at which it will be."""
+        """``(due time, name)`` of each schedule that is not due yet."""
         self.by_overdue = SortedList[tuple[float, str]]()
-        """All names, each after the time at which it is overdue."""
+        """``(time at which it becomes overdue, name)`` of every schedule."""
 
     def __len__(self) -> int:
         return len(self.by_overdue)
 
     @property
     def first_due(self) -> float:
-        """Of those that wait."""
+        """The earliest due time among the schedules that are not due yet; infinity if there are none."""
         if not self.waiting:
             return math.inf
         due, _ = self.waiting[0]

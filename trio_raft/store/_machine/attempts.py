@@ -8,7 +8,8 @@
     FAILED       one more          a pause; or the failed queue, if it has used its attempts
     LOST         one more          likewise, but isolated; and with ``SPARE_ATTEMPTS`` if it died beside others
 
-A lease that expires counts as LOST.  If its worker was only cut off, it reports the true outcome later: ``corrected``.
+A *delivery* is one handing of a job to a worker, and a *death* a crash of that worker's process.  A lease that expires
+counts as LOST.  If its worker was only cut off, it reports the true outcome later: ``corrected``.
 
 In format 4, spare attempts are only for deaths.  A job is *spent* when it has used its attempts, not counting the
 deliveries since its last failure that may have been deaths.  A late report can show that.  Then::
@@ -27,22 +28,28 @@ from trio_raft.store._log import log_failure
 from trio_raft.store._machine.jobs import JobState
 
 FREE_CANCELS = 20
-"""A cancel may be a deploy or a timeout.  After so many, each uses an attempt, so that the job fails in the end."""
+"""How often a job may be cancelled, by a deploy or a timeout, without using an attempt.
+
+Each further cancellation uses one, so that the job fails in the end.
+"""
 
 LONGEST_BACKOFF = 3600.0
-"""Seconds.  Doubling ends here."""
+"""Seconds at which the backoff between a job's attempts stops doubling."""
 
 SPARE_ATTEMPTS = 2
-"""For a job that dies beside others.  Any of them may have been the cause."""
+"""Extra attempts for a job whose process died while also running other jobs, any of which may have been the cause."""
 
 MOST_EXPIRED = 4
-"""Deliveries that a job remembers."""
+"""The most expired deliveries that a job remembers, so that their workers can still report an outcome."""
 
 
 def after_attempt(
     job: JobState, outcome: JobOutcome, error: bytes, *, time: float, attempts: int, backoff: float | None
 ) -> JobState:
-    """By the table at the top of this module.  ``attempts`` and ``backoff`` are the worker's."""
+    """Return the job after an unsuccessful attempt: ready for a retry, or moved to the failed queue.
+
+    The module's first table has the rules.  ``attempts`` and ``backoff`` are the worker's settings.
+    """
     if outcome == JobOutcome.CANCELLED and job.cancels < FREE_CANCELS:
         return job._replace(cancels=job.cancels + 1)
     job = job._replace(attempts=job.attempts + 1, error=error or job.error)
@@ -56,14 +63,17 @@ def after_attempt(
 
 
 def in_failed_queue(job: JobState, time: float) -> JobState:
-    """Logs the move."""
+    """Return a copy of the job that is in its failed (dead-letter) queue, and log the move."""
     log_failure(as_text(job.id), job.queue, job.attempts)
-    due = time if job.due else 0.0  # Format 1 notes no times.
+    due = time if job.due else 0.0  # Format 1 records no due times.
     return job._replace(queue=job.queue + FAILED, due=due, attempts=0, cancels=0)
 
 
 def isolated(job: JobState, attempts: int) -> JobState:
-    """Before ``after_attempt``, for a job whose process has died.  Its last attempt must show if it is to blame."""
+    """Return the job marked to run apart from other jobs, because its process has died.
+
+    Its last attempt runs alone, to show whether the job is to blame.  Call this before ``after_attempt``.
+    """
     is_next_the_last = job.attempts + 2 >= attempts
     if job.isolation or is_next_the_last:
         return job._replace(isolation=int(Isolation.ALONE))
@@ -74,7 +84,7 @@ def isolated(job: JobState, attempts: int) -> JobState:
 
 
 def with_delivery(job: JobState, worker: str, number: int) -> JobState:
-    """The job remembers this expired delivery, and perhaps forgets its oldest."""
+    """Return the job with this delivery added to its expired ones, keeping only the newest ``MOST_EXPIRED``."""
     expired = (*job.expired, (worker, number))
     return job._replace(expired=expired[-MOST_EXPIRED:])
 
@@ -84,7 +94,10 @@ def without_delivery(job: JobState, worker: str, number: int) -> JobState:
 
 
 def corrected(job: JobState, queue: str, outcome: JobOutcome, error: bytes, time: float) -> JobState:
-    """After ``without_delivery``: the worker of this queue has lived, and says how that delivery ended."""
+    """Return the job as corrected by a late ``outcome``, from a worker of ``queue`` that was presumed dead.
+
+    Call ``without_delivery`` first.
+    """
     if outcome != JobOutcome.LOST:
         job = _less_isolated(job)
     if outcome in (JobOutcome.FAILED, JobOutcome.LOST):
@@ -95,10 +108,13 @@ def corrected(job: JobState, queue: str, outcome: JobOutcome, error: bytes, time
 def corrected_in_format_4(
     job: JobState, queue: str, outcome: JobOutcome, error: bytes, *, time: float, number: int, attempts: int
 ) -> JobState:
-    """As ``corrected``, and notes if the job is spent.  ``number`` is the delivery's, ``attempts`` the worker's."""
+    """Correct the job by a late outcome, as ``corrected`` does, and record whether it has used up its attempts.
+
+    ``number`` identifies the reported delivery, and ``attempts`` is the worker's limit.
+    """
     new = corrected(job, queue, outcome, error, time)
     if queue.endswith(FAILED):
-        return new  # There the attempts have no limit.
+        return new  # A failed queue has no limit on attempts.
     last_failure = job.spent_by
     if outcome in (JobOutcome.FAILED, JobOutcome.LOST):
         last_failure = max(last_failure, number)
@@ -111,26 +127,29 @@ def corrected_in_format_4(
 
 
 def is_spent(job: JobState, *, used: int, last_failure: int, attempts: int) -> bool:
-    """``last_failure`` is the number of the last delivery that is known to have failed without a death, or 0."""
+    """Whether the job has used up its ``attempts``, not counting recent ones in which its process may have died.
+
+    Recent means after ``last_failure``: the number of the last delivery known to have failed without a death, or 0.
+    """
     perhaps_deaths = [number for _, number in job.expired if number > last_failure]
     return used - len(perhaps_deaths) >= attempts
 
 
 def failed_if_spent(job: JobState, time: float) -> JobState:
-    """For a job that nobody has."""
+    """Return the job, moved to the failed queue if it has used up its attempts.  Only for a job that nobody holds."""
     if not job.spent_by or job.queue.endswith(FAILED):
         return job
     return in_failed_queue(job._replace(used=job.attempts), time)
 
 
 def _less_isolated(job: JobState) -> JobState:
-    if job.expired and job.isolation:  # Another delivery may have been a death.
+    if job.expired and job.isolation:  # In another expired delivery, the process may really have died.
         return job._replace(isolation=job.isolation - 1)
     return job._replace(isolation=int(Isolation.TOGETHER))
 
 
 def _refunded(job: JobState, queue: str, time: float) -> JobState:
-    """With one attempt less, and due in this queue, also if it had moved to the failed one."""
+    """Return the job with one attempt refunded, and due in ``queue``, even if it had moved to the failed queue."""
     if job.queue != queue:
         job = job._replace(queue=queue, attempts=job.used, used=0)
     job = job._replace(due=min(job.due, time), attempts=max(job.attempts - 1, 0))

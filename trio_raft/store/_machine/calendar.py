@@ -1,13 +1,13 @@
-"""Calendar time: the date by the members' wall clocks, as a function of log time.  Cron follows it.
+"""Calendar time: the time on the members' wall clocks, as a function of log time.  Cron follows it.
 
-Log time never goes back, and meets corrected clocks only slowly.  So the leader tells the store the difference
+Log time never goes back, and converges on corrected clocks only slowly.  So the leader tells the store the difference
 (``store/_host/calendar_watch.py``).  While all clocks were always right, the two times are equal.
 
-Log time steps forward to the wall clocks when all members restart.  A calendar that was ahead of it would step beyond
-them, and so would one that runs faster.  In a later term such a calendar is *in doubt*, and no cron run starts until
-the leader has set it again.
+Log time steps forward to the wall clocks when all members restart.  A calendar that was ahead of log time would then
+overshoot the clocks, and so would one that runs faster.  In a later term such a calendar is *in doubt*, and no cron run
+starts until the leader has set it again.
 
-House rule: snapshots hold this tuple field by field.
+House rule: snapshots hold ``Calendar`` field by field.
 """
 
 from typing import NamedTuple
@@ -15,18 +15,18 @@ from typing import NamedTuple
 _ROUNDING = 0.001
 
 _GAIN_WHILE_WAITING = 2.0
-"""Seconds.  Its rate takes the calendar at most so far ahead while the leader waits whether the clocks stay back."""
+"""The most seconds that the calendar gains on log time while the leader waits to see if set-back clocks stay back."""
 
 
 class Calendar(NamedTuple):
     offset: float = 0.0
-    """Seconds by which it was ahead of log time when it was set."""
+    """Seconds by which calendar time was ahead of log time when the leader set the calendar."""
     rate: float = 1.0
-    """Its seconds in one second of log time."""
+    """Seconds of calendar time that pass in one second of log time."""
     set_at: float = 0.0
-    """Log time."""
+    """The log time at which the leader last set the calendar."""
     term: int = 0
-    """In which it was set."""
+    """The Raft term in which the leader last set the calendar."""
     is_in_doubt: bool = False
 
     @property
@@ -43,7 +43,7 @@ class Calendar(NamedTuple):
         return log_time + self.offset_at(log_time)
 
     def log_time_of(self, date: float) -> float:
-        """At which ``date_at`` has certainly reached this date."""
+        """Return the log time by which calendar time has certainly reached ``date``: the inverse of ``date_at``."""
         if self.is_log_time:
             return date
         log_time = self.set_at + (date - self.set_at - self.offset) / self.rate + _ROUNDING

@@ -1,4 +1,4 @@
-"""How much a failure may add to its job, in format 4.
+"""How many bytes the record of a failed attempt may add to a job when the store is full, in format 4.
 
 A failure cannot be refused, and its job is always kept.  So if the job no longer fits into the quota, it gives up these
 parts in turn, until it does::
@@ -17,27 +17,30 @@ from typing import NamedTuple
 from trio_raft.store._machine.jobs import DELIVERY_BYTES, JobState, size_of_job
 
 SHORT_ERROR_BYTES = 40
-"""Enough for the class of an exception."""
+"""Bytes of a job's error text that are kept even in a full store: enough for an exception's class name."""
 
 RESERVE_DIVISOR = 16
-"""Remembered deliveries may always take this part of the store's size.  Without one, a late report has no effect."""
+"""The store's size divided by this is the space that records of expired deliveries may take, even beyond the quota.
+
+Without such a record, a worker's late report of a job's outcome has no effect.
+"""
 
 SMALLEST_RESERVE = 16
-"""Deliveries."""
+"""How many expired deliveries all jobs together may always remember, however small or full the store is."""
 
 
 class Space(NamedTuple):
-    """Of the store, while it lacks the job in question."""
+    """The store's usage and quota, measured without the job that is about to be put back."""
 
     size: int
-    """Bytes, with the overhead of that job."""
+    """The store's size in bytes without the job that is being put back, plus that job's fixed ``JOB_BYTES``."""
     quota: int
     deliveries: int
-    """That the other jobs remember."""
+    """How many expired deliveries are recorded in the store's other jobs."""
 
 
 def within_quota(job: JobState, before: JobState, space: Space) -> JobState:
-    """What is stored of a job that was ``before`` until its failure.  It may always keep that size."""
+    """Return the job with its failure details trimmed to the quota.  It may always keep the size it had ``before``."""
     allowed = max(space.quota - space.size, size_of_job(before))
     if size_of_job(job) > allowed:
         excess = size_of_job(job) - allowed
@@ -52,5 +55,5 @@ def within_quota(job: JobState, before: JobState, space: Space) -> JobState:
 
 
 def _start_of(error: bytes, most_bytes: int) -> bytes:
-    """Without half a character at its end."""
+    """Truncate a UTF-8 error text to ``most_bytes``, without splitting a character."""
     return error[:most_bytes].decode(errors="ignore").encode()

@@ -18,7 +18,7 @@ from trio_raft.store._machine.tally import Tally
 _SMALLEST_KEY = size_of("k", b"\0")
 
 REFUSAL_SECONDS = 60.0
-"""So long a refusal makes a store count as full that has between a tenth and half of its quota free."""
+"""Seconds for which a store counts as full after refusing a write, if a tenth to a half of its quota is free."""
 
 _MORE_BYTES = (
     "Raise the quota with trio-raft quota SIZE. Or see what fills the store with trio-raft usage, and remove it "
@@ -60,7 +60,7 @@ def figures_of(state: StoreState, time: float) -> Iterator[Figure]:
         is_full = numbered >= MOST_NUMBERED
         shares = _shares(state.numbered.tally)
         yield Figure("store_numbered_leases", numbered, meaning, MOST_NUMBERED, is_full, _REVOKE, shares)
-    # Format 1 notes no times.
+    # Format 1 records no due times.
     if state.format >= 2 or len(jobs) == jobs.failed:
         meaning = "Time since the oldest unfinished job became due, without failed jobs"
         yield Figure("store_oldest_job_seconds", round(jobs.age_of_oldest(time), 3), meaning)
@@ -84,9 +84,10 @@ def _shares(tally: Tally) -> tuple[tuple[str, float], ...]:
 
 
 def _is_full(state: StoreState, time: float) -> bool:
-    """The size hardly ever reaches the quota.  So a store is full while the write that it last refused does not fit.
+    """Whether to report the store as full: no key would fit, or the last refused write still does not.
 
-    With much room left, that write was too large, and says little about the others.
+    The size itself hardly ever reaches the quota.  If much space is free, the refusal is ignored: that write was too
+    large, and says little about the others.
     """
     room = state.quota - state.size
     if room < _SMALLEST_KEY + state.keys.frame_bytes:

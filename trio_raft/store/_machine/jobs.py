@@ -1,8 +1,8 @@
 """The jobs of all queues.
 
-A queue is no object: it is a range of one sorted list, so a million queues cost no more than a million jobs.  A job
-comes in the order of the log time at which it is *due*.  Delays and the pauses between attempts only set that time, so
-nothing has to move when it comes.  In format 1 it is always 0, and the id gives the order.
+A queue is not an object: it is a range of one sorted list, so a million queues cost no more than a million jobs.  Jobs
+are sorted by the log time at which they are *due*.  Delays and the backoff between attempts only set that time, so
+nothing has to move when a job becomes due.  In format 1 the time is always 0, and the id gives the order.
 
 Each job is in one of three lists::
 
@@ -31,42 +31,42 @@ from trio_raft.store._machine.keys import size_of
 from trio_raft.store._machine.tally import Tally
 
 JOB_BYTES = 110
-"""What a job counts beyond ``ITEM_BYTES``, from format 2 on."""
+"""Bytes that each job counts towards the quota on top of ``ITEM_BYTES``, from format 2 on."""
 
 DELIVERY_BYTES = 200
-"""What a remembered delivery counts towards the quota."""
+"""Bytes that each entry of ``JobState.expired`` counts towards the quota."""
 
 
 class JobState(NamedTuple):
-    """Its fields are part of the snapshot format.  Jobs sort by the first three."""
+    """A job in a queue.  The fields are part of the snapshot format, and jobs sort by the first three."""
 
     queue: str
     due: float
-    """Log time."""
+    """The log time from which a worker may take the job."""
     id: bytes
     value: bytes
     attempts: int = 0
-    """Used so far, without one that is under way."""
+    """How many attempts the job has used, not counting one that is still running."""
     cancels: int = 0
-    """Deliveries that were cancelled."""
+    """How often work on the job was cancelled without using an attempt."""
     error: bytes = b""
     """Why the last attempt failed, in UTF-8."""
     # Format 3 adds these.  They are stored only if one is set.
     isolation: int = int(Isolation.TOGETHER)
-    """An ``Isolation``."""
+    """How strictly the job must run apart from other jobs, as the value of an ``Isolation``."""
     holder: bytes = b""
-    """Of the last attempt."""
+    """The packed description of the worker that made the last attempt."""
     used: int = 0
-    """The attempts after which it has moved to the failed queue."""
+    """How many attempts the job had used when it moved to the failed queue."""
     expired: tuple[tuple[str, int], ...] = ()
-    """Worker and number of deliveries that have expired without an outcome."""
+    """``(worker id, delivery number)`` of recent attempts whose lease expired with no outcome reported."""
     # Format 4 adds this.  It is stored only if it is set.
     spent_by: int = 0
-    """The number of a delivery that was no death, and by which it has used its attempts: see ``attempts.py``."""
+    """The number of the delivery that used up the job's attempts without its process dying, or 0 (``attempts.py``)."""
 
 
 class ExpiredDelivery(NamedTuple):
-    """One that a job remembers."""
+    """A delivery of a job to a worker, whose lease expired before the worker reported an outcome."""
 
     worker: str
     number: int
@@ -74,17 +74,20 @@ class ExpiredDelivery(NamedTuple):
 
 
 def size_of_job(job: JobState) -> int:
-    """Bytes, for the quota."""
+    """Return the bytes that the job counts towards the quota, without ``JOB_BYTES``."""
     return size_of(job.queue, job.value) + len(job.error) + len(job.holder) + DELIVERY_BYTES * len(job.expired)
 
 
 def charged_to(queue: str) -> str:
-    """The name whose namespace a job counts for.  ``shop/failed`` has the failed jobs of a queue without one."""
+    """Return the queue name that decides which namespace a job is charged to: ``queue`` without ``/failed``.
+
+    ``shop/failed`` is not in the namespace ``shop``: it holds the failed jobs of the queue ``shop``, which has none.
+    """
     return queue.removesuffix(FAILED)
 
 
 _Stored = tuple[Any, ...]
-"""The fields of a job.  The garbage collector skips plain tuples, but would visit each of a million ``JobState``s."""
+"""A job as a plain tuple.  The garbage collector skips those, but would visit each of a million ``JobState``s."""
 
 _QUEUE = JobState._fields.index("queue")
 _ISOLATION = JobState._fields.index("isolation")
@@ -95,29 +98,29 @@ _NOTHING_ADDED = JobState("", 0, b"", b"")[_FIELDS_IN_FORMAT_2:]
 
 
 class Jobs:
-    """See the top of this module."""
+    """The jobs of all queues, sorted by queue and due time."""
 
     def __init__(self, tally: Tally) -> None:
         self._tally = tally
-        """Of bytes, as format 2 counts them."""
+        """The bytes that each namespace uses, as format 2 counts them."""
         self._waiting = SortedList[_Stored]()
         self._isolated = SortedList[_Stored]()
         self._taken = SortedList[_Stored]()
-        # The rest follows from the above.
+        # The remaining attributes are derived from those above.
         self.takers: dict[bytes, str] = {}
-        """The lease that has each taken job."""
+        """Maps the id of each taken job to the id of the lease that holds it."""
         self.size = 0
-        """Bytes, for the quota."""
+        """Bytes that all jobs count towards the quota, without ``JOB_BYTES`` for each."""
         self.failed = 0
-        """Jobs in failed queues."""
+        """The number of jobs in failed (dead-letter) queues."""
         self._lists = self._waiting, self._isolated, self._taken
         self._by_id: dict[bytes, _Stored] = {}
         self._expired = SortedList[tuple[Any, ...]]()
-        """The fields of each ``ExpiredDelivery``."""
+        """A sorted index of all jobs' expired deliveries, as ``(worker, number, job id)``."""
         self._dues = SortedList[float]()
-        """Of all jobs but the failed ones."""
+        """The sorted due times of all jobs, except those in failed queues."""
         self._undated_since: float | None = None
-        """When this server first looked at jobs of format 1.  Not replicated."""
+        """When ``age_of_oldest`` first saw a job of format 1, which has no due time.  Not replicated."""
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -127,7 +130,7 @@ class Jobs:
         return None if stored is None else JobState(*stored)
 
     def first(self, queue: str, *, isolated: bool = False) -> JobState | None:
-        """The waiting job that is due first, of those that are isolated or of the others."""
+        """Return the queue's waiting job that is due first: among isolated jobs if ``isolated``, else the rest."""
         jobs = self._isolated if isolated else self._waiting
         if not jobs:
             return None
@@ -137,14 +140,14 @@ class Jobs:
         return JobState(*stored)
 
     def expired(self, worker: str, start: int, end: float = math.inf) -> list[ExpiredDelivery]:
-        """The remembered deliveries to this worker whose numbers are in this range; at most ``MOST_ITEMS``."""
+        """Return up to ``MOST_ITEMS`` of the worker's expired deliveries, numbered from ``start`` to before ``end``."""
         if not self._expired:
             return []
         found = self._expired.irange((worker, start), (worker, end))
         return list(starmap(ExpiredDelivery, islice(found, MOST_ITEMS)))
 
     def count_expired(self) -> int:
-        """The deliveries that all jobs remember."""
+        """Return how many expired deliveries are recorded in all jobs together."""
         return len(self._expired)
 
     def count(self, queue: str, *, taken: bool = False) -> int:
@@ -152,7 +155,7 @@ class Jobs:
         return sum(jobs.bisect_left((queue + "\0",)) - jobs.bisect_left((queue,)) for jobs in lists)
 
     def from_on(self, queue: str, due: float, job_id: bytes) -> Iterator[JobState]:
-        """The jobs of a queue in their order, also the taken ones."""
+        """Iterate in order over a queue's jobs, including taken ones, starting at ``(due, job_id)``."""
         merged = heapq.merge(*(jobs.irange((queue, due, job_id)) for jobs in self._lists))
         return takewhile(lambda job: job.queue == queue, starmap(JobState, merged))
 
@@ -177,7 +180,7 @@ class Jobs:
         return max(time - since, 0.0)
 
     def capture(self) -> list[_Stored]:
-        """The taken jobs come last."""
+        """Return all jobs as tuples for a snapshot, with the taken jobs last."""
         return [*self._waiting, *self._isolated, *self._taken]
 
     # ------------------------------------------------------------------------------------ changes
@@ -227,7 +230,7 @@ class Jobs:
         return job
 
     def _list_for(self, stored: _Stored) -> SortedList[_Stored]:
-        """While it waits."""
+        """Return the list in which this job belongs while no worker has taken it."""
         if len(stored) > _ISOLATION and stored[_ISOLATION]:
             return self._isolated
         return self._waiting

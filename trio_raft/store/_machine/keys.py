@@ -1,10 +1,11 @@
-"""The keys of the store, in order, and what ends them.
+"""The keys of the store, in order, and the leases and ttls with which they expire.
 
-Each key has a record (``records.py``).  The change to format 2 rewrites none, because there may be millions.  An older
-record stands for a key that its revision has created.
+Each key has a *record*: its revision, its value and, from format 2 on, a *tail* of metadata (``records.py``).  The
+change to format 2 rewrites none, because there may be millions.  An older record is read as if its revision had created
+the key.
 
 A key may have an *owner*: a lease, or the tick of log time at which it expires.  A million keys may end together, and
-removing them at once would cost an election.  So they are hidden at once, and removed in portions::
+removing them at once would cost an election.  So they are hidden at once, and removed in batches::
 
     state       in ``records``    its owner                                   ``get`` finds it
     present     yes               is none, a lease that lasts, a later tick   yes
@@ -26,72 +27,72 @@ from trio_raft.store._machine.tally import Tally
 TICKS_PER_SECOND = 10
 
 ITEM_BYTES = 160
-"""What a key or a job counts towards the quota beside its name and value: about its cost in memory."""
+"""Bytes that a key or a job counts towards the quota on top of its name and value: about its cost in memory."""
 
 OWNER_BYTES = 160
-"""What a key with a ttl or a lease counts beyond that, from format 2 on."""
+"""Extra bytes that a key with a ttl or a lease counts towards the quota, from format 2 on."""
 
 SORTED_AT_ONCE = 16_384
-"""Keys.  No other thread runs during a sort."""
+"""The most keys to sort in one call while restoring a snapshot.  No other thread runs during a sort."""
 
 Owner = str | bytes | int
-"""A lease, a numbered lease, or a tick."""
+"""What a key expires with: a lease id (str), a numbered lease's id (bytes), or a time in ticks (int)."""
 
 Staged = dict[str, tuple[bytes, Owner | None] | None]
-"""What a command makes of its keys: a packed value and an owner, or None for one that is deleted."""
+"""A command's pending writes: for each key, its new packed value and ``Owner``, or None to delete the key."""
 
 _NEVER = b"\xff" * (STAMP.size + 1)
-"""After every revision.  A record begins with its revision, so the two compare as bytes."""
+"""A sentinel that sorts after every revision, and so after every record, which begins with its revision."""
 _TAIL_START = -TAIL.size
 _WITHOUT_TAIL = slice(_TAIL_START)
 _WITH_TAIL = ITEM_BYTES + STAMP.size + TAIL.size
-"""What a key counts in format 2 beside its name and value."""
+"""Bytes that a key counts towards the quota in format 2, on top of its name and value."""
 
 
 def tick_at(time: float) -> int:
-    """The first tick that is not before this log time."""
+    """Convert a log time to ticks (tenths of a second), rounding up."""
     return math.ceil(time * TICKS_PER_SECOND)
 
 
 def size_of(name: str, data: bytes) -> int:
-    """Bytes, for the quota."""
+    """Return the basic size of a key or a job for the quota: the lengths of its name and data, plus ``ITEM_BYTES``."""
     return ITEM_BYTES + len(name) + len(data)
 
 
 class Keys:
-    """See the top of this module."""
+    """The store's keys in sorted order, with their values, and the leases or ttls with which they expire."""
 
     def __init__(self, tally: Tally) -> None:
         self._tally = tally
-        """Of bytes.  It counts as format 2 does, so the change to that format needs no recount."""
+        """The bytes that each namespace uses.  Counted as in format 2, so upgrading to it needs no recount."""
         self.records: dict[str, bytes] = {}
-        """By key, also the hidden ones."""
+        """The stored record of each key, including keys that have expired but are not removed yet."""
         self.owners: dict[str, Owner] = {}
-        """Of the keys that have one."""
+        """The lease or expiry time of each key that has one."""
         self.ended_leases: dict[str | bytes, None] = {}
-        """Those that still own keys."""
+        """The ids of ended leases whose keys are not all removed yet, as an ordered set."""
         self.time = 0.0
-        """Log time of the last expiry."""
+        """The log time at which expiry last ran.  Keys whose ttl had ended by then count as absent."""
         self.tails_from = _NEVER
-        """The records of this revision and of later ones have a tail."""
-        # The rest follows from the above.
+        """The revision from which records end with the metadata that format 2 adds (``TAIL``)."""
+        # The remaining attributes are derived from those above.
         self.size = 0
-        """Bytes, for the quota."""
+        """Bytes that all keys count towards the quota, without ``OWNER_BYTES``."""
         self.frame_bytes = STAMP.size
-        """What each record counts beside its value."""
+        """Bytes of metadata counted for each record: its revision and, from format 2 on, its ``TAIL``."""
         self._order = SortedList[str]()
-        """All keys."""
+        """All keys, sorted."""
         self._owned: dict[Owner, dict[str, None]] = {}
-        """The keys of each owner, as an ordered set."""
+        """For each lease or expiry time, the keys that end with it, as an ordered set."""
         self._ticks = SortedList[int]()
-        """The owners that are ticks."""
+        """The times at which keys with a ttl expire, in ticks, sorted."""
 
     def get(self, key: str) -> bytes | None:
-        """The record, unless the key is absent or hidden."""
+        """Return the key's record; None if the key is absent or has expired."""
         return None if self.is_hidden(key) else self.records.get(key)
 
     def get_plain(self, key: str) -> bytes:
-        """The record without its tail, or nothing."""
+        """Return the key's revision and packed value, without ``TAIL``; empty if the key is absent or has expired."""
         if key in self.owners and self.is_hidden(key):
             return b""
         record = self.records.get(key, b"")
@@ -104,26 +105,26 @@ class Keys:
         return owner in self.ended_leases
 
     def from_on(self, start: str) -> Iterator[str]:
-        """The keys in order, also hidden ones."""
+        """Iterate in order over the keys from ``start`` on, including expired keys that are not removed yet."""
         return self._order.irange(start)
 
     def between(self, start: str, end: str) -> Iterator[str]:
-        """Likewise, up to but without ``end``."""
+        """Iterate in order over the keys with ``start <= key < end``, including expired keys not removed yet."""
         return self._order.irange(start, end, inclusive=(True, False))
 
     def count(self, start: str, end: str) -> int:
-        """Of those, without a scan."""
+        """Count the keys with ``start <= key < end`` without a scan, including expired keys not removed yet."""
         return max(self._order.bisect_left(end) - self._order.bisect_left(start), 0)
 
     def put(self, key: str, revision: bytes, value: bytes, owner: Owner | None) -> tuple[bytes, bytes]:
-        """Returns the new record, and the old one or nothing."""
+        """Set a key's value and owner.  Returns the new record and the old one, which is empty for a new key."""
         old = self.records.get(key, b"")
         record = self.successor(old, revision, value, owner)
         self.records[key] = record
         if old >= self.tails_from:
             growth = len(record) - len(old)
             self.size += growth
-        elif old:  # It has no tail, so its size counts that of the new record already.
+        elif old:  # The old record has no tail, but was already counted as if it had one.
             growth = len(value) + STAMP.size - len(old)
             self.size += growth
         else:
@@ -154,7 +155,7 @@ class Keys:
             self._order.add(key)
 
     def remove(self, key: str) -> bytes:
-        """Returns its record."""
+        """Remove a key, and return its record."""
         record = self.records.pop(key)
         self.size -= self.size_of(key, record)
         self._tally.add_name(key, -self._size_with_tail(key, record))
@@ -166,7 +167,10 @@ class Keys:
     # ------------------------------------------------------------------------------------ records
 
     def begin_tails(self, revision: bytes) -> None:
-        """Change to format 2.  Older records count as if they had a tail, so that replacing one needs no room."""
+        """Switch to format 2: records from ``revision`` on end with a ``TAIL`` of metadata.
+
+        Older records are counted as if they had one, so that replacing them needs no extra quota.
+        """
         self.tails_from = revision
         self.frame_bytes = STAMP.size + TAIL.size
         self.size += TAIL.size * len(self.records)
@@ -181,12 +185,12 @@ class Keys:
         return size if record >= self.tails_from else size + TAIL.size
 
     def successor(self, old: bytes, revision: bytes, value: bytes, owner: Owner | None) -> bytes:
-        """The record that replaces ``old``, which is empty for a new key."""
+        """Build the record that a write stores in place of the record ``old``, which is empty for a new key."""
         if old >= self.tails_from:
             created, version, _ = TAIL.unpack_from(old, _TAIL_START)
         elif revision < self.tails_from:  # Format 1.
             return revision + value
-        elif old:  # Format 1 wrote it.
+        elif old:  # The old record was written in format 1.
             created = number_of(old)
             version = 1
         else:
@@ -227,12 +231,12 @@ class Keys:
         return self._owned.get(owner, ())
 
     def end_lease(self, lease: str | bytes) -> None:
-        """Hide the keys of this lease."""
+        """Make the keys of an ended lease invisible to reads.  They are removed later."""
         if lease in self._owned:
             self.ended_leases[lease] = None
 
     def next_expiry(self) -> float:
-        """While hidden keys are left, that is the very next log time."""
+        """Return the log time at which keys must next be removed: the very next instant, if expired keys remain."""
         if not self.owners:
             return math.inf
         very_next = math.nextafter(self.time, math.inf)
@@ -246,7 +250,7 @@ class Keys:
         return next(self.hidden(), None) is not None
 
     def hidden(self) -> Iterator[str]:
-        """The hidden keys.  Do not change anything meanwhile."""
+        """Yield the keys that have expired but are not removed yet.  Change no key during the iteration."""
         for lease in self.ended_leases:
             yield from self._owned[lease]
         for tick in self._ticks:

@@ -1,7 +1,7 @@
 """Leases, and the locks and queues that they wait for.
 
-Each request for a lock or a job has a lease of its own.  A lock and a queue are both a *line*: requests are served in
-the order of the log.
+Each request for a lock or a job has a lease of its own.  Each lock and each queue has a *line* of waiting requests,
+which are *served* (given the lock or a job) in the order of the log.
 
 A waiter may be dead, and its ttl may be long.  So in format 2 a waiter that is served is also *asked* to renew its
 lease, which otherwise ends within seconds.  Until it has answered, its job has used no attempt.  If it stays silent,
@@ -20,7 +20,7 @@ The states of a lease for a lock or a job::
     finished    no      None    0           nothing: a commit has finished its job
 
 A lease may end in each state, by a release or by expiry.  A plain lease is always holding, and a request of format 1
-is never asked.  A worker's own lease never has a grant, and waits while the worker has room.  Each of its jobs gets a
+is never asked.  A worker's own lease never has a grant, and waits while the worker wants jobs.  Each of its jobs gets a
 new lease, a *delivery*, which begins as served.
 
 House rule: ``end`` serves nobody; ``serve`` does.  So when several leases end together, none of them is served.
@@ -47,28 +47,28 @@ from trio_raft.store._machine.jobs import Jobs, JobState
 from trio_raft.store._machine.tally import Tally
 
 MOST_LEASES = 20_000
-"""Without the reserve.  All of them may end in one step, after an outage."""
+"""The most leases in a store, not counting the reserve.  After an outage, all of them may end in one step."""
 
 ANSWER_SECONDS = 3.0
-"""A waiter that is asked has so long to renew its lease."""
+"""Seconds that a waiter has to renew its lease, once the store asks it to prove that it is alive."""
 ANSWERS_PER_SECOND = 2000
-"""It has a second more for each so many before it that are asked, too."""
+"""When all waiters are asked to renew at once, each gets one extra second per this many waiters ahead of it."""
 
 
 class LeaseKind(IntEnum):
-    """Snapshots hold these as plain integers, so the numbers never change."""
+    """What a lease is for.  Snapshots hold these as plain integers, so the numbers never change."""
 
     PLAIN = 0
     LOCK = 1
     TAKE = 2
-    """For a job.  Also a worker's own lease, and its deliveries."""
+    """A lease that waits for or holds a job.  Includes a worker's own lease, and those of the jobs it is given."""
     RELEASED = 3
-    """It was released before its grant, and only keeps the id from being granted."""
+    """A tombstone for a lease that was released before it was granted.  It keeps the id from being granted."""
     GROUP = 4
-    """Of a lock group."""
+    """A lock group's lease, under which one process holds or waits for the locks of many singletons."""
 
 
-# Each job passes these many times, and Python 3.11 is slow to find a member through its enum.
+# Aliases for speed: each job uses these many times, and Python 3.11 is slow to look up an enum's member.
 PLAIN = LeaseKind.PLAIN
 LOCK = LeaseKind.LOCK
 TAKE = LeaseKind.TAKE
@@ -76,56 +76,62 @@ RELEASED = LeaseKind.RELEASED
 GROUP = LeaseKind.GROUP
 
 LineName = tuple[LeaseKind, str]
-"""LOCK or TAKE, and the name of the lock or queue."""
+"""Identifies a lock or a queue: ``(LOCK, lock name)`` or ``(TAKE, queue name)``."""
 
 
 @attrs.define
 class LeaseState:
-    """Its fields are part of the snapshot format.  All times are log time."""
+    """The replicated state of one lease.  Its fields are part of the snapshot format.  All times are log time."""
 
     id: str
     ttl: float
     ends: float
     kind: LeaseKind
     name: str = ""
-    """Of its lock or queue."""
+    """The name of the lock or queue that the lease is for."""
     limit: int = 0
-    """Of a lock: how many may hold it.  Of a worker: how many more jobs it takes."""
+    """For a lock's lease, how many may hold the lock at once.  For a worker's, how many more jobs it takes."""
     value: bytes = b""
-    """What the holder of a lock or a worker publishes."""
+    """The packed value that a lock's holder or a worker publishes about itself."""
     grant: Grant | None = None
-    """Without the value of a job.  None while it waits, and after its job is finished."""
+    """The lock or job granted, without the job's value.  None while the lease waits, and once its job is finished."""
     waits: bool = False
-    """Is it in its line?"""
+    """Whether the lease is queued for a lock or a job."""
     number: int = 0
-    """Orders leases that end at the same time.  Their random ids would make simulated runs differ."""
+    """A serial number, to order leases that end at the same time.  Random ids would make simulated runs differ."""
     # Format 2 adds:
     renewed: float | None = None
-    """When it was granted or last renewed.  None if its caller does not answer when asked."""
+    """When the lease was granted or last renewed.  None if its client cannot be asked to renew on demand."""
     asked_in: int = 0
-    """The term in which it was asked to renew; 0 if it has answered."""
+    """The Raft term in which the client was asked to renew, to prove that it is alive; 0 once it has renewed."""
     attempts: int = v2.ATTEMPTS
-    """That its caller allows a job."""
+    """How many attempts the lease's client allows each job."""
     backoff: float | None = None
-    """Seconds.  None: a job that fails keeps its place, as in format 1."""
+    """Seconds before the first retry of a failed job.
+
+    If None, the job keeps its place in the queue, as in format 1.
+    """
     # Format 3 adds:
     worker: str = ""
-    """Of a worker's own lease, and of its deliveries."""
+    """The worker's id, on a worker's own lease and on the leases of its jobs; otherwise empty."""
     takes_isolated: bool = False
-    """Of a worker: may its next job be an isolated one?"""
+    """Whether this worker's next job may be one that must run in isolation from other jobs."""
     since: float = 0.0
-    """When it got its job."""
+    """The log time at which the lease got its job."""
     term: int = 0
-    """Of a delivery's last renewal."""
+    """For the lease of a worker's job: the term in which it was last renewed, or extended for an election."""
     has_company: bool = False
-    """Has another delivery to its process been lost?  In format 4: expired, since this one was last renewed."""
+    """Whether another job of the same process was lost too, so that this lease's job may not be to blame.
+
+    In format 4, only a lease that has expired since this one was last renewed counts.
+    """
     # Format 4 adds:
     group: str = ""
-    """Of a shared lease: the id of the lease that it lasts with."""
+    """For a lock held by a lock group, the id of the group's lease, with which this lease ends; otherwise empty."""
 
     @property
     def token(self) -> bytes:
-        """The fencing token of its lock, or the id of its job; empty if it has neither."""
+        """The fencing token of the lease's lock, or the id of its job; empty if it has neither."""
         if self.grant is None:
             return b""
         token, _, _ = self.grant
@@ -138,15 +144,15 @@ class LeaseState:
 
 @attrs.define
 class Line:
-    """The leases of one lock or queue, by id."""
+    """The leases that hold or wait for one lock, or wait for a job of one queue, keyed by lease id."""
 
     holders: dict[str, LeaseState] = attrs.field(factory=dict[str, LeaseState])
-    """Only of a lock."""
+    """The leases that hold the lock, by id.  Always empty for a queue."""
     waiting: OrderedDict[str, LeaseState] = attrs.field(factory=OrderedDict[str, LeaseState])
     for_isolated: OrderedDict[str, LeaseState] = attrs.field(factory=OrderedDict[str, LeaseState])
-    """Those of them that take an isolated job."""
+    """The waiting leases that also accept a job that must run in isolation."""
     due: float | None = None
-    """Of the first job, while workers wait for it."""
+    """The due time of the queue's next job, while workers are waiting for it; otherwise None."""
 
     def enter(self, lease: LeaseState) -> None:
         self.waiting[lease.id] = lease
@@ -164,46 +170,49 @@ class _Deal(NamedTuple):
 
 
 class Leases:
-    """See the top of this module."""
+    """The store's table of leases, which hands locks and jobs to waiting leases in the order of the log."""
 
     def __init__(
         self, jobs: Jobs, notify: Callable[[str], None], new_token: Callable[[], bytes], space: Callable[[], Space]
     ) -> None:
-        """``notify`` gets the id of each lease that is served, is asked, or ends."""
+        """``notify`` is called with the id of each lease that gets a lock or job, is asked to renew, or ends."""
         self._notify = notify
         self._new_token = new_token
         self._space = space
         self.note_shared: Callable[[LeaseState], None] = lambda _: None
-        """Gets each shared lease that is granted."""
+        """A callback that receives the lease of each lock that is granted to a lock group."""
         self.by_id: dict[str, LeaseState] = {}
-        """In the order of their grants; a worker's from when it last entered its line.  So a snapshot has the lines."""
+        """All leases by id, in the order of their grants.  A worker's lease moves to the end whenever it queues again.
+
+        This order lets a snapshot restore the order of the waiters.
+        """
         self.jobs = jobs
         self.granted = 0
-        """The ``number`` of the last lease."""
+        """The serial number (``LeaseState.number``) of the latest lease granted."""
         self.format = 1
-        """The store's."""
+        """The store's current format version."""
         self.time = 0.0
-        """Of the entry that is being applied."""
+        """The log time of the entry that is being applied."""
         self.term = 0
-        """Likewise."""
-        # The rest follows from the above.
+        """The Raft term of the entry that is being applied."""
+        # The remaining attributes are derived from those above.
         self.count = 0
-        """Leases, without shared ones, and those that were released before their grant."""
+        """The number of leases, not counting locks held by lock groups, or leases released before their grant."""
         self._shared = 0
         self.tally = Tally()
-        """Of ``by_id``, without shared leases.  The id of a lease shows its namespace."""
+        """The number of leases in each namespace, by the prefix of their ids.  Lock groups' locks are not counted."""
         self.waiters = 0
-        """Leases that wait, each once for each line that it is in."""
+        """The number of waiting leases.  A lease counts once for each lock or queue that it waits for."""
         self.lines: dict[LineName, Line] = {}
         self._of_process: dict[str, dict[str, LeaseState]] = {}
-        """The deliveries to the workers of each process, in the order of their numbers."""
+        """For each process, the leases of the jobs delivered to its workers, oldest first."""
         self._by_end = SortedList[tuple[float, int, str]]()
-        """End, number and id of each lease that is not shared."""
+        """``(end time, number, id)`` of each lease, sorted.  Locks held by lock groups are left out."""
         self._by_due = SortedList[tuple[float, str]]()
-        """The queues whose workers wait for a job that is not due yet, each after that job's due time."""
+        """``(due time, queue)`` of each queue whose workers wait for a job that is not due yet, sorted."""
 
     def get(self, lease_id: str) -> LeaseState:
-        """Raises LeaseLost."""
+        """Return the live lease with this id, or raise LeaseLost."""
         lease = self.by_id.get(lease_id)
         if lease is None or lease.kind == RELEASED:
             raise LeaseLost("the lease has ended")
@@ -214,7 +223,7 @@ class Leases:
         return len(self.by_id) - self._shared >= MOST_LEASES
 
     def has_room_for(self, lease_id: str) -> bool:
-        """For one more lease in the namespace of this one."""
+        """Whether the limit on leases allows one more in the namespace of ``lease_id``."""
         if not self.is_full:
             return True
         if self.format < 4:
@@ -223,12 +232,12 @@ class Leases:
         return self.tally.admits(namespace_of(lease_id), 1, total=total, limit=MOST_LEASES)
 
     def check_room(self, lease_id: str) -> None:
-        """Raises StoreFull."""
+        """Raise StoreFull unless the limit on leases allows one more in the namespace of ``lease_id``."""
         if not self.has_room_for(lease_id):
             raise StoreFull(f"the store has {MOST_LEASES} leases, locks and waiters. Try again when some have ended")
 
     def of_namespace(self, namespace: str) -> list[LeaseState]:
-        """Those that wait come first.  So if they end in this order, none of them is served meanwhile."""
+        """Return the namespace's leases, waiters first, so that ending them in order gives none a lock or job."""
         prefixes = f"{namespace}/", f"/{namespace}/"
         inside = [lease for lease in self.by_id.values() if lease.id.startswith(prefixes)]
         found = [lease for lease in inside if lease.kind != RELEASED and not lease.group]
@@ -251,7 +260,7 @@ class Leases:
     # ------------------------------------------------------------------------------------ leases
 
     def grant(self, lease: LeaseState, *, may_wait: bool = True) -> None:
-        """Raises LeaseLost, StoreFull and Conflict."""
+        """Admit a new lease, and give it its lock or job if one is free.  Raises LeaseLost, StoreFull and Conflict."""
         if lease.id in self.by_id:
             raise LeaseLost("the lease was granted or released before")
         self.check_room(lease.id)
@@ -267,10 +276,10 @@ class Leases:
         self.add(lease)
         self.serve(lease.kind, lease.name)
         if lease.asked_in:
-            self.renew(lease)  # Served at once: its request has just shown that it lives.
+            self.renew(lease)  # Served at once: the request itself has just shown that the client is alive.
 
     def add(self, lease: LeaseState) -> None:
-        """Also for the leases of a snapshot, after its jobs."""
+        """Insert a lease into the table and its indexes.  When restoring a snapshot, add the jobs first."""
         self.by_id[lease.id] = lease
         if lease.group:
             self._shared += 1
@@ -305,7 +314,7 @@ class Leases:
         self._move_end(lease, self.time + lease.ttl)
 
     def _ask(self, lease: LeaseState, seconds: float = ANSWER_SECONDS) -> None:
-        """Let the lease end unless it is renewed within so many seconds."""
+        """Ask the lease's client to prove that it is alive: the lease ends unless renewed within ``seconds``."""
         if lease.renewed is None or lease.asked_in == self.term:
             return
         lease.asked_in = self.term
@@ -323,7 +332,10 @@ class Leases:
         self._by_end.add((lease.ends, lease.number, lease.id))
 
     def end(self, lease: LeaseState, outcome: JobOutcome, error: bytes) -> LineName | None:
-        """``outcome`` and ``error`` are for its job.  Returns the line that may have something to give now."""
+        """End a lease, and apply ``outcome`` and ``error`` to its job, if it has one.
+
+        Returns the lock or queue that may now have something for a waiter, to be passed to ``serve``; or None.
+        """
         del self.by_id[lease.id]
         if lease.group:
             return self._end_shared(lease)
@@ -356,20 +368,20 @@ class Leases:
         return line is not None and group.id in line.waiting
 
     def enter_line(self, group: LeaseState, name: str) -> None:
-        """``serve`` must follow."""
+        """Queue a lock group's lease for the lock ``name``.  The caller must then call ``serve``."""
         if (LOCK, name) not in self.lines:
             self.lines[LOCK, name] = Line()
         self.lines[LOCK, name].enter(group)
         self.waiters += 1
 
     def leave_line(self, group: LeaseState, name: str) -> None:
-        """If it is in it."""
+        """Remove a lock group's lease from the waiters for the lock ``name``, if it is among them."""
         line = self.lines.get((LOCK, name))
         if line is not None and line.waiting.pop(group.id, None) is not None:
             self.waiters -= 1
 
     def excuse(self, group: LeaseState) -> bool:
-        """Give a lease that was asked in vain the rest of its ttl.  False if nothing is left of that."""
+        """Give a lease that ignored a request to renew the rest of its ttl.  Returns False if none is left."""
         ends = (group.renewed or 0.0) + group.ttl
         if ends <= self.time:
             return False
@@ -378,7 +390,7 @@ class Leases:
         return True
 
     def _share(self, group: LeaseState, name: str) -> None:
-        """Give the group this lock."""
+        """Grant the lock ``name`` to a lock group, with a new lease that lasts as long as the group's."""
         self.leave_line(group, name)
         self.granted += 1
         while (lease_id := v3.lease_of(group.id, self.granted)) in self.by_id:
@@ -408,7 +420,7 @@ class Leases:
     # ------------------------------------------------------------------------------------ workers
 
     def deliveries_after(self, worker: str, number: int) -> list[LeaseState]:
-        """Those to this worker that have a higher number, in their order."""
+        """Return the leases of the worker's jobs whose serial number is above ``number``, oldest first."""
         of_process = self._of_process.get(v3.process_of(worker), {})
         later: list[LeaseState] = []
         for delivery in reversed(of_process.values()):
@@ -419,7 +431,10 @@ class Leases:
         return later[::-1]
 
     def set_room(self, worker: LeaseState, room: int, *, takes_isolated: bool = False) -> None:
-        """A worker that waits for the same kinds of jobs as before keeps its place.  ``serve`` must follow."""
+        """Set how many more jobs the worker takes, and queue or dequeue it.  The caller must then call ``serve``.
+
+        A worker that waits for the same kinds of jobs as before keeps its place.
+        """
         worker.limit = room
         waits = room > 0
         if waits == worker.waits and takes_isolated == worker.takes_isolated:
@@ -432,7 +447,7 @@ class Leases:
         worker.takes_isolated = takes_isolated
         if waits:
             self.waiters += 1
-            self.by_id[worker.id] = self.by_id.pop(worker.id)  # To the end, as in its line.
+            self.by_id[worker.id] = self.by_id.pop(worker.id)  # Keep ``by_id`` in the order of the line.
             line.enter(worker)
 
     def renew_worker(self, worker: LeaseState, *, has_offers: bool) -> None:
@@ -441,7 +456,10 @@ class Leases:
             self._ask(worker)
 
     def _offer(self, worker: LeaseState, job: JobState) -> None:
-        """The worker goes to the end of its line.  Without room for the delivery's lease, it leaves the line."""
+        """Offer the job to the worker under a new lease, and move the worker to the end of the waiting line.
+
+        If the limit on leases allows no new one, the worker gets no offer, and leaves the line.
+        """
         room_left = worker.limit - 1
         takes_isolated = worker.takes_isolated and not job.isolation
         self._ask(worker)
@@ -475,7 +493,7 @@ class Leases:
         del others[lease.id]
         if not others:
             del self._of_process[process]
-        # If it has company already, the first delivery that was lost has marked them all.
+        # If ``has_company`` is already set, the first lost delivery has marked all those of the process.
         if self._is_death(lease, outcome) and lease.is_holding and not lease.has_company:
             for other in others.values():
                 if other.is_holding:
@@ -483,16 +501,19 @@ class Leases:
                     lease.has_company = True
         worker = self.by_id.get(lease.worker)
         if worker is not None and worker.worker == worker.id:
-            self._ask(worker)  # So it learns at once.
+            self._ask(worker)  # So that the worker learns of the delivery's end at once.
 
     def _is_death(self, lease: LeaseState, outcome: JobOutcome) -> bool:
-        """Does the end of this lease count as the death of its process?  In format 3, a pause that it reports does."""
+        """Whether the lease's end counts as the death of its process.  In format 3, a reported stall counts too."""
         return outcome == JobOutcome.LOST and (self.format < 4 or lease.ends <= self.time)
 
     # ------------------------------------------------------------------------------------ jobs
 
     def put_back(self, job: JobState, before: JobState, taker: LeaseState | None = None) -> JobState:
-        """Store a job that was removed as ``before``.  Returns it as it is stored.  ``taker`` keeps it."""
+        """Store ``job``, the updated form of the removed job ``before``, and return it as stored.
+
+        If ``taker`` is given, that lease goes on holding the job.
+        """
         if self.format >= 4:
             if taker is None:
                 job = failed_if_spent(job, self.time)
@@ -533,7 +554,7 @@ class Leases:
         return any(job is not None and job.due <= self.time for job in firsts)
 
     def _next_deal(self, line: Line, queue: str) -> _Deal | None:
-        """The first job that one in this line takes, due or not, and the first that takes it."""
+        """Pair the first job that any waiter accepts, due or not, with the first waiter that accepts it."""
         if not line.waiting:
             return None
         job = self.jobs.first(queue)
@@ -547,7 +568,7 @@ class Leases:
     # ------------------------------------------------------------------------------------ lines
 
     def serve(self, kind: LeaseKind, name: str) -> None:
-        """Give the first requests in this line what is free."""
+        """Hand a free lock, or a queue's due jobs, to the leases that have waited longest."""
         line = self.lines.get((kind, name))
         if line is None:
             return
@@ -590,7 +611,7 @@ class Leases:
         self._notify(lease.id)
 
     def note_all_dues(self) -> None:
-        """After the leases of a snapshot were added."""
+        """Record when each queue's waiting workers can next get a job.  Call after restoring a snapshot's leases."""
         for (kind, name), line in self.lines.items():
             if kind == TAKE:
                 self._note_due(line, name, self._next_deal(line, name))
@@ -623,7 +644,7 @@ class Leases:
         return min(first_end, first_due)
 
     def overdue(self) -> list[LeaseState]:
-        """The leases that must end now.  First asks the waiters behind a silent one."""
+        """Return the leases that must end now.  Waiters behind an unresponsive one are first asked to renew."""
         for lease in self._ending():
             self._allow_for_election(lease)
         silent = [lease for lease in self._ending() if lease.asked_in and not lease.waits]
@@ -632,9 +653,9 @@ class Leases:
         return self._ending()
 
     def _allow_for_election(self, lease: LeaseState) -> None:
-        """An election may have taken the time in which this lease would have been renewed."""
+        """Briefly extend an expiring lease if an election may have kept its client from renewing it."""
         if lease.asked_in:
-            self._ask(lease)  # This does nothing in the term in which it was asked.
+            self._ask(lease)  # Does nothing if the lease was already asked in this term.
         elif lease.worker and lease.grant is not None and lease.term != self.term:
             # The worker may have an outcome that it could not send.
             lease.term = self.term

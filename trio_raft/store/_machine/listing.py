@@ -1,4 +1,4 @@
-"""The pages of keys, queues, jobs, locks and schedules, and the answer about one job.
+"""Paginated listings of keys, queues, jobs, locks and schedules, and the status of a single job.
 
 House rule: a page ends at its limit of items or of bytes, so its work does not grow with the store.
 """
@@ -24,10 +24,10 @@ from trio_raft.store._machine.leases import LOCK
 from trio_raft.store._machine.state import StoreState
 
 MOST_SCANNED = 10 * MOST_ITEMS
-"""Keys for one step.  Hidden ones take time, too."""
+"""The most keys that one command or query scans.  Expired keys that are not removed yet take time, so they count."""
 
 _Rows = Iterator[tuple[str, Answer]]
-"""For each item, the ``start`` of a page that begins with it, and its parts.  A hidden key has none."""
+"""A listing's rows, each as ``(cursor of a page that starts here, fields)``.  An expired key has no fields."""
 
 
 def page(state: StoreState, question: v1.StoreListV1 | v2.StoreJobsV2) -> Answer:
@@ -47,7 +47,7 @@ def page(state: StoreState, question: v1.StoreListV1 | v2.StoreJobsV2) -> Answer
 
 
 def under(prefix: str, names: Iterable[str]) -> Iterator[str]:
-    """The first of these sorted names, as long as they begin with the prefix."""
+    """Yield from the sorted ``names`` until one does not begin with ``prefix``."""
     return takewhile(lambda name: name.startswith(prefix), names)
 
 
@@ -95,7 +95,7 @@ def _queues(state: StoreState, prefix: str, start: str) -> _Rows:
 
 
 def _locks(state: StoreState, prefix: str, start: str) -> _Rows:
-    lines = state.leases.lines  # At most ``MOST_LEASES`` beyond ``MOST_LINES``.
+    lines = state.leases.lines  # At most ``MOST_LINES`` plus ``MOST_LEASES`` to sort.
     names = sorted([name for kind, name in lines if kind == LOCK and name >= start])
     for name in under(prefix, names):
         first_holder, *_ = state.leases.holders(name)
@@ -122,19 +122,19 @@ def _schedules(state: StoreState, prefix: str, start: str) -> _Rows:
 
 
 class JobPlace(NamedTuple):
-    """In the order of a queue."""
+    """A job's position in its queue, which is sorted by due time and then by id."""
 
     due: float
     id: bytes
 
 
 def start_at(job: JobState) -> str:
-    """The ``start`` of a page that begins with this job."""
+    """Return the pagination cursor (``start``) of a page that begins with this job."""
     return f"{job.due!r} {job.id.hex()}"
 
 
 def place_of_job(start: str) -> JobPlace:
-    """Where a page with this ``start`` begins.  Raises InvalidArgument."""
+    """Parse the pagination cursor ``start`` into a position in a queue.  Raises InvalidArgument."""
     if not start:
         return JobPlace(0.0, b"")
     with suppress(ValueError):

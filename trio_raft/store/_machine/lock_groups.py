@@ -1,8 +1,8 @@
 """Lock groups: all the locks that the singletons of one process hold or wait for, under one lease.
 
 The group's lease stands in the line of each such lock, among the requests that have a lease of their own.  When it is
-served, the lock gets a *shared* lease, with an id and a token as ever.  That one counts towards no limit, and lasts as
-long as the group's.  What a group has of one lock is its *place*::
+served, the lock gets a *shared* lease, with an id and a token as usual.  A shared lease counts towards no limit, and
+lasts as long as the group's.  A group's request for one lock, waiting or granted, is its *place*::
 
     state      it begins when                              what follows
     waiting    a command enters the name                   its turn: offered.  The group stays silent: ended
@@ -30,13 +30,16 @@ from trio_raft.store._format.results import GroupResult, PlaceNews
 from trio_raft.store._machine.leases import GROUP, LOCK, Leases, LeaseState
 
 MOST_PLACES = 500_000
-"""Of all groups.  A singleton that is refused a place takes a lease of its own."""
+"""The most locks that all lock groups together hold or wait for.  Beyond this, a singleton takes a lease of its own."""
 
 MOST_LINES = 40_000
-"""With so many locks and queues in use, no place is given for another lock.  All may change hands in one step."""
+"""The number of locks and queues in use at which lock groups are refused any lock that nobody holds yet.
+
+The limit is needed because all those locks may change hands in one step.
+"""
 
 _NEWS_BYTES = 30
-"""What one item of news takes in a result beside its name."""
+"""Bytes that one ``PlaceNews`` takes in a command's result, on top of the lock's name."""
 
 End = Callable[[list[LeaseState]], object]
 
@@ -45,14 +48,14 @@ End = Callable[[list[LeaseState]], object]
 class Group:
     lease: LeaseState
     sequence: int = 0
-    """Of its last command."""
+    """The sequence number of the group's last applied command."""
     latest: int = 0
-    """The number of its last item of news."""
+    """The serial number of the latest notification to the group's process about one of its locks."""
     places: dict[str, LeaseState | None] = attrs.field(factory=dict[str, LeaseState | None])
-    """By name.  One that is offered or held has its lock."""
+    """Maps the name of each lock that the group has asked for to its lease, if offered or held; otherwise to None."""
     offers: dict[str, None] = attrs.field(factory=dict[str, None])
     news: dict[str, int] = attrs.field(factory=dict[str, int])
-    """The names about which the process has not seen the last item, each with its number, in that order."""
+    """Maps each lock with a notification that the process has not seen to that notification's number, oldest first."""
 
     @property
     def locks(self) -> list[LeaseState]:
@@ -60,7 +63,7 @@ class Group:
 
 
 class LockGroups:
-    """See the top of this module."""
+    """The store's lock groups.  Each lets one process hold or wait for many locks under a single lease."""
 
     def __init__(self, leases: Leases, notify: Callable[[str], None]) -> None:
         self._leases = leases
@@ -72,7 +75,7 @@ class LockGroups:
     # ------------------------------------------------------------------------------------ the command
 
     def check(self, command: v4.StoreLockGroupV4) -> None:
-        """Raises LeaseLost, Conflict and StoreFull."""
+        """Raise LeaseLost, Conflict or StoreFull if the command must be refused.  Changes nothing."""
         group = self.by_id.get(command.lease)
         if group is None:
             if command.number or command.lease in self._leases.by_id:
@@ -84,7 +87,10 @@ class LockGroups:
             raise Conflict("a later command of this lock group has overtaken this one")
 
     def apply(self, command: v4.StoreLockGroupV4, end: End, date: float) -> GroupResult:
-        """``end`` ends leases, with their keys.  ``date``: calendar time."""
+        """Renew or create a lock group, give up the locks in ``command.left``, and queue for those in ``entered``.
+
+        ``end`` is called to end leases, with their keys.  ``date`` is the calendar time to put into the result.
+        """
         group = self.by_id.get(command.lease) or self._open(command)
         group.sequence = command.sequence
         self._forget_news(group, command.seen)
@@ -120,7 +126,7 @@ class LockGroups:
             end(locks)
 
     def _enter(self, group: Group, name: str) -> bool:
-        """False if the group gets no place."""
+        """Queue the group for the lock ``name``.  Returns False if a limit is reached, or the lock is a semaphore."""
         leases = self._leases
         if name in group.places:  # The command is repeated.
             if not leases.is_in_line(group.lease, name):
@@ -148,7 +154,7 @@ class LockGroups:
         return [group.latest, 1 if group.lease.asked_in else 0]
 
     def note_due(self, name: str) -> None:
-        """A run of the schedule with this name is due."""
+        """Tell the lock group that holds the lock ``name`` that a run of the schedule with that name is due."""
         for holder in self._leases.holders(name):
             if holder.group:
                 self._add_news(self.by_id[holder.group], name)
@@ -175,7 +181,7 @@ class LockGroups:
             del group.news[name]
 
     def _first_news(self, group: Group) -> list[PlaceNews]:
-        """As many as fit into a result."""
+        """Return the group's oldest unseen notifications, as many as fit into a command's result."""
         news: list[PlaceNews] = []
         size = 0
         for name in group.news:
@@ -189,7 +195,10 @@ class LockGroups:
     # ------------------------------------------------------------------------------------ ends
 
     def spare_held_locks(self, overdue: list[LeaseState]) -> list[LeaseState]:
-        """What must end of these leases.  A silent group with held locks loses only its other places."""
+        """Return the leases to end, given the ``overdue`` ones, sparing lock groups that hold locks and have ttl left.
+
+        Such a group has ignored a request to renew.  It loses only the locks that it waits for or was just offered.
+        """
         leases = self._leases
         ending: list[LeaseState] = []
         for lease in overdue:
@@ -214,7 +223,7 @@ class LockGroups:
                 self._add_news(group, name)
 
     def before_end(self, leases: list[LeaseState]) -> list[LeaseState]:
-        """These leases are about to end.  Returns them, and the locks of the groups among them."""
+        """Update the groups for ``leases``, which are about to end.  Returns them plus the ending groups' locks."""
         ending = {lease.id: lease for lease in leases}
         for lease in leases:
             if lease.kind == GROUP:
@@ -239,7 +248,10 @@ class LockGroups:
     # ------------------------------------------------------------------------------------ snapshots
 
     def capture(self) -> dict[str, Collection[Any]]:
-        """Its sections follow that of the leases, whose order does not say where a group stands in a line."""
+        """Return the snapshot sections for the lock groups, and for the order of each lock's waiters.
+
+        They follow the section of the leases, whose order does not say where a group stands among the waiters.
+        """
         groups = [
             (each.lease.id, each.sequence, each.latest, tuple(each.places), tuple(each.offers), each.news.copy())
             for each in self.by_id.values()

@@ -15,21 +15,24 @@ from trio_raft.store._machine.numbered_leases import NumberedLeases
 from trio_raft.store._machine.tally import Tally
 
 MOST_KNOWN = 20_000
-"""Beyond that, the oldest is forgotten, until a client connects and writes in it again."""
+"""The most namespaces that the store remembers.
+
+Beyond this, the oldest is forgotten, until a client connects and writes in it again.
+"""
 
 MOST_BLOCKED = 10_000
 
 
 class Namespaces:
-    """See the top of this module."""
+    """The namespaces in which clients are known to write, and those that an operator has blocked."""
 
     def __init__(self, tallies: Iterable[Tally], numbered: NumberedLeases) -> None:
         self._tallies = list(tallies)
         self._numbered = numbered
         self.known: dict[str, None] = {}
-        """As an ordered set, the oldest first."""
+        """The namespaces known to be in use, as an ordered set, oldest first."""
         self.blocked = frozenset[str]()
-        """It is replaced, never changed, because the server reads it from another thread."""
+        """The blocked namespaces.  Replaced, never mutated, because the server reads the set from another thread."""
 
     def know(self, namespace: str) -> None:
         if namespace in self.known:
@@ -48,7 +51,7 @@ class Namespaces:
         self._numbered.forget(namespace)
 
     def check_block(self, namespace: str) -> None:
-        """Raises StoreFull."""
+        """Raise StoreFull if blocking this namespace would exceed ``MOST_BLOCKED``."""
         if namespace not in self.blocked and len(self.blocked) >= MOST_BLOCKED:
             raise StoreFull(f"the store has {MOST_BLOCKED} blocked namespaces. Lift a block that you no longer need")
 
@@ -58,12 +61,12 @@ class Namespaces:
             self.blocked |= {namespace}
 
     def unblock(self, namespace: str) -> bool:
-        """False if it was not blocked."""
+        """Lift the block on a namespace.  Returns False if it was not blocked."""
         if namespace not in self.blocked:
             return False
         self.blocked -= {namespace}
         return True
 
     def capture(self) -> dict[str, list[Any]]:
-        """Sections of a snapshot."""
+        """Return the snapshot sections that list the known and the blocked namespaces."""
         return {"namespaces": list(self.known), "blocks": sorted(self.blocked)}

@@ -1,4 +1,4 @@
-"""Leases by id, for holders that do not stop themselves when a renewal fails.
+"""Leases with integer ids, as in etcd, for holders that do not stop themselves when a renewal fails.
 
 Such a holder would share its lock with the next one if its lease ended during an outage.  So these leases run on
 *uptime*: log time without the outages.  And the end of an outage counts as a renewal, because the holder needs time to
@@ -6,9 +6,9 @@ come back; but never as one later than ``GRACE_SECONDS`` after its last true one
 the lease of a dead holder.
 
 The machine learns the time and the term only from entries.  So while there are such leases, it asks for an entry every
-``TICK_SECONDS``.  An outage is a new term, or a long gap between two ticks.
+``TICK_SECONDS``: a *tick*.  An outage is a new term, or a long gap between two ticks.
 
-An id begins with the hash of its namespace, or else is random.  It counts::
+An id begins with the hash of its namespace, or else is random.  A lease is charged as follows::
 
     its hash                            for
     is that of a known namespace        that namespace
@@ -30,11 +30,11 @@ from trio_raft.store._format.namespaces import OUTSIDE, RANDOM_BITS, hash_of
 from trio_raft.store._machine.tally import Tally
 
 MOST_NUMBERED = 20_000
-"""They count apart from the other leases, because some clients never revoke theirs."""
+"""The most numbered leases in a store.  They have a limit of their own, because some clients never revoke theirs."""
 
 TICK_SECONDS = 1.0
 OUTAGE_SECONDS = 3.0
-"""A longer gap between two ticks is an outage.  Only the excess is taken from uptime."""
+"""A gap between two expiry checks longer than this many seconds is an outage.  Only the excess counts as downtime."""
 GRACE_SECONDS = 60.0
 
 T = TypeVar("T")
@@ -42,14 +42,14 @@ T = TypeVar("T")
 
 @attrs.frozen
 class NumberedLease:
-    """Its fields are part of the snapshot format."""
+    """A lease with an integer id, as etcd's clients use.  Its fields are part of the snapshot format."""
 
     id: bytes
-    """Eight bytes, which sets it apart from the other owners of keys."""
+    """The lease's integer id as eight bytes.  The type tells it apart from the other kinds of a key's ``Owner``."""
     ttl: int
-    """Seconds."""
+    """The lease's time to live, in seconds."""
     renewed: float
-    """Uptime."""
+    """When the lease was granted or last renewed, in uptime (log time minus outages)."""
 
 
 _FIELDS = attrgetter(*attrs.fields_dict(NumberedLease))
@@ -64,38 +64,38 @@ def _hash_in(lease_id: bytes) -> int:
 
 
 class NumberedLeases:
-    """See the top of this module."""
+    """The store's table of leases with integer ids, whose ttls do not run down during an outage."""
 
     def __init__(self) -> None:
         self.by_id: dict[bytes, NumberedLease] = {}
         self.format = 1
-        """The store's."""
+        """The store's current format version."""
         self._ticked = 0.0
-        """Log time of the last tick."""
+        """The log time of the last expiry check (``tick``)."""
         self._term = 0
-        """Of the last tick."""
+        """The Raft term of the last expiry check (``tick``)."""
         self._downtime = 0.0
-        """Log time less uptime."""
+        """The total seconds of outages.  Log time minus this is the uptime on which the leases run."""
         self._resumed = 0.0
-        """Uptime at the end of the last outage."""
-        # The rest follows from the above, and from the known namespaces.
+        """When the last outage ended, in uptime (log time minus outages)."""
+        # The remaining attributes are derived from those above, and from the known namespaces.
         self.tally = Tally()
         self._of_hash: dict[int, set[bytes]] = {}
-        """The ids that begin with each hash."""
+        """Maps each namespace hash to the lease ids that begin with it."""
         self._known: dict[int, set[str]] = {}
-        """The known namespaces that have each hash: hardly ever more than one."""
+        """Maps each namespace hash to the known namespaces that have it: hardly ever more than one."""
         self._by_end = SortedList[tuple[float, bytes]]()
-        """The uptime at which each lease ends, and its id."""
+        """``(end, id)`` of each lease, sorted.  The end is in uptime (log time minus outages)."""
 
     def get(self, number: int) -> NumberedLease:
-        """Raises LeaseLost."""
+        """Return the lease with the id ``number``, or raise LeaseLost."""
         lease = self.by_id.get(owner_id(number))
         if lease is None:
             raise LeaseLost(f"there is no lease {number}: it has expired or was revoked")
         return lease
 
     def grant(self, number: int, ttl: int, time: float, term: int) -> None:
-        """Raises Conflict and StoreFull."""
+        """Create a lease with the id ``number``.  Raises Conflict if it exists, and StoreFull if too many do."""
         if owner_id(number) in self.by_id:
             raise Conflict(f"the lease {number} exists")
         if len(self.by_id) >= MOST_NUMBERED and not self._fits_reserve(owner_id(number)):
@@ -132,23 +132,26 @@ class NumberedLeases:
         self._by_end.remove(self._place_of(lease))
 
     def remaining(self, lease: NumberedLease) -> int:
-        """Whole seconds.  A query has no time, and the last tick may be a second old."""
+        """Return the whole seconds that the lease has left.
+
+        A query does not know the time, so this allows for the last ``tick`` being a second old.
+        """
         now = max(self._ticked - self._downtime, lease.renewed)
         return max(round(self._end_of(lease) - now - TICK_SECONDS), 0)
 
     def _end_of(self, lease: NumberedLease) -> float:
-        """Uptime."""
+        """Return when the lease expires, in uptime (log time minus outages)."""
         renewed_or_resumed = max(lease.renewed, self._resumed)
         return min(renewed_or_resumed, lease.renewed + GRACE_SECONDS) + lease.ttl
 
     def _place_of(self, lease: NumberedLease) -> tuple[float, bytes]:
-        """In ``_by_end``."""
+        """Return the lease's entry in the sorted list ``_by_end``: its end time and its id."""
         return self._end_of(lease), lease.id
 
     # ------------------------------------------------------------------------------------ namespaces
 
     def of_namespace(self, namespace: str) -> list[bytes]:
-        """The ids of its leases, in order."""
+        """Return the sorted ids of the namespace's leases."""
         return sorted(self._of_hash.get(hash_of(namespace), ()))
 
     def know(self, namespace: str) -> None:
@@ -170,7 +173,7 @@ class NumberedLeases:
 
     @contextmanager
     def _recounting(self, hashed: int) -> Iterator[None]:
-        """Around a change of the leases or the names that have this hash."""
+        """Keep the counts per namespace right while the ``with`` block changes leases or namespaces with this hash."""
         count = self._count(hashed)
         self.tally.add(self._user_of(hashed, count), -count)
         yield
@@ -181,7 +184,10 @@ class NumberedLeases:
         return len(self._of_hash.get(hashed, ()))
 
     def _user_of(self, hashed: int, count: int) -> str:
-        """By the table at the top of this module."""
+        """Return the namespace to charge for the ``count`` leases whose ids begin with ``hashed``.
+
+        If no known namespace has that hash, the result is a placeholder, as in the module's table.
+        """
         if hashed in self._known:
             return min(self._known[hashed])
         return f"#{hashed:08x}" if hashed and count > 1 else OUTSIDE
@@ -195,7 +201,7 @@ class NumberedLeases:
         return min(self._ticked + TICK_SECONDS, first_end + self._downtime)
 
     def tick(self, time: float, term: int) -> list[NumberedLease]:
-        """Returns the leases that must end now."""
+        """Advance the leases' clock to ``time``, allowing for any outage, and return the leases that must end now."""
         if not self.by_id:
             return []
         missed = time - self._ticked - OUTAGE_SECONDS
@@ -215,14 +221,14 @@ class NumberedLeases:
     # ------------------------------------------------------------------------------------ snapshots
 
     def capture(self) -> dict[str, list[Any]]:
-        """Sections of a snapshot."""
+        """Return the snapshot sections for the numbered leases and their clock; none if there are no leases."""
         if not self.by_id:
             return {}
         clock = self._ticked, self._term, self._downtime, self._resumed
         return {"uptime": [clock], "numbered leases": list(map(_FIELDS, self.by_id.values()))}
 
     def restore_uptime(self, item: Any) -> None:
-        """Before the leases."""
+        """Restore the leases' clock from a snapshot.  Call this before adding the leases."""
         self._ticked, self._term, self._downtime, self._resumed = item
 
 

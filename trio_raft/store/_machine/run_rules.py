@@ -1,4 +1,7 @@
-"""What a claim and a report do to one schedule.  These functions have no state; ``schedules.py`` has the table."""
+"""Pure functions that decide when a schedule runs, and record each run.  ``schedules.py`` keeps the state.
+
+A *claim* is a process's request for a schedule's due run.  An *instant* is a time that a cron expression matches.
+"""
 
 from typing import NamedTuple
 
@@ -7,25 +10,26 @@ from trio_raft.store._format.schedules import RUNNING, Run, Schedule
 
 
 class Decision(NamedTuple):
-    """About a claim.  A time of 0 stands for none."""
+    """The decision on a process's request to run a schedule now.  A time of 0 stands for none."""
 
     schedule: Schedule
-    """As it is before a run."""
+    """The updated schedule, before any new run is recorded in it."""
     due: float = 0.0
-    """What the caller's run is for."""
+    """The scheduled time of the run that the caller is granted; 0 if it gets none."""
     missed: float = 0.0
-    """The first instant that gets no run of its own."""
+    """The first scheduled time that was skipped without a run; 0 if none was."""
 
 
 def tolerance(period: float) -> float:
-    """A run that starts at most so late keeps the rhythm.  A later one begins a new period."""
+    """Return how many seconds late a run may start without shifting later runs.  A later start begins a new period."""
     return min(period / 2, max(1.0, period / 100))
 
 
 def by_cron(schedule: Schedule, claim: v3.StoreClaimV3, time: float) -> Decision:
-    """Only an instant of the caller's expression is due, and none from before the one that the schedule has waited for.
+    """Decide whether the caller gets a run of a cron schedule, before format 4.
 
-    So a new or changed expression counts from now.
+    Only a time that matches the caller's expression is due, and none before ``schedule.next``.  So a new or changed
+    expression counts from now.
     """
     owed = schedule.next if schedule.next <= time else 0.0
     if 0 < owed <= claim.instant and claim.instant > claim.last:
@@ -38,9 +42,10 @@ def by_cron(schedule: Schedule, claim: v3.StoreClaimV3, time: float) -> Decision
 def by_calendar(
     schedule: Schedule, claim: v3.StoreClaimV3, time: float, *, has_run: bool, is_changed: bool
 ) -> Decision:
-    """``by_cron`` in format 4, where the time may have gone back.  So a later run does not show that this one was made.
+    """Decide whether the caller gets a run of a cron schedule, in format 4.
 
-    ``has_run``: has the caller's instant?  ``is_changed``: is its expression new?
+    Calendar time may have gone back, so a later run does not prove that ``claim.instant`` has had its run: ``has_run``
+    says whether it has.  ``is_changed`` says whether the caller's cron expression is new.
     """
     owed = schedule.next if schedule.next <= time else 0.0
     if 0 < owed <= claim.instant and not has_run:
@@ -51,7 +56,10 @@ def by_calendar(
 
 
 def by_period(schedule: Schedule, claim: v3.StoreClaimV3, time: float, last: float) -> Decision:
-    """A run is due one period after the last.  A process may know a later one, ``last``, than a restored store does."""
+    """Decide whether the caller gets a run of a periodic schedule, which is due one period after the last run.
+
+    ``last`` is the last run known to a process, which may be later than the one that a restored store knows.
+    """
     base = max(schedule.base, min(last, time))
     due = base + claim.period if base else min(schedule.next, time)
     owed = max(due, schedule.next)
@@ -78,7 +86,7 @@ def with_new_run(schedule: Schedule, claim: v3.StoreClaimV3, *, due: float, time
 
 
 def before_claim(schedule: Schedule) -> Schedule | None:
-    """None if the last claim can no longer be given back."""
+    """Return the schedule as it was before its last run was claimed; None if that can no longer be undone."""
     if schedule.before is None:
         return None
     base, due, requested, last = schedule.before
@@ -99,7 +107,10 @@ def with_outcome(schedule: Schedule, end: v3.StoreEndRunV3, time: float) -> Sche
 
 
 def shifted(schedule: Schedule, seconds: float) -> Schedule:
-    """On a clock that is so far ahead of its own.  Its last claim can then no longer be given back."""
+    """Return the schedule with its times converted to a clock that is ``seconds`` ahead of its own.
+
+    Its last run can then no longer be given back unused.
+    """
 
     def moved(time: float) -> float:
         return time + seconds if time else 0.0

@@ -1,8 +1,8 @@
 """Schedules: when periodic work has last started, and when it is due.
 
 A period runs on log time, and cron on calendar time (``calendar.py``), so no caller's clock counts.  The machine
-evaluates no cron expression, because members may have different databases of zones: the caller names the instants, and
-the machine gives each to one caller.
+evaluates no cron expression, because members may have different time zone databases: the caller names the matching
+times, or *instants*, and the machine gives each to one caller.  A *claim* is a caller's request for the due run.
 
 The states of a schedule::
 
@@ -50,10 +50,13 @@ from trio_raft.store._machine.tally import Tally
 MOST_SCHEDULES = 20_000
 
 RESTORE_SECONDS = 7.0
-"""From when the first process reaches a restored store, the others have so long to tell it their last runs."""
+"""Seconds for which runs are delayed after a restore, so that all processes can report their last runs.
+
+The delay begins when the first process reaches the restored store.
+"""
 
 _SMALL_CORRECTION = 60.0
-"""Seconds.  A smaller correction of the calendar passes at most one instant, so no schedule needs another look."""
+"""Calendar corrections below this many seconds adjust no schedule, since they pass at most one cron time."""
 
 _TOPIC = "schedule"
 _FAILURES = JobOutcome.FAILED, JobOutcome.CANCELLED, JobOutcome.LOST
@@ -62,7 +65,10 @@ Write = Callable[[Staged], None]
 
 
 class Schedules:
-    """See the top of this module.  ``write`` changes keys, as one revision."""
+    """The store's table of periodic and cron schedules, which gives each due run to one caller.
+
+    The methods' ``write`` callback changes keys, as one revision.
+    """
 
     def __init__(
         self, keys: Keys, leases: Leases, notify: Callable[[tuple[str, str]], None], note_due: Callable[[str], None]
@@ -76,25 +82,25 @@ class Schedules:
         # Format 4 adds:
         self.calendar = Calendar()
         self.histories: dict[str, RunHistory] = {}
-        """Of the schedules with cron.  After a restore, also of some that the table lacks."""
+        """The past runs of each cron schedule, by name.  After a restore, it may have names that ``by_name`` lacks."""
         self.told_starts: dict[str, float] = {}
-        """The last runs by period that processes have told a restored store, each until the schedule's next claim."""
+        """Each periodic schedule's last run, as processes reported it after a restore.  Kept until its next claim."""
         self._is_restored = False
-        """Has no process with a schedule reached the store since it was restored?"""
+        """Whether the store was restored from a backup, and no process with a schedule has reached it since."""
         self._held_until = 0.0
-        """Log time."""
-        # The rest follows from the above.
+        """The log time until which runs are delayed after a restore from a backup."""
+        # The remaining attributes are derived from those above.
         self.tally = Tally()
         self.failed = 0
-        """Schedules whose last run has failed."""
+        """The number of schedules whose last run has failed."""
         self.next_expiry = math.inf
-        """The log time at which the first of those that wait is due."""
+        """The log time at which the next waiting schedule becomes due."""
         self._by_period = Agenda()
         self._by_cron = Agenda()
 
     @property
     def date(self) -> float:
-        """Calendar time."""
+        """The current calendar time: log time corrected to the members' wall clocks.  Cron follows it."""
         return self.calendar.date_at(self._leases.time)
 
     @property
@@ -102,11 +108,11 @@ class Schedules:
         return len(self._by_cron) > 0
 
     def time_of(self, rule: Schedule | v3.StoreClaimV3) -> float:
-        """The present time on the clock of this rule."""
+        """Return the current time on the clock that ``rule`` follows: calendar time for cron, otherwise log time."""
         return self.date if rule.cron else self._leases.time
 
     def is_full(self) -> bool:
-        """Is only the reserve left?"""
+        """Whether the store has ``MOST_SCHEDULES`` and none can be evicted, so that only the reserve is left."""
         return len(self.by_name) >= MOST_SCHEDULES and self._forgettable() is None
 
     def overdue(self, time: float) -> int:
@@ -121,7 +127,10 @@ class Schedules:
         return [msgpack.packb(self.time_of(schedule))]
 
     def last_run(self, schedule: Schedule) -> Run:
-        """A run whose process has died reports nothing."""
+        """Return the schedule's last run, marked LOST if it has lost its lock without reporting an outcome.
+
+        A run whose process has died reports nothing.
+        """
         last = schedule.last
         if last.lease:
             is_alive = last.lease in self._leases.by_id
@@ -134,7 +143,7 @@ class Schedules:
     # ------------------------------------------------------------------------------------ runs
 
     def check(self, claim: v3.StoreClaimV3) -> None:
-        """Raises LeaseLost and StoreFull."""
+        """Raise LeaseLost if the claim's lease lacks the schedule's lock, or StoreFull if a new schedule cannot fit."""
         if claim.lease and all(each.id != claim.lease for each in self._leases.holders(claim.name)):
             raise LeaseLost("the lease has ended")
         if claim.name not in self.by_name and not self._has_room_for(claim.name):
@@ -147,7 +156,7 @@ class Schedules:
         return self._leases.format >= 4 and self.tally.admits(namespace_of(name), 1, total=total, limit=MOST_SCHEDULES)
 
     def claim(self, claim: v3.StoreClaimV3, write: Write) -> Claim:
-        """Take the caller's rule, and give it the run that is due, if one is."""
+        """Set the schedule to the caller's period or cron expression, and give the caller the due run, if any."""
         self._look_at_term()
         self._begin_hold()
         time = self.time_of(claim)
@@ -175,14 +184,14 @@ class Schedules:
         return Claim(time, due, schedule.next, missed, lost)
 
     def _for_claim(self, claim: v3.StoreClaimV3) -> Schedule:
-        """The schedule as it is, on the clock of the claim."""
+        """Return the schedule that ``claim`` names, or a new one, with its times on the clock that the claim uses."""
         old = self.by_name.get(claim.name)
         is_new_expression = bool(claim.cron) and (old is None or old.cron != claim.cron)
         if is_new_expression and self._leases.format >= 4:
             self.histories[claim.name] = self._history(claim.name)._replace(since=self._leases.time)
         if old is None:
             if is_new_expression and self._leases.format >= 4:
-                # No instant, but it shows from when on runs are owed if the calendar comes back from the future.
+                # Not a real run: this span marks when runs start to be owed, in case the calendar is set back.
                 self._record(claim.name, [Span(self.date, self.date, claim.following)])
             return self._new(claim)
         if old.cron and not claim.cron:
@@ -240,7 +249,7 @@ class Schedules:
         return new
 
     def repair(self, repair: v3.StoreRepairScheduleV3, write: Write) -> None:
-        """Raises Conflict."""
+        """Apply an operator's command to run a schedule now, or to remove it.  Raises Conflict."""
         name = repair.name
         schedule = self.by_name.get(name)
         if schedule is None:
@@ -277,21 +286,27 @@ class Schedules:
         for _, name in list(self._by_cron.by_overdue):
             schedule = self.by_name[name]
             corrected = correct(schedule)
-            if schedule.last.outcome == RUNNING:  # Its duration must not include the correction.
+            if schedule.last.outcome == RUNNING:  # The run's duration must not include the correction.
                 started = schedule.last.started + self.date - before
                 corrected = corrected._replace(last=schedule.last._replace(started=started))
             if corrected != schedule:
                 self.put(corrected)
 
     def _set_back(self, schedule: Schedule) -> Schedule:
-        """Earlier instants may lack their run.  Only a holder can name them, so the schedule is due."""
+        """Return a cron schedule adjusted for a calendar that was set back.
+
+        Earlier cron times may lack their run.  Only the holder of its lock can compute them, so the schedule is due.
+        """
         history = self._history(schedule.name)
         self.histories[schedule.name] = history
         first_owed = min(schedule.next, history.first_owed(self.date))
         return schedule._replace(next=first_owed, requested=min(schedule.requested, self.date))
 
     def _set_forward(self, schedule: Schedule) -> Schedule:
-        """An instant that this passes is missed, unless it was before the schedule had its expression."""
+        """Return a cron schedule adjusted for a calendar that was set forward.
+
+        A cron time that the jump skips counts as missed, unless it was before the schedule had its expression.
+        """
         since = self._history(schedule.name).since
         if not since:
             return schedule
@@ -331,7 +346,7 @@ class Schedules:
             self._end_met_request(each)
 
     def _end_met_request(self, runs: v4.LastRunsV4) -> None:
-        """The backup may have a request whose run was made since."""
+        """Drop an operator's request for a run, restored from a backup, if ``runs`` shows a run made since then."""
         schedule = self.by_name.get(runs.name)
         latest = max([runs.started, *(last for _, last, _ in runs.spans)])
         if schedule is not None and 0 < schedule.requested <= latest:
@@ -349,7 +364,10 @@ class Schedules:
     # ------------------------------------------------------------------------------------ the keys of 0.4.0
 
     def note_keys(self, staged: Staged) -> None:
-        """To put a schedule's key is to start a run, as 0.4.0 does.  To delete it is to end the period."""
+        """Update the schedules whose ``STARTED`` keys are written, which is how release 0.4.0 records runs.
+
+        A put of such a key starts a run, and a delete ends the period.
+        """
         for key, new in staged.items():
             if not key.startswith(STARTED):
                 continue
@@ -368,7 +386,10 @@ class Schedules:
         self.put(Schedule(old.name, old.cron, old.period, old.lead, base=time, next=due, last=Run(started=time)))
 
     def _write_key(self, schedule: Schedule, write: Write) -> None:
-        """A ``put`` of the schedule must follow, which replaces what ``note_keys`` makes of this."""
+        """Write or delete the ``STARTED`` key by which clients of release 0.4.0 see a schedule's current period.
+
+        The caller must then ``put`` the schedule, to overwrite what ``note_keys`` makes of this write.
+        """
         if schedule.cron:
             return
         key = STARTED + schedule.name
@@ -388,7 +409,7 @@ class Schedules:
         return Schedule(claim.name, claim.cron, claim.period, claim.lead, base, due, last=Run(started=base))
 
     def _start_by_key(self, claim: v3.StoreClaimV3) -> float:
-        """When 0.4.0 has begun the present period; 0 if it has not."""
+        """Return when a client of release 0.4.0 began the current period, judging by its ``STARTED`` key; or 0."""
         key = STARTED + claim.name
         record = self._keys.get_plain(key)
         tick = self._keys.owners.get(key)
@@ -420,7 +441,7 @@ class Schedules:
             self._list(schedule)
 
     def capture(self) -> dict[str, Collection[Any]]:
-        """The sections that format 4 adds."""
+        """Return the snapshot sections that format 4 adds for schedules: the calendar, and records of past runs."""
         return {
             "calendar": [(self.calendar, self._is_restored, self._held_until)],
             "run histories": self.histories.copy(),
@@ -436,9 +457,12 @@ class Schedules:
         self.put(schedule._replace(requested=schedule.requested or self.time_of(schedule)))
 
     def _forgettable(self) -> str | None:
-        """One whose period has ended, and that nobody runs.  Its next start would be the same without it."""
+        """Return the name of a schedule that can be evicted, if any: its period has ended, and nobody runs it.
+
+        Its next run would start at the same time without the stored schedule.
+        """
         if len(self._by_period.waiting) == len(self._by_period):
-            return None  # None is due.
+            return None  # No periodic schedule is due.
         for _, name in self._by_period.by_overdue:
             if self.by_name[name].is_due and not self._leases.holders(name):
                 return name
@@ -480,9 +504,9 @@ class Schedules:
 
 
 def _period_in(value: bytes) -> float:
-    """Of a schedule's key; 0 if somebody has put something else there."""
+    """Decode the period from the value of a schedule's ``STARTED`` key; 0 if the key holds something else."""
     with suppress(Exception):
-        period = msgpack.unpackb(value[:9])  # No number is longer.
+        period = msgpack.unpackb(value[:9])  # No msgpack number is longer.
         if isinstance(period, int | float) and 0 < period <= LONGEST_TTL:
             return float(period)
     return 0.0

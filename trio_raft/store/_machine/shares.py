@@ -22,13 +22,13 @@ _SEPARATOR = re.compile(f"[{v3.SEPARATORS}]")
 
 
 class _Item(NamedTuple):
-    """A key or a job."""
+    """A key or a job, as counted in the report of what fills the store."""
 
     row: str
-    """The prefix or queue under which it counts."""
+    """The row of the usage report in which the item is counted: a key prefix, or a queue's name."""
     size: int
     start: str
-    """The key, or the job's queue."""
+    """The cursor of a page that begins with this item: the key, or the name of the job's queue."""
     job: JobState | None
 
 
@@ -36,7 +36,7 @@ def usage_by_namespace(state: StoreState, question: v4.StoreUsageV4) -> Answer:
     if question.prefix:
         namespace = namespace_of(question.prefix)
         row = _row_of(state, namespace)
-        # Also while the namespace is not known.
+        # Count numbered leases by their hash, which works even while the namespace is not known.
         return pack_namespaces([row._replace(numbered_leases=len(state.numbered.of_namespace(namespace)))])
     largest = {share.namespace for tally in state.tallies for share in tally.largest(question.limit)}
     return pack_namespaces([_row_of(state, namespace) for namespace in sorted(largest)])

@@ -1,7 +1,7 @@
 """The store's replicated state, and its snapshots.
 
-A snapshot is a stream of msgpack arrays ``[kind, name, items]``.  A section may have several.  Later formats extend
-format 2 by new sections, and by fields with defaults at the end of an item.  Both 3 and 4 add fields to jobs and
+A snapshot is a stream of msgpack arrays ``[kind, name, items]``.  A section may span several arrays.  Later formats
+extend format 2 by new sections, and by fields with defaults at the end of an item.  Both 3 and 4 add fields to jobs and
 leases.  Format 3 adds the sections ``time`` and ``schedules``; format 4 adds ``namespaces``, ``blocks``,
 ``lock groups``, ``lines``, ``calendar``, ``run histories`` and ``told starts``.  The snapshot's ``state_version`` is
 the store format.
@@ -38,14 +38,17 @@ DEFAULT_QUOTA = 512 << 20
 LARGEST_QUOTA = (1 << 63) - 1
 
 MOST_URLS = 256
-"""The machine does not know who is a member.  One whose URL is displaced must announce it again."""
+"""The most member URLs that the store keeps.  A member whose URL is evicted must announce it again.
+
+A limit is needed because the state machine does not know who is a member.
+"""
 
 CHUNK_ITEMS = 64
 CHUNK_BYTES = 1 << 20
-"""A chunk of a snapshot ends at either.  No other thread runs while one is copied or unpacked."""
+"""A snapshot chunk ends at this size, or at ``CHUNK_ITEMS``.  No other thread runs while one is copied or unpacked."""
 
 OWN = "own machine"
-"""The section of the program's own machine, which comes first: its ``state_version``, and then its bytes."""
+"""Names the snapshot section of the program's own state machine.  It comes first: a ``state_version``, then bytes."""
 
 NOT_A_STORE = (
     "this is not the data of a store. The directory of another machine cannot become one: open it with open_node, and "
@@ -53,7 +56,10 @@ NOT_A_STORE = (
 )
 
 _LEASE_FIELDS = ["kind._value_" if name == "kind" else name for name in attrs.fields_dict(LeaseState)]
-"""A digest needs the kind as a plain integer.  ``_value_`` gives that without a call, unlike ``value``."""
+"""The attributes of a lease that go into snapshots and digests.
+
+A digest needs the kind as a plain integer.  ``_value_`` gives that without a call, unlike ``value``.
+"""
 
 _LEASE_IN_FORMAT_1 = attrgetter(*_LEASE_FIELDS[:10])
 _LEASE_IN_FORMAT_2 = attrgetter(*_LEASE_FIELDS[:14])
@@ -70,22 +76,22 @@ class _Section(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """Of a write, by the quota.  Its fields are part of the snapshot format."""
+    """A record of a write that was refused for exceeding the quota.  Its fields are part of the snapshot format."""
 
     growth: int
     """The bytes that the write would have added."""
     time: float
-    """Log time."""
+    """The log time at which the write was refused."""
 
 
 class StoreState:
-    """See the top of this module."""
+    """The store's whole replicated state: keys, history, jobs, leases, schedules and namespaces."""
 
     def __init__(self, notify: Callable[[Hashable], None]) -> None:
         self.format = 1
-        """A store keeps its format until all members know the next, so that they can read each other's snapshots."""
+        """The store's format version.  It rises only once all members know the next, so all can read any snapshot."""
         self.tally = Tally()
-        """Of bytes."""
+        """The bytes that each namespace uses."""
         self.keys = Keys(self.tally)
         self.history = KeyHistory(floor=bytes(STAMP.size))
         self.jobs = Jobs(self.tally)
@@ -94,29 +100,32 @@ class StoreState:
         self.groups = LockGroups(self.leases, notify)
         self.schedules = Schedules(self.keys, self.leases, notify, self.groups.note_due)
         self.tallies = self.tally, self.leases.tally, self.numbered.tally, self.schedules.tally
-        """One for each limit, in the order of ``NamespaceRow``."""
+        """Each namespace's use of bytes, leases, numbered leases and schedules, in the order of ``NamespaceRow``."""
         self.namespaces = Namespaces(self.tallies, self.numbered)
         self.urls: dict[str, str] = {}
-        """By member, in the order of their announcements."""
+        """The URL that each member has announced for its clients, oldest announcement first."""
         self.quota = DEFAULT_QUOTA
-        """Bytes."""
+        """The limit on the store's size, in bytes."""
         self.refused: Refusal | None = None
-        """The last one, until that write would fit.  Only the figures depend on it."""
+        """The last write refused by the quota, until it would fit.  Only the status figures depend on this."""
         self._tokens = 0
-        """Fencing tokens and ids of jobs so far."""
+        """How many fencing tokens and job ids have been issued."""
         self.watched_lengths: set[int] = set()
-        """Of the prefixes watched here since all watches were woken.  Not replicated: it says what to notify."""
+        """The lengths of the key prefixes watched on this member since all watches were last woken.
+
+        Not replicated: it only says which prefixes of a changed key to notify.
+        """
 
     @property
     def size(self) -> int:
-        """Bytes, as the quota counts them."""
+        """The store's size in bytes, as the quota counts it."""
         size = self.keys.size + self.jobs.size
         if self.keys.owners or self.jobs.size:
             size += self.overhead(owned_keys=len(self.keys.owners), jobs=len(self.jobs))
         return size
 
     def overhead(self, *, owned_keys: int, jobs: int) -> int:
-        """Bytes that so many of each count beyond their own sizes."""
+        """Return the extra bytes that the quota charges for this many jobs, and keys with a ttl or lease."""
         if self.format == 1:
             return 0
         return owned_keys * OWNER_BYTES + jobs * JOB_BYTES
@@ -132,7 +141,7 @@ class StoreState:
         self._set_format(to)
 
     def _begin_format_2(self) -> None:
-        """The quota grows by as much as the size, so that the store has the same room left."""
+        """Upgrade to format 2, which counts more bytes per item.  The quota rises too, to keep the same space free."""
         size_before = self.size
         self._set_format(2)
         self.refused = None
@@ -154,7 +163,7 @@ class StoreState:
             del self.urls[oldest]
 
     def new_token(self) -> bytes:
-        # After a recovery the term is higher than ever, so no stamp comes again.
+        # After a recovery the term is higher than ever, so no token is issued twice.
         self._tokens += 1
         return STAMP.pack(self.leases.term, self._tokens)
 
@@ -167,7 +176,7 @@ class StoreState:
     # ------------------------------------------------------------------------------------ snapshots
 
     def capture(self) -> dict[str, Collection[Any]]:
-        """The items of each section, by its kind.  A store of format 1 has those of format 2 here."""
+        """Return a shallow copy of the state, by snapshot section.  Format 1 is captured in format 2's layout."""
         keys = self.keys
         leases = self.leases
         captured: dict[str, Collection[Any]] = {
@@ -200,7 +209,7 @@ class StoreState:
         return _packed(_sections(captured))
 
     def restore(self, version: int, chunks: Iterable[Any]) -> None:
-        """Fill a new state."""
+        """Load a snapshot of the format ``version`` into this state, which must be new."""
         self._set_format(version)
         for kind, name, items in _joined(chunks):
             if kind == OWN:
@@ -314,7 +323,7 @@ def _sections(captured: dict[str, Any]) -> Iterator[_Section]:
 
 
 def _in_format_1(captured: dict[str, Any]) -> Iterator[_Section]:
-    """There a taken job is a part of its lease, and the waiting jobs of each queue are a section."""
+    """Yield the snapshot's sections in format 1: a taken job is part of its lease, and each queue is a section."""
     jobs = captured.pop("jobs")
     leases = [_lease_in(item) for item in captured.pop("leases")]
     takers = {lease.token: lease for lease in leases if lease.kind == TAKE and lease.grant is not None}
@@ -357,7 +366,7 @@ def _chunks(items: Iterator[bytes]) -> Iterator[list[bytes]]:
 
 
 def _joined(chunks: Iterable[Any]) -> Iterator[_Section]:
-    """The sections that these chunks are parts of."""
+    """Join consecutive chunks of a snapshot into the sections that they belong to."""
     for (kind, name), parts in groupby(chunks, key=_kind_and_name):
         yield _Section(kind, name, chain.from_iterable(items for _, _, items in parts))
 
@@ -368,7 +377,7 @@ def _kind_and_name(chunk: Any) -> tuple[str, str]:
 
 
 def unpacked(saved: Iterable[bytes]) -> Iterator[Any]:
-    """The chunks of a snapshot.  Raises ValueError if another machine wrote it."""
+    """Decode a snapshot's bytes into its chunks.  Raises ValueError if it is not the snapshot of a store."""
     chunks = _all_unpacked(saved)
     first = None
     with suppress(ValueError, TypeError, msgpack.UnpackException):

@@ -1,8 +1,9 @@
 """How much of one limit each namespace uses, and who may go beyond the limit.
 
-A limit is for all together, and one namespace may take all of it.  Once the store knows a namespace, there is a
-*reserve* beyond it.  A namespace gets more only if it then uses no more than is left of the reserve.  So one that has
-filled the store gets nothing, a second one takes at most half of the reserve, and a third at most half of the rest.
+A limit is shared by all namespaces, and one namespace may take all of it.  Once the store knows a namespace, there is a
+*reserve* beyond the limit.  A namespace gets more only if it then uses no more than is left of the reserve.  So one
+that has filled the store gets nothing, a second one takes at most half of the reserve, and a third at most half of the
+rest.
 
 Any first part of a name counts as a namespace, and a program without one may use thousands of them.  So the reserve has
 three sizes::
@@ -35,12 +36,12 @@ PARTS_FOR_KNOWN = 4
 PARTS_FOR_OUTSIDE = 5
 
 MOST_COMPARED = 10_000
-"""Namespaces in a search for the largest.  One that it leaves out uses less than twice as much as any it finds."""
+"""The most namespaces compared in a search for the largest.  One left out uses less than twice as much as any found."""
 
 _MOST_PENDING = 256
 
 _OWN_KEYS = STARTED[: STARTED.index("/") + 1]
-"""Begins the keys of schedules, whose namespace comes later."""
+"""The prefix of the keys that the store writes for schedules.  Their namespace comes later in the key."""
 
 
 class Share(NamedTuple):
@@ -49,23 +50,23 @@ class Share(NamedTuple):
 
 
 class Tally:
-    """See the top of this module."""
+    """Counts how much of one store limit each namespace uses, and decides which may go beyond the limit."""
 
     def __init__(self) -> None:
         self._pending = defaultdict[str, int](int)
-        """Changes that the rest lacks, by the start of their names.  So a write costs little more than a lookup."""
+        """Amounts not yet added to the totals, by name prefix.  Deferring them makes a write cost about one lookup."""
         self._used: dict[str, int] = {}
-        """By namespace, without zeros."""
+        """The amount that each namespace uses.  Namespaces that use nothing are left out."""
         self._known: set[str] = set()
         self._used_by_known = 0
         self._of_magnitude = defaultdict[int, set[str]](set)
-        """The namespaces, by the ``bit_length`` of what they use."""
+        """The namespaces, grouped by the ``bit_length`` of the amount that they use."""
         self._used_by_magnitude = defaultdict[int, int](int)
 
     # ------------------------------------------------------------------------------------ changes
 
     def add_name(self, name: str, amount: int) -> None:
-        """To the namespace of this key, queue, lease or schedule.  The amount may be negative."""
+        """Add ``amount``, which may be negative, to the namespace of the key, queue, lease or schedule ``name``."""
         start = name[: name.find("/", 1) + 1]
         self._pending[name if start == _OWN_KEYS else start] += amount
         if len(self._pending) > _MOST_PENDING:
@@ -103,7 +104,7 @@ class Tally:
     # ------------------------------------------------------------------------------------ the reserve
 
     def admits(self, namespace: str, amount: int, *, total: int, limit: int) -> bool:
-        """May this namespace take so much more, with which ``total`` exceeds the limit?"""
+        """Whether the namespace may use ``amount`` more, although the store's ``total`` then exceeds ``limit``."""
         if not self._known:
             return False
         reserve = limit * self._parts_for(namespace) // RESERVE_PARTS
@@ -117,7 +118,10 @@ class Tally:
         return excess <= limit * PARTS_FOR_LARGE // RESERVE_PARTS and self._has_larger_neighbour(namespace)
 
     def _has_larger_neighbour(self, namespace: str) -> bool:
-        """``admits`` asks only for one with over 1/32 of the limit, so few are compared."""
+        """Whether another namespace uses more than this one.  At least one of the two must be a known namespace.
+
+        ``admits`` asks only about a namespace with over 1/32 of the limit, so few are compared.
+        """
         used = self.used(namespace)
         groups = (group for bits, group in self._of_magnitude.items() if bits >= used.bit_length())
         larger = {other for group in groups for other in group if self._used[other] > used}
@@ -137,12 +141,15 @@ class Tally:
         return self._used.get(namespace, 0)
 
     def largest(self, most: int) -> list[Share]:
-        """The largest first."""
+        """Return up to ``most`` namespaces with the highest usage, and their amounts, largest first."""
         self._settle()
         return self._largest_of(self._from_the_top(), most)
 
     def largest_known(self, most: int) -> list[Share]:
-        """Likewise, but all that is in no known namespace counts as outside.  Empty if that is everything."""
+        """Return up to ``most`` known namespaces with the highest usage, and their amounts, largest first.
+
+        All other usage is ranked among them as one item, ``OUTSIDE``.  Empty if no known namespace uses anything.
+        """
         self._settle()
         if not self._used_by_known:
             return []
@@ -160,5 +167,5 @@ class Tally:
             names += islice(group, MOST_COMPARED - len(names))
             if len(names) >= most:
                 break
-        names.sort()  # Decides between equal ones.
+        names.sort()  # Breaks ties by name.
         return [Share(name, self._used[name]) for name in heapq.nlargest(most, names, key=self._used.__getitem__)]

@@ -19,10 +19,10 @@ from trio_raft.store._machine.listing import MOST_SCANNED
 from trio_raft.store._machine.state import StoreState
 
 READ_BYTES = 4 << 20
-"""Of the keys and values that one operation returns or compares."""
+"""The most bytes of keys and values that one operation may return or compare."""
 
 CONVERSION_FACTOR = 16
-"""A value that is compared as JSON counts so many times."""
+"""A value that must be converted to JSON for a comparison counts this many times its size towards ``READ_BYTES``."""
 
 _OPERATORS: dict[str, Callable[[Any, Any], bool]] = {
     "==": operator.eq,
@@ -32,33 +32,33 @@ _OPERATORS: dict[str, Callable[[Any, Any], bool]] = {
 }
 
 _Outcome = tuple[int, int, list[Any]]
-"""Revision, count and items: see ``_format/operations.py``."""
+"""An operation's result, as ``(revision, count, items)``: see ``_format/operations.py``."""
 
 _LARGEST_LIMIT = 1 << 32
-"""Of a read.  ``islice`` refuses some larger ones."""
+"""The cap on a read's ``limit``, because ``islice`` refuses some larger numbers."""
 
 
 class Plan:
-    """Raises InvalidArgument, LeaseLost and Conflict.  Changes nothing."""
+    """A dry run of an operation: what it returns and would write.  Raises InvalidArgument, LeaseLost and Conflict."""
 
     def __init__(self, state: StoreState, operation: Operation) -> None:
         self._state = state
         self._keys = state.keys
         self._scanned = 0
-        """Keys that its ranges have passed."""
+        """How many keys the operation has scanned in ranges so far."""
         self._read_bytes = 0
-        """Of what it returns or compares."""
+        """Bytes that the operation has returned or compared so far."""
         self._written_bytes = 0
-        """Of the keys and values in ``staged``."""
+        """Bytes of the keys and values in ``staged``."""
         self._order: list[str] = []
         """The keys of ``staged``, sorted."""
         self.staged: Staged = {}
-        """What it would change."""
+        """The puts and deletes that the operation would make, by key."""
         self.outcome = self._run(operation)
 
     @property
     def work(self) -> float:
-        """As a share of the limits."""
+        """The fraction that the operation used of its limit on keys scanned or on bytes read, whichever is higher."""
         return max(self._scanned / MOST_SCANNED, self._read_bytes / READ_BYTES)
 
     def _run(self, operation: Operation) -> _Outcome:
@@ -76,7 +76,7 @@ class Plan:
         return number_of(revision), count, items
 
     def _transact(self, transaction: Transaction) -> tuple[int, list[_Outcome]]:
-        """Its count is 1 if the comparisons hold, and else 0."""
+        """Run the branch that the comparisons select.  Returns 1 if they hold, else 0, and the branch's outcomes."""
         if all(map(self._holds, transaction.compare)):
             return 1, [*map(self._run, transaction.success)]
         return 0, [*map(self._run, transaction.failure)]
@@ -116,11 +116,12 @@ class Plan:
         limit = None if read.limit is None else min(read.limit, _LARGEST_LIMIT)
         items = self._items(islice(present, limit), read.values)
         if read.end is not None and read.limit is not None and not self.staged:
-            # So a caller can page through any number of keys.  If hidden ones are too many to find, they count too.
+            # Count without a scan, so that a caller can page through any number of keys.  In a range too large to scan,
+            # hidden keys count too.
             count = self._keys.count(read.key, read.end)
             if count > MOST_SCANNED or not self._keys.has_hidden():
                 return count, items
-        returned = len(items) // 2  # Each has a key and a record.
+        returned = len(items) // 2  # ``items`` alternates keys and records.
         beyond_limit = sum(1 for _ in present)
         return returned + beyond_limit, items
 
@@ -169,7 +170,7 @@ class Plan:
     # ------------------------------------------------------------------------------------ ranges
 
     def _stored(self, start: str, end: str | None) -> Iterator[str]:
-        """The keys before the operation."""
+        """Iterate over the keys in the range as they were before the operation.  With no ``end``, only ``start``."""
         if end is None:
             return iter([start] if self._keys.get(start) else [])
         stored = map(self._scan, self._keys.between(start, end))
@@ -178,7 +179,7 @@ class Plan:
         return stored
 
     def _present(self, start: str, end: str | None) -> Iterator[str]:
-        """The keys after its changes so far."""
+        """Iterate over the keys in the range, taking the operation's puts and deletes so far into account."""
         if not self.staged:
             return self._stored(start, end)
         first = bisect_left(self._order, start)
@@ -189,7 +190,7 @@ class Plan:
         return heapq.merge(untouched, written)
 
     def _items(self, found: Iterable[str], values: bool) -> list[str | bytes]:
-        """Each key, followed by its record after the changes so far."""
+        """Return a flat list of each key in ``found`` and its record, as changed by the operation so far."""
         keys = self._keys
         staged = self.staged
         room = READ_BYTES - self._read_bytes
@@ -206,7 +207,7 @@ class Plan:
             items += key, record
             size += len(key.encode()) + len(record)
             if size > room:
-                break  # ``_count`` refuses it.
+                break  # ``_count`` then refuses the operation.
         self._count(size)
         return items
 

@@ -1,4 +1,4 @@
-"""What the command of a worker does.
+"""Applies ``StoreWorkV3``, the command with which a worker reports on its jobs and asks for more.
 
 A worker has one lease, with which it waits in the line of its queue.  Each job that it gets has a lease of its own, as
 after ``take``: a *delivery*.  Its states::
@@ -27,14 +27,20 @@ from trio_raft.store._machine.leases import TAKE, LeaseState
 from trio_raft.store._machine.state import StoreState
 
 DELIVERED_BYTES = 48 << 10
-"""Of the jobs in a result that has more than one.  It then fits into a frame of 64 KiB."""
+"""The most bytes of jobs in one result for a worker, so that the result fits into a frame of 64 KiB.
+
+A larger job is still delivered, in a result that has no other.
+"""
 
 _OFFER_BYTES = 50
-"""What an offer takes in a result beside its value and error."""
+"""Bytes that each job takes in a result for a worker, on top of the job's value and error."""
 
 
 class Work:
-    """One command.  Only the constructor raises, InvalidArgument."""
+    """Applies one command of a worker: records its jobs' outcomes, renews their leases, and hands it new jobs.
+
+    Only the constructor refuses the command, by raising InvalidArgument.
+    """
 
     def __init__(self, state: StoreState, command: v3.StoreWorkV3) -> None:
         own = state.leases.by_id.get(command.worker)
@@ -47,12 +53,12 @@ class Work:
         self._own = own
         """The worker's own lease, if it has one."""
         self._queues = {command.queue: None}
-        """Those that may have something to give now, as an ordered set."""
+        """The queues that may now have a job for a waiting worker, as an ordered set."""
 
     def run(self) -> WorkResult:
         command = self._command
         if self._own is not None:
-            self._own.asked_in = self._leases.term  # It is here, so its query need not be woken to ask it.
+            self._own.asked_in = self._leases.term  # Mark it as asked: the worker is here, so its query need not wake.
         failed = self._take_outcomes()
         if self._state.format >= 4:
             self._delay_unreported_jobs()
@@ -69,7 +75,7 @@ class Work:
     # ------------------------------------------------------------------------------------ the jobs that it has
 
     def _take_outcomes(self) -> list[int]:
-        """Returns the deliveries whose jobs move to the failed queue."""
+        """Apply the outcomes that the worker reports.  Returns the delivery numbers of jobs that failed for good."""
         command = self._command
         for number in command.done:
             self._end(number, JobOutcome.DONE, b"")
@@ -83,7 +89,7 @@ class Work:
         return failed
 
     def _renew_deliveries(self) -> list[int]:
-        """Returns those that have ended."""
+        """Renew the leases of the worker's running jobs.  Returns the numbers of those that had already ended."""
         ended: list[int] = []
         for number in self._command.renewed:
             lease = self._delivery(number)
@@ -100,7 +106,7 @@ class Work:
         return lease
 
     def _end(self, number: int, outcome: JobOutcome, error: bytes) -> bool:
-        """True if the job moves to the failed queue."""
+        """Apply the outcome of the job delivered as ``number``.  Returns True if it moves to the failed queue."""
         command = self._command
         lease = self._delivery(number)
         if lease is not None:
@@ -120,7 +126,10 @@ class Work:
         return job is not None and job.queue == self._command.queue + FAILED
 
     def _end_lease(self, lease: LeaseState, outcome: JobOutcome, error: bytes) -> str | None:
-        """Returns the queue that its job is in now, if it had one that is not done."""
+        """End a lease, and hide its keys.
+
+        Returns the queue that its unfinished job is now in, or that it waited for; otherwise None.
+        """
         self._state.keys.end_lease(lease.id)
         line = self._leases.end(lease, outcome, error)
         if line is None:
@@ -130,7 +139,7 @@ class Work:
         return queue
 
     def _correct(self, job: JobState, number: int, outcome: JobOutcome, error: bytes) -> None:
-        """The delivery has expired, and was counted as the death of its process."""
+        """Apply a late outcome to a job whose lease had expired, which was counted as the death of its process."""
         command = self._command
         taker = self._leases.taker_of(job)
         self._queues[job.queue] = None
@@ -159,7 +168,10 @@ class Work:
         return corrected_in_format_4(job, queue, outcome, error, time=time, number=number, attempts=attempts)
 
     def _delay_unreported_jobs(self) -> None:
-        """The worker lives, so no job may get a spare attempt for a delivery whose outcome it still owes."""
+        """Delay each job that may prove to have no attempts left once this worker reports its overdue outcome.
+
+        The worker is alive, so these jobs must not get the spare attempts that follow the death of a process.
+        """
         command = self._command
         for unreported in self._jobs.expired(command.worker, 0):
             job = self._jobs.get(unreported.job_id)
@@ -169,7 +181,7 @@ class Work:
                 self._delay(job)
 
     def _delay(self, job: JobState) -> None:
-        """Until after the worker's next command, which comes within a third of its ttl."""
+        """Postpone a job that is not running until after the worker's next command, due within a third of its ttl."""
         time = self._leases.time
         ttl = self._command.ttl
         taker = self._leases.taker_of(job)
@@ -184,7 +196,10 @@ class Work:
     # ------------------------------------------------------------------------------------ the jobs that it wants
 
     def _wait_for_jobs(self) -> None:
-        """Give back the offers for which the worker has no room.  Grant its own lease, or end it if it leaves."""
+        """Queue the worker for as many jobs as it wants, and give back the jobs offered beyond that.
+
+        Grants the worker's own lease if it has none, or ends that lease if the worker is stopping.
+        """
         command = self._command
         room = max(command.room, 0)
         offers = self._leases.deliveries_after(command.worker, command.seen)
@@ -225,7 +240,7 @@ class Work:
         return job is not None and bool(job.isolation)
 
     def _accept_offers(self) -> list[Offer]:
-        """As many as fit into the result.  If more are left, the worker is asked to come again."""
+        """Hand the worker as many of its offered jobs as fit into the result.  If more remain, ask it to call again."""
         leases = self._leases
         offers: list[Offer] = []
         size = 0
@@ -233,7 +248,7 @@ class Work:
         for lease in leases.deliveries_after(self._command.worker, self._command.seen):
             job = leases.job_of(lease)
             if job is None:
-                continue  # A commit has finished it.
+                continue  # A commit has finished the job.
             size += len(job.value) + len(job.error) + _OFFER_BYTES
             if offers and size > DELIVERED_BYTES:
                 has_more = True

@@ -25,7 +25,7 @@ def _copy_list(value: Any) -> list[Any]:
 
 
 def _copy_dict(value: Any) -> dict[Any, Any]:
-    """In the order of the subclass, which after ``move_to_end`` is not that of its base."""
+    """Copy an instance of a dict subclass into a dict, in the subclass's order, which ``move_to_end`` may change."""
     held, shown = dict(type_of({}).items(value)), {key: value[key] for key in [*value]}
     if held != shown or held != dict(value.items()):
         raise _hides_items(value, "dict")
@@ -49,12 +49,18 @@ _COPIES: dict[Any, Callable[[Any], Any]] = {
 
 @functools.lru_cache(CACHED)
 def base_of(cls: Any) -> Any:
-    """The plain type that this class extends.  None if it extends none, or is plain itself."""
+    """Return the storable built-in type, such as str or dict, of which ``cls`` is a subclass.
+
+    None if there is none, or if ``cls`` is itself such a type.
+    """
     return None if cls is bool else next((base for base in cls.__mro__[1:] if base in _COPIES), None)
 
 
 def as_base(value: Any) -> Any:
-    """A shallow copy of exactly the plain type that the value's class extends, or else the value.  Raises Misfit."""
+    """Shallow-copy an instance of a subclass into its built-in base type, such as str or dict.
+
+    Any other value is returned as it is.  Raises Misfit if the copy would lose data.
+    """
     if (base := base_of(cls := type_of(value))) is None:
         return value
     plain = _COPIES[base](value)
@@ -71,12 +77,15 @@ def _attributes(value: Any) -> set[Any]:
     if getattr(value, "__dict__", None) is value:  # Its attributes are its items.
         return set()
     state: Any = object.__getstate__(value)
-    parts: Any = state if type_of(state) is tuple else [state]  # Those in slots come second.
+    parts: Any = state if type_of(state) is tuple else [state]  # Attributes in slots come second.
     return {name for part in parts if part for name in part} - {"__orig_class__"}  # As ``Counter[str]()`` has.
 
 
 def _reduces_to(base: Any, value: Any) -> bool:
-    """Does the class say that a copy of it is plain?  Django REST framework's results disown their serializer so."""
+    """Whether ``value.__reduce__`` says that a copy is just a ``base``, without attributes.
+
+    That is how the results of Django REST framework leave out their serializer.
+    """
     with suppress(Exception):
         maker, _, *state = value.__reduce__()
         return maker is base and not any(state)
@@ -84,6 +93,6 @@ def _reduces_to(base: Any, value: Any) -> bool:
 
 
 def lazy_advice(value: object) -> str:
-    """For the end of an error: what to do if the value is a lazy translation, else nothing."""
+    """Return advice to append to an error message if the value is a lazy translation; otherwise an empty string."""
     is_lazy = any(each.__name__ in _LAZY_TEXTS for each in type_of(value).__mro__)
     return "; it is a lazy text, such as a translation, so convert it with str()" if is_lazy else ""

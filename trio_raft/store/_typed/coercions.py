@@ -33,7 +33,7 @@ from trio_raft.store._typed.misfit import Misfit, at
 NOTHING: Any = object()
 
 _AFTERWARDS = {"AfterValidator", "PlainSerializer", "WrapSerializer", "SerializeAsAny", "Tag", "Discriminator"}
-"""Annotations that do not change what a field accepts."""
+"""The names of pydantic's annotations that do not change which input a field accepts."""
 _TIMES = {"AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"}
 """pydantic's classes that stand for a ``datetime``."""
 
@@ -41,18 +41,21 @@ _TIMES = {"AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"}
 @attrs.frozen
 class Check:
     read_leaf: Callable[[Any, Any], object]
-    """Reads a plain value as a dataclass would, if the kind has no parts.  Raises Misfit."""
+    """Reads a stored value as a type without parts, by the strict rules for dataclass fields.  Raises Misfit."""
     read_key: Callable[[Any, Any], object]
     unconverted: set[Any] | None
-    """The fields that pydantic has seen as they are stored, although a validator has run first.  None means all."""
+    """The fields that reached pydantic as stored, unchanged by a "before" validator.  None means all fields."""
 
     def value(self, plain: Any, kind: Any, written: Any) -> None:
-        """Raises Misfit.  ``written``: what the model writes at this place, or NOTHING."""
+        """Raise Misfit if the stored value ``plain`` fits the type ``kind`` only by coercion.
+
+        ``written`` is what the model itself serialises at this place, which is always accepted; or NOTHING.
+        """
         if type_of(plain) is kind or (written is not NOTHING and is_same(plain, written)):
             return
         origin, kinds, form = origin_of(kind), get_args(kind), type_of(plain)
         if is_alias(kind):
-            with suppress(TypeError):  # pydantic knows more annotations.
+            with suppress(TypeError):  # pydantic supports annotations that we cannot resolve.
                 self.value(plain, behind(kind), written)
         elif origin in (Union, UnionType):
             self._union(plain, kinds, written)
@@ -74,7 +77,7 @@ class Check:
 
     def _leaf(self, plain: Any, kind: Any) -> None:
         if type_of(plain) is str and (kind in (bytes, bytearray) or (kind is timedelta and "P" in plain[:2])):
-            return  # pydantic's own forms.
+            return  # pydantic itself writes these types as such strings.
         self.read_leaf(plain, datetime if getattr(kind, "__name__", "") in _TIMES else kind)
 
     def _key(self, text: Any, kind: Any) -> None:
@@ -115,7 +118,7 @@ class Check:
 
 
 def is_same(plain: Any, other: Any) -> bool:
-    """Unlike ``==``, this tells 1 from True and from 1.0."""
+    """Whether two values are equal and have the same types throughout.  Unlike ``==``, tells 1 from True and 1.0."""
     if type_of(plain) is not type_of(other):
         return False
     if type_of(plain) is dict:
@@ -126,7 +129,7 @@ def is_same(plain: Any, other: Any) -> bool:
 
 
 def part_at(plain: Any, *path: Any) -> Any:
-    """NOTHING if there is none."""
+    """Return the part of ``plain`` that the keys and indexes in ``path`` lead to; NOTHING if there is none."""
     for step in path:
         is_index = type_of(plain) is list and type_of(step) is int and step < len(plain)
         plain = plain[step] if is_index or (type_of(plain) is dict and step in plain) else NOTHING
@@ -134,7 +137,7 @@ def part_at(plain: Any, *path: Any) -> Any:
 
 
 def part_in_error(plain: Any, error: Any) -> Any:
-    """What is at the place of one of pydantic's errors.  That place also names the members of unions."""
+    """Return the part of ``plain`` that a pydantic error points to, skipping steps that name a union's member."""
     for step in error["loc"]:
         plain = plain if (part := part_at(plain, step)) is NOTHING else part
     return plain
@@ -145,7 +148,7 @@ _is_record = functools.lru_cache(CACHED)(is_record)
 
 @functools.lru_cache(CACHED)
 def _tags_first(record: Any) -> list[Field]:
-    """The fields to check, in an order in which the wrong member of a union fails at once."""
+    """Return a class's fields to check, ``Literal`` ones first, so that the wrong member of a union fails at once."""
     kinds = _checked_fields(record)
     fields = [field for field in fields_of(origin_of(record)) if field.name in kinds]
     return sorted(fields, key=lambda field: get_origin(kinds[field.name]) is not Literal)
@@ -153,7 +156,7 @@ def _tags_first(record: Any) -> list[Field]:
 
 @functools.lru_cache(CACHED)
 def _is_prepared(cls: Any) -> bool:
-    """Does the program see all fields before pydantic does?"""
+    """Whether the class has a custom ``__init__`` or a model validator that sees the input before pydantic does."""
     decorators = getattr(cls, "__pydantic_decorators__", None)
     validators = [*decorators.model_validators.values(), *decorators.root_validators.values()] if decorators else []
     return getattr(cls, "__pydantic_custom_init__", False) or any(each.info.mode != "after" for each in validators)
@@ -161,7 +164,7 @@ def _is_prepared(cls: Any) -> bool:
 
 @functools.lru_cache(CACHED)
 def _checked_fields(record: Any) -> dict[str, Any]:
-    """The kinds of the fields that the program does not convert itself, by their names."""
+    """Return, by name, the types of the fields to check for coercion: those that no custom validator converts."""
     cls = origin_of(record)
     try:
         kinds = kinds_of(record)
@@ -169,7 +172,7 @@ def _checked_fields(record: Any) -> dict[str, Any]:
             hints = {name: [each.annotation, *each.metadata] for name, each in cls.__pydantic_fields__.items()}
         else:
             hints = {name: [each] for name, each in hints_with_extras(cls).items()}
-    except (TypeError, NameError):  # pydantic knows more annotations.
+    except (TypeError, NameError):  # pydantic supports annotations that we cannot resolve.
         return {}
     decorators = getattr(cls, "__pydantic_decorators__", None)
     validators = [*decorators.field_validators.values(), *decorators.validators.values()] if decorators else []
@@ -180,7 +183,7 @@ def _checked_fields(record: Any) -> dict[str, Any]:
 
 
 def _converts(annotations: list[Any]) -> bool:
-    """Is there a validator among the parts of these annotations that sees the stored value?"""
+    """Whether the annotations contain, at any depth, a validator that sees the stored value before pydantic does."""
     for part in (parts := [*annotations]):
         is_hook = hasattr(part, "__get_pydantic_core_schema__") and not isinstance(origin_of(part), type)
         if is_hook and type_of(part).__name__ not in _AFTERWARDS:

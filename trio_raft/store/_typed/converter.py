@@ -1,4 +1,4 @@
-"""A writer and a reader for each type.  A value is written by its class, and read by the reader's kind.
+"""A writer and a reader for each type.  A value is written by its class, and read as the type asked for.
 
 cattrs is of no use here.  Its hooks coerce (``"no"`` is true), quote the value in errors, and go on after the first
 error of a million; and which of them wins over a hook of ours depends on its version.
@@ -50,16 +50,19 @@ PRIMITIVES = frozenset([NoneType, bool, int, float, str, bytes])
 _ADDRESSES = IPv4Address, IPv6Address, IPv4Network, IPv6Network, IPv4Interface, IPv6Interface
 
 _unions: ContextVar[dict[tuple[int, Any], Any]] = ContextVar("unions")
-"""What was read as a union, so that trying the members of nested unions does not take exponential time."""
+"""A cache of the values read as unions in the current ``read``, so that nested unions do not take exponential time."""
 
 
 def write(value: Any) -> Any:
-    """The plain form of a value that is not too deep.  Raises Misfit."""
+    """Convert a value to JSON's types and bytes.  The caller must have checked its depth.  Raises Misfit."""
     return _writer_of(type_of(value))(value)
 
 
 def read(plain: Any, kind: Any, known: dict[str, Any] | None = None) -> Any:
-    """Raises Misfit.  ``known``: the fields of a record that need not be read, by their names."""
+    """Convert the stored value ``plain`` to the type ``kind``, or raise Misfit.
+
+    For a class with fields, ``known`` gives ready values, by name, for fields that need not be read.
+    """
     token = _unions.set({})
     try:
         return _read_record(plain, kind, known) if known else _structure(plain, kind)
@@ -76,7 +79,7 @@ def _structure(plain: Any, kind: Any) -> Any:
 
 
 def fields_in(record: Any) -> dict[str, Any]:
-    """The values of the fields that are set, by their names."""
+    """Return the values of an instance's fields by name, leaving out the fields that are not set."""
     names = [field.name for field in fields_of(type_of(record))]
     values = {name: value for name in names if (value := getattr(record, name, _UNSET)) is not _UNSET}
     return values | (getattr(record, "__pydantic_extra__", None) or {})
@@ -110,7 +113,7 @@ def _write_items(value: Any) -> list[Any]:
 
 
 def _convert_each(convert: Callable[..., Any], *arguments: Iterable[Any]) -> list[Any]:
-    """As ``map``, and an error has its index.  For a long list, this is faster than ``at``."""
+    """Like ``list(map(...))``, but adds the failing item's index to a Misfit.  Faster than ``at`` for a long list."""
     done: list[Any] = []
     try:
         done += map(convert, *arguments)
@@ -120,7 +123,7 @@ def _convert_each(convert: Callable[..., Any], *arguments: Iterable[Any]) -> lis
 
 
 def _order(plain: Any) -> tuple[str, Any]:
-    """Equal sets must give equal bytes, in every process."""
+    """The sort key for a set's items, so that equal sets are stored as equal bytes in every process."""
     return type_of(plain).__name__, plain if isinstance(plain, int | float | str | bytes) else repr(plain)
 
 
@@ -147,7 +150,10 @@ def _write_model(value: Any) -> Any:
 
 
 def _sort_sets(value: Any, plain: Any) -> None:
-    """pydantic writes a set in the order of its hashes, and an OrderedDict as if nothing had been moved."""
+    """Fix the order in ``plain``, pydantic's dump of ``value``, in place: sort sets, and reorder dict subclasses.
+
+    pydantic writes a set in the order of its hashes, and an OrderedDict as if nothing had been moved.
+    """
     kind, form = type_of(value), type_of(plain)
     if getattr(kind, "__pydantic_root_model__", False):
         _sort_sets(value.root, plain)
@@ -203,7 +209,7 @@ _SCALARS: dict[Any, tuple[tuple[type, ...], Callable[[Any], Any]]] = {
     str: ((str,), str),
     **{kind: ((str,), kind) for kind in (Path, PosixPath, PurePath, PurePosixPath)},
 }
-"""The plain classes that each is read from, and how.  A union tries them in this order."""
+"""For each scalar type, the stored types that it is read from, and its parser.  A union tries them in this order."""
 
 
 def _read_scalar(plain: Any, kind: Any) -> Any:
@@ -293,11 +299,14 @@ def _read_record(plain: Any, kind: Any, known: dict[str, Any] | None = None) -> 
 
 
 def _refused_field(cls: Any, arguments: dict[str, Any], error: Exception) -> list[str]:
-    """The field whose validator or converter has raised this, if any.  attrs does not say it."""
+    """Return a list with the name of the attrs field whose validator or converter raised ``error``; empty if none did.
+
+    attrs itself does not say which field it was.
+    """
     fields = getattr(cls, "__attrs_attrs__", ())
     for frame, _ in traceback.walk_tb(error.__traceback__):
         for field in fields:
-            if any(local is field for local in frame.f_locals.values()):  # A validator gets it as an argument.
+            if any(local is field for local in frame.f_locals.values()):  # A validator's argument is its field.
                 return [field.alias]
     for field in fields:
         try:
@@ -328,10 +337,10 @@ def _read_model(plain: Any, kind: Any) -> Any:
 
 @functools.lru_cache(CACHED)
 def _fields_with_attrs(model: Any) -> dict[str, Any]:
-    """pydantic takes an attrs class only as an instance.  Returns the kinds of the fields that have one, by key."""
+    """Return the types of a model's fields that contain an attrs class, by key.  pydantic needs those as instances."""
     found: dict[str, Any] = {}
     for field in fields_of(origin_of(model)):
-        with suppress(TypeError):  # pydantic knows more annotations.
+        with suppress(TypeError):  # pydantic supports annotations that we cannot resolve.
             kind = kinds_of(model)[field.name]
             if any(attrs.has(origin_of(part)) for part, _ in reachable(kind, into_models=True)):
                 found[field.key] = kind
@@ -339,7 +348,7 @@ def _fields_with_attrs(model: Any) -> dict[str, Any]:
 
 
 def _read_for_pydantic(plain: Any, kind: Any) -> Any:
-    """A type that only the model around it knows.  Its items may be attrs classes nevertheless."""
+    """Pass on a value whose type only pydantic can read, converting just its items, which may be attrs classes."""
     shape = type_of(plain), len(get_args(kind))
     if shape in ((list, 1), (dict, 2)):
         return _structure(plain, GenericAlias(shape[0], get_args(kind)))
@@ -351,7 +360,7 @@ def _read_union(plain: Any, kind: Any) -> Any:
         return _choose(plain, kind)
     if (key := (id(plain), kind)) not in (seen := _unions.get()):
         try:
-            seen[key] = plain, _choose(plain, kind)  # With ``plain``, so that nothing else gets its id.
+            seen[key] = plain, _choose(plain, kind)  # Keep ``plain`` alive, so that nothing else gets its id.
         except Misfit as misfit:
             seen[key] = plain, misfit
     if isinstance(found := seen[key][1], Misfit):
@@ -360,7 +369,10 @@ def _read_union(plain: Any, kind: Any) -> Any:
 
 
 def _choose(plain: Any, kind: Any) -> Any:
-    """The order of the members does not count: Python's caches take ``A | B`` and ``B | A`` for the same."""
+    """Read ``plain`` as the member of the union ``kind`` that fits best.  Raises Misfit if none fits, or on a tie.
+
+    The order of the members does not count, because Python's caches treat ``A | B`` and ``B | A`` as the same.
+    """
     misfits: list[Misfit] = []
     for members in _candidates(plain, kind):
         fitting: dict[Any, Any] = {}
@@ -380,7 +392,7 @@ def _choose(plain: Any, kind: Any) -> Any:
 
 
 def _candidates(plain: Any, union: Any) -> list[list[Any]]:
-    """The members to try, in groups that are equally likely, the best first."""
+    """Return the union's member types to try for ``plain``, in groups of equally good matches, the best first."""
     records, others = _members(union)
     if not records or type_of(plain) is not dict:
         return others + [[record] for record in records]
@@ -405,7 +417,7 @@ def _has_tags(plain: Any, record: Any) -> bool:
 
 @functools.lru_cache(CACHED)
 def _members(union: Any) -> tuple[list[Any], list[list[Any]]]:
-    """The records with named fields, and the other members in their order."""
+    """Split a union's member types into classes with named fields, and the others in the order in which to try them."""
     order = [*_SCALARS, Any]
     members = sorted(get_args(union), key=lambda each: (order.index(each) if each in order else -1, repr(each)))
     records = [each for each in members if is_record(each) and not getattr(each, "__pydantic_root_model__", False)]

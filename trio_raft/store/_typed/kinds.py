@@ -1,9 +1,9 @@
 """What the annotations of typed values mean, and which fields their classes have.
 
-House rule: the other modules see only *kinds*, which ``resolve`` makes.  A kind is hashable, and has no quotes, type
-variables or qualifiers.  A collection always has its arguments.
+House rule: the other modules see only *kinds*: normalised types, which ``resolve`` makes.  A kind is hashable, and has
+no quotes, type variables or qualifiers.  A collection always has its arguments.
 
-What is the same for commands is in ``_values/hints.py``.
+The code shared with the annotations of commands is in ``_values/hints.py``.
 """
 
 import dataclasses
@@ -23,7 +23,7 @@ from trio_raft._values.classes import is_typed_dict, type_of
 from trio_raft._values.hints import Hint, is_alias
 
 CACHED = 1024
-"""So many types are remembered."""
+"""The size of each cache of information about types, and the most types that one ``value_type`` may consist of."""
 
 _COLLECTIONS: dict[Any, Any] = {
     **dict.fromkeys((list, abc.Sequence, abc.MutableSequence), list),
@@ -37,14 +37,14 @@ _BARE: dict[Any, tuple[Any, ...]] = {dict: (Any, Any), tuple: (Any, ...)}
 
 @attrs.frozen
 class Field:
-    """A field of a record."""
+    """One field of a dataclass, attrs class, pydantic model, NamedTuple or TypedDict."""
 
     name: str
     key: str
-    """Its name in the stored value, and in the constructor."""
+    """The field's name in the stored value, and in the class's constructor."""
     is_required: bool
     is_argument: bool = True
-    """Does the constructor take it?"""
+    """Whether the class's constructor takes the field as an argument."""
 
 
 def origin_of(kind: Any) -> Any:
@@ -52,12 +52,12 @@ def origin_of(kind: Any) -> Any:
 
 
 def is_model(kind: Any) -> bool:
-    """Is it a model or dataclass of pydantic?  A program that has one has imported pydantic."""
+    """Whether ``kind`` is a pydantic model or dataclass.  Needs no import: a program with one has imported pydantic."""
     return isinstance(kind, type) and hasattr(kind, "__pydantic_validator__") and "pydantic" in sys.modules
 
 
 def is_record(kind: Any) -> bool:
-    """Is it a class with fields: a dataclass, an attrs class, a model, a NamedTuple or a TypedDict?"""
+    """Whether ``kind`` is a class with fields: a dataclass, attrs class, pydantic model, NamedTuple or TypedDict."""
     marks = "__dataclass_fields__", "__attrs_attrs__", "_field_defaults", "__required_keys__"
     return isinstance(origin := origin_of(kind), type) and (
         any(hasattr(origin, mark) for mark in marks) or is_model(origin)
@@ -65,7 +65,7 @@ def is_record(kind: Any) -> bool:
 
 
 def name_of(kind: Any) -> str:
-    """A kind as errors show it."""
+    """Return the name of a type as error messages show it, such as ``list[int]``."""
     origin, arguments = origin_of(kind), get_args(kind)
     if origin in (Union, UnionType):
         return " | ".join(map(name_of, arguments))
@@ -77,7 +77,7 @@ def name_of(kind: Any) -> str:
 
 
 def resolve(hint: Hint) -> Any:
-    """The kind that an annotation means.  Raises TypeError."""
+    """Normalise an annotation to a type without quoted names, type variables or qualifiers.  Raises TypeError."""
     if hint.owner is not None:  # Otherwise there is no place in which to look up quoted names.
         hint = hint.unquoted(owner_first=True)
     origin = hint.origin
@@ -103,7 +103,7 @@ def resolve(hint: Hint) -> Any:
 
 @functools.lru_cache(CACHED)
 def fields_of(cls: Any) -> list[Field]:
-    """The fields of a record's class, in their order."""
+    """Return the fields of a dataclass, attrs class, pydantic model, NamedTuple or TypedDict, in order."""
     if is_model(cls):
         return [
             Field(name, each.validation_alias if isinstance(each.validation_alias, str) else name, each.is_required())
@@ -132,7 +132,7 @@ def fields_of(cls: Any) -> list[Field]:
 
 @functools.lru_cache(CACHED)
 def kinds_of(record: Any) -> dict[str, Any]:
-    """The kind of each field of a record, by its name.  Raises TypeError."""
+    """Return the resolved type of each field of the class ``record``, by name.  Raises TypeError."""
     cls = origin_of(record)
     if is_model(cls):
         return {name: resolve(Hint(each.annotation)) for name, each in cls.__pydantic_fields__.items()}
@@ -143,7 +143,7 @@ def kinds_of(record: Any) -> dict[str, Any]:
 
 
 def _declared(record: Hint) -> dict[str, Hint]:
-    """The annotations of a class and its bases, each placed in the class that declares it."""
+    """Return the annotations of a class and its bases, each with the scope of the class that declares it."""
     bases = {base.origin: base for base in reversed([*record.bases()])}
     found: dict[str, Hint] = {}
     for cls in reversed(record.origin.__mro__):
@@ -162,14 +162,14 @@ def _own_annotations(cls: Any) -> dict[str, Any]:
 
 @functools.lru_cache(CACHED)
 def behind(alias: Any) -> Any:
-    """The kind that a ``type`` statement names.  Raises TypeError."""
+    """Return the resolved type that an alias made by a ``type`` statement stands for.  Raises TypeError."""
     with _naming(origin_of(alias)):
         return resolve(Hint(alias).aliased())
 
 
 @contextmanager
 def _naming(owner: Any) -> Generator[None, None, None]:
-    """Let a TypeError say whose annotations are wrong."""
+    """Add the name of ``owner`` to a TypeError raised in the block, to say whose annotations are wrong."""
     try:
         yield
     except TypeError as error:
@@ -180,7 +180,7 @@ def _naming(owner: Any) -> Generator[None, None, None]:
 
 
 def reachable(kind: Any, *, into_models: bool) -> Iterator[tuple[Any, str]]:
-    """This kind and all that it consists of, each once, with the field in which it stands.  Raises TypeError."""
+    """Yield the type ``kind`` and each type inside it, once, with the field in which it occurs.  Raises TypeError."""
     places = {kind: ""}
     for each in (kinds := [kind]):
         yield each, places[each]

@@ -16,11 +16,14 @@ _STEPS_SHOWN = 8
 
 
 class Misfit(Exception):
-    """Never leaves the package."""
+    """An internal error: a value does not fit its type.  Callers of the store get another exception in its place."""
 
     def __init__(self, problem: str, *path: object) -> None:
         self.problem, self.path = problem, path
-        """The path has names of fields, indexes, and keys of dicts, each in a list."""
+        """What is wrong, and where.
+
+        The path has field names, indexes, and dict keys; each key is wrapped in a list.
+        """
 
     def __str__(self) -> str:
         steps = [*map(_shown, self.path)]
@@ -41,7 +44,7 @@ def expected(kind: Any, found: object) -> Misfit:
 
 
 def at(step: object, function: Callable[..., T], *arguments: Any) -> T:
-    """Call the function for a part of a value.  ``step`` leads from the value to that part."""
+    """Call ``function`` on a part of a value, and add ``step``, that part's name or index, to any Misfit's path."""
     try:
         return function(*arguments)
     except Misfit as misfit:

@@ -17,12 +17,15 @@ from trio_raft.store._typed.misfit import Misfit
 
 _MANY_ERRORS = 100
 _FROM_THE_MODEL = {"gt", "ge", "lt", "le", "min_length", "max_length", "pattern", "expected", "class", "class_name"}
-"""What pydantic puts into its messages and does not take from the value."""
+"""The context keys of pydantic's errors that come from the model and not from the value, and so are safe to show."""
 
 
 @functools.lru_cache(CACHED)
 def adapter_of(model: Any) -> Any:
-    """Raises TypeError."""
+    """Return the model's pydantic ``TypeAdapter``.
+
+    Raises TypeError if pydantic is too old, or the model incomplete.
+    """
     pydantic = sys.modules["pydantic"]
     if not hasattr(pydantic.TypeAdapter, "rebuild"):
         raise TypeError(f"{model.__name__} needs pydantic 2.10 or newer, not {pydantic.VERSION}")
@@ -35,12 +38,15 @@ def adapter_of(model: Any) -> Any:
 
 
 def keeps_enums(cls: Any) -> bool:
-    """With ``use_enum_values``, a model replaces each member by its value, but not in a default."""
+    """Whether the class keeps enum members in its fields as they are.
+
+    A pydantic model with ``use_enum_values`` does not: it replaces each by its value, except in a default.
+    """
     return not getattr(cls, "model_config", {}).get("use_enum_values")
 
 
 def dump_model(value: Any, model: Any) -> Any:
-    """The model's JSON form.  If it has none, as with binary data or an attrs class inside, its Python form."""
+    """Dump a pydantic model in JSON mode; or in Python mode if that fails, as with binary data or an attrs class."""
     fields = model.__pydantic_fields__.values()
     by_alias = all(each.serialization_alias in (None, each.validation_alias) for each in fields)
     dump = functools.partial(adapter_of(model).dump_python, value, by_alias=by_alias, round_trip=True, warnings=False)
@@ -51,9 +57,9 @@ def dump_model(value: Any, model: Any) -> Any:
 
 
 def read_model(plain: Any, model: Any, written: Callable[[Any], Any], check: Callable[..., None]) -> Any:
-    """Raises Misfit, and what a validator raises.
+    """Build a pydantic model from a stored value, refusing coercions.  Raises Misfit, and whatever a validator raises.
 
-    ``written`` gives the plain form of a model.  ``check`` runs a ``coercions.Check``.
+    ``written`` converts a model to its stored form.  ``check`` runs a ``coercions.Check``.
     """
     validate, invalid = _validator(plain, model), sys.modules["pydantic"].ValidationError
     errors: list[Any] = []
@@ -82,12 +88,12 @@ def read_model(plain: Any, model: Any, written: Callable[[Any], Any], check: Cal
 
 
 def _is_at(error: Any, plain: Any) -> bool:
-    """Does this value have what pydantic has refused, at the same place?"""
+    """Whether ``plain`` holds exactly the input that a pydantic ``error`` refused, at that error's location."""
     return is_same(part_in_error(plain, error), error["input"])
 
 
 def version_advice(cls: Any) -> str:
-    """For the end of an error: what to do if the class is a model of pydantic 1, else nothing."""
+    """Return advice to append to an error message if the class is a pydantic 1 model; otherwise an empty string."""
     bases = getattr(cls, "__mro__", ())
     if any(each.__module__.startswith("pydantic.") and "__config__" in vars(each) for each in bases):
         return "; it is a model of pydantic 1 or pydantic.v1, and the store needs a model of pydantic 2.10 or newer"
@@ -105,7 +111,7 @@ def _validator(plain: Any, model: Any) -> Callable[..., Any]:
 
 @functools.cache
 def _reads_by_name() -> bool:
-    """From pydantic 2.11 on."""
+    """Whether pydantic's validation accepts the option ``by_name``, as it does from version 2.11 on."""
     return "by_name" in signature_of(sys.modules["pydantic"].TypeAdapter.validate_json).parameters
 
 
@@ -115,7 +121,7 @@ def _errors(invalid: Any) -> Any:
 
 
 def _is_coercion(error: Any) -> bool:
-    """Could lax mode accept this only by guessing?"""
+    """Whether an error of pydantic's strict mode is about input that lax mode could accept only by coercion."""
     if "[key]" in error["loc"]:
         return False
     if error["type"] in ("int_type", "float_type", "bool_type", "string_type"):

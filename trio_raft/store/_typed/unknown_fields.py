@@ -8,7 +8,10 @@ from trio_raft.store._typed.kinds import fields_of, is_record
 
 
 def with_all_keys(plain: Any, value: Any) -> Any:
-    """Puts back what a TypedDict has left out.  It enters no instance, whose class may have moved things."""
+    """Return ``value``, which was read from ``plain``, with the keys put back that its TypedDicts left out.
+
+    It does not look inside instances of other classes, which may have moved data around.
+    """
     cls = type_of(value)
     if cls in (list, tuple) and type_of(plain) is list:
         items = map(with_all_keys, plain, value)
@@ -21,7 +24,7 @@ def with_all_keys(plain: Any, value: Any) -> Any:
 
 
 def has_all_fields(plain: Any, value: Any) -> bool:
-    """Does each key in ``plain``, at any depth, have its place in the value?"""
+    """Whether ``value``, which was read from the stored data ``plain``, has kept every key of it, at any depth."""
     cls = type_of(value)
     if value is plain or type_of(plain) not in (list, dict):
         return True

@@ -38,7 +38,7 @@ ANY: Any = Any
 """The default of ``value_type``: the value as it is stored."""
 
 DEEPEST = 64
-"""Lists, dicts and classes inside each other."""
+"""The deepest that lists, dicts and instances may be nested in a value."""
 
 
 def is_typed(value: object) -> bool:
@@ -46,7 +46,10 @@ def is_typed(value: object) -> bool:
 
 
 def to_plain(value: object, what: str) -> Any:
-    """Raises TypeError if no value of this class can be read, and InvalidArgument if this one would not come back."""
+    """Convert a dataclass, attrs instance or model to JSON's types and bytes.  ``what`` names it in errors.
+
+    Raises TypeError if no value of its class can be read, and InvalidArgument if this one would not read back the same.
+    """
 
     def convert() -> Any:
         _size(value, DEEPEST, {})
@@ -67,7 +70,10 @@ def check_value_type(value_type: Any) -> None:
 
 
 def from_plain(plain: Any, value_type: Any, what: str) -> Any:
-    """Raises InvalidArgument, which names ``what`` and the field, but never shows the value."""
+    """Convert a stored value to ``value_type``.
+
+    Raises InvalidArgument if it does not fit.  The message names ``what`` and the field, but never shows the value.
+    """
     if value_type is ANY:
         return plain
     kind = _kind_of(value_type)
@@ -115,7 +121,7 @@ def _has_fields(cls: Any) -> bool:
 
 
 def _parts(value: Any) -> Iterable[tuple[Any, Any]]:
-    """What is inside a value, each with the step that leads to it."""
+    """Return a value's direct children, each as ``(field name, index or [dict key], child)``."""
     if _has_fields(cls := type_of(value)):
         return fields_in(value).items()
     if issubclass(cls, dict):
@@ -124,7 +130,10 @@ def _parts(value: Any) -> Iterable[tuple[Any, Any]]:
 
 
 def _size(value: Any, depth: int, known: dict[int, tuple[Any, int]]) -> int:
-    """At most the bytes that the value takes.  Raises Misfit beyond the limits, which bounds all later steps."""
+    """Return a lower bound on the value's stored bytes.
+
+    Raises Misfit if the value is too large or nested too deeply, which bounds the work of all later steps.
+    """
     cls = type_of(value)
     if issubclass(cls, (str, bytes, bytearray)):
         size = 1 + len(value)
@@ -149,7 +158,10 @@ def _size(value: Any, depth: int, known: dict[int, tuple[Any, int]]) -> int:
 
 
 def _check_version(cls: Any) -> None:
-    """No annotation need have named this class: it may be in a field of ``Any``."""
+    """Raise Misfit if ``cls`` is a pydantic model that is incomplete, or needs a newer pydantic.
+
+    The check of the annotations may have missed this class, because it may be in a field of type ``Any``.
+    """
     try:
         if _has_fields(cls) and is_model(cls):
             adapter_of(cls)
@@ -178,7 +190,7 @@ def _check_round_trip(value: Any, plain: Any) -> None:
 
 @functools.lru_cache(CACHED)
 def _generic_fields(cls: Any) -> list[str]:
-    """The fields whose kinds depend on the arguments of the class."""
+    """Return the names of a generic class's fields whose types depend on its type parameters."""
     if not (count := len(getattr(cls, "__parameters__", ()))):
         return []
     one, other = (kinds_of(GenericAlias(cls, (argument,) * count)) for argument in (Ellipsis, NotImplemented))
@@ -186,7 +198,10 @@ def _generic_fields(cls: Any) -> list[str]:
 
 
 def _compare(before: Any, after: Any) -> None:
-    """Stricter than ``==``, which takes True for 1, and may leave out fields."""
+    """Raise Misfit if ``after``, the value as it was read back, differs from the original, ``before``.
+
+    This is stricter than ``==``, which takes True for 1, and may leave out fields.
+    """
     if before is after:
         return
     cls = type_of(before)

@@ -15,11 +15,14 @@ from trio_raft.store._typed.kinds import origin_of, resolve
 from trio_raft.store._typed.values import ANY, check_value_type
 
 _WITHOUT_TYPE = re.compile(r"(\w+\.)*(Job|Lease|Any|Optional|None|object)\b|[\s|\[\]'\"]")
-"""The parts of an annotation that names no type of value."""
+"""Matches the parts of a string annotation that say nothing about the type of the job's value."""
 
 
 def own_type(function: Any) -> Any:
-    """What a worker's function declares, or ANY.  Raises TypeError if it spells out a ``Job[...]`` of no use."""
+    """Return the ``T`` of the function's ``Job[T]`` parameter, or ANY.
+
+    Raises TypeError if the first parameter is literally written as ``Job[T]``, but ``T`` cannot be used.
+    """
     parameters = _parameters_of(function)
     # A decorator with ``functools.wraps`` may pass other arguments first.
     for parameter in parameters[:1] + [each for each in parameters[1:] if _is_required(each)]:
@@ -33,7 +36,11 @@ def own_type(function: Any) -> Any:
 
 
 def type_among_parameters(callee: Any, problems: list[str], *, is_outer: bool) -> Any:
-    """The first type that it declares for a job, or ANY.  It adds to ``problems`` in place of raising."""
+    """Return the ``T`` of ``callee``'s first ``Job[T]`` parameter, or ANY.  Errors are appended to ``problems``.
+
+    For the worker's own function (``is_outer``), only the first parameter counts.  Parameters after one named ``job``
+    never count.
+    """
     hooks = (inspect.getattr_static(type_of(callee), name, None) for name in ("__getattr__", "__getattribute__"))
     if not is_outer and any(type_of(each) is FunctionType for each in hooks):
         return ANY  # Reading its signature would wake a lazy proxy.
@@ -45,7 +52,7 @@ def type_among_parameters(callee: Any, problems: list[str], *, is_outer: bool) -
             if (is_outer and not index) or "Job" in str(parameter.annotation):
                 problems.append(str(error))
         if is_outer or parameter.name == "job":
-            break  # Any later one is for another job.
+            break  # Any later parameter is for another job.
     return ANY
 
 
@@ -55,15 +62,16 @@ def _is_required(parameter: inspect.Parameter) -> bool:
 
 
 def _parameters_of(function: Any) -> list[inspect.Parameter]:
-    """With their annotations unquoted, where that is possible.  They are those behind ``functools.wraps``."""
+    """Return the function's parameters, following ``functools.wraps``, with annotations evaluated where possible."""
     try:
-        return [*evaluated_signature(function, {"Job": Job}).parameters.values()]  # Only a type checker may import Job.
+        # The user's module may import Job only for type checking.
+        return [*evaluated_signature(function, {"Job": Job}).parameters.values()]
     except Exception:
         return []  # Some built-in functions, mocks and proxies have no signature.
 
 
 def _declared_type(parameter: inspect.Parameter, function: Any) -> Any:
-    """``Mail`` for ``Job[Mail]``, or ANY.
+    """Return the value type in a parameter's annotation, such as ``Mail`` for ``Job[Mail]``; or ANY.
 
     Raises TypeError if the annotation cannot be resolved, or if no value can be read as its type.
     """
@@ -80,7 +88,7 @@ def _declared_type(parameter: inspect.Parameter, function: Any) -> Any:
 
 
 def _is_spelled_out(function: Any, first: inspect.Parameter) -> bool:
-    """Is its first parameter written as ``Job[Mail]``, with no alias, union or type variable in between?"""
+    """Is the parameter ``first`` literally annotated as ``Job[...]``, with no alias, union or type variable?"""
     is_resolved = not isinstance(first.annotation, str)
     if is_resolved and (get_origin(first.annotation) is not Job or first.annotation.__parameters__):
         return False
@@ -97,13 +105,13 @@ def _is_spelled_out(function: Any, first: inspect.Parameter) -> bool:
 
 
 def is_plain(kind: Any) -> bool:
-    """Is a value of this type the same as the one that is stored?"""
+    """Does ``kind`` consist only of JSON types and bytes, so that a stored value needs no conversion?"""
     plain = Any, NoneType, bool, int, float, str, bytes, list, dict, Union, UnionType
     return origin_of(kind) in plain and all(map(is_plain, get_args(kind)))
 
 
 def _value_hints(hint: Hint, aliases: tuple[Any, ...] = ()) -> list[Hint]:
-    """The argument of each ``Job`` that the annotation permits.  ``aliases``: those that it is inside of."""
+    """Return the ``T`` of each ``Job[T]`` that ``hint`` permits.  ``aliases`` are the aliases being expanded."""
     origin = hint.origin
     if isinstance(hint.kind, ForwardRef) and hint.owner is None:
         if re.search(r"\bJob\[", hint.kind.__forward_arg__):

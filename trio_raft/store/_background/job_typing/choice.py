@@ -38,14 +38,18 @@ _IF_UNCERTAIN = ", except for values that do not fit it or would lose a field"
 
 @attrs.frozen
 class Inferred:
-    """In place of a ``value_type`` that the worker's function does not declare."""
+    """A ``value_type`` that was inferred, because the worker's function declares none."""
 
     kind: Any
     is_certain: bool
 
 
 def choose_value_type(function: Callable[[Any], object] | UserFunction, value_type: Any = ANY) -> Any:
-    """A type, or an ``Inferred``.  Passing the result again repeats no warning.  Raises TypeError."""
+    """Return the type as which a worker reads job values: ``value_type``, the annotated type, or an ``Inferred``.
+
+    Returns ``object`` if there is none.  Passing the result as ``value_type`` again repeats no warning.  Raises
+    TypeError.
+    """
     if isinstance(value_type, Inferred):
         return value_type
     if value_type is not ANY:
@@ -58,7 +62,7 @@ def choose_value_type(function: Callable[[Any], object] | UserFunction, value_ty
 
 
 def read_job_value(plain: Any, value_type: Any, what: str) -> Any:
-    """As ``from_plain``, for a result of ``choose_value_type``."""
+    """Convert a job's stored value to ``value_type``, which is a result of ``choose_value_type``."""
     if not isinstance(value_type, Inferred):
         return plain if value_type is object else from_plain(plain, value_type, what)
     try:

@@ -1,4 +1,6 @@
-"""Finds the typed functions behind one that declares no type, by what it holds and names.  It does not follow the job.
+"""Finds the functions with a ``Job[T]`` parameter that a worker's function without one may call.
+
+The search follows the objects that a function holds and names.  It does not trace where the job is passed.
 
 House rule: none of the program's code runs for a look-up, other than to read a signature.
 """
@@ -23,20 +25,23 @@ from trio_raft.store._typed.values import ANY
 
 _MOST_CALLABLES = 200
 _MOST_OBJECTS = 50
-"""For each callable, the search looks into so many objects, and at so many items of a table."""
+"""The most objects that the search inspects for each callable, and the most items of one dict, list or tuple."""
 
 
 class Reach(enum.IntEnum):
-    """How far a search goes.  Each includes those before it."""
+    """How far the search for functions with a ``Job[T]`` parameter goes.  Each level includes the earlier ones."""
 
     HELD = enum.auto()
-    """Closures, defaults, arguments of a partial, and the attributes of these and of ``self`` that the code names."""
+    """Search what a function holds: its closure, its defaults, and a partial's arguments.
+
+    Attributes of those objects and of ``self`` are searched too, if the function's code names them.
+    """
     NAMED = enum.auto()
-    """The globals that the worker's function itself names."""
+    """Also search the globals that the worker's function itself names."""
     CALLED = enum.auto()
-    """The globals that any function of the program names, inner functions, and attributes of attributes."""
+    """Also search the globals that any of the user's functions names, inner functions, and nested attributes."""
     STORED = enum.auto()
-    """The items of tables, and base classes.  Which of them runs is decided only later."""
+    """Also search base classes and the items of dicts, lists and tuples, among which the code chooses at run time."""
 
 
 class _Use(enum.Enum):
@@ -48,21 +53,21 @@ class _Use(enum.Enum):
 class Findings:
     reach: Reach
     kinds: list[Any] = attrs.field(factory=list[Any])
-    """The types of the typed functions, each once.  The search ends at those."""
+    """The distinct types ``T`` of the ``Job[T]`` parameters found.  The search stops at a function that has one."""
     problems: list[str] = attrs.field(factory=list[str])
-    """Why annotations were of no use."""
+    """The error messages for annotations that could not be used."""
     has_reading_wrapper: bool = False
-    """Does a function on the way to a typed one use ``value``?"""
+    """Does a wrapper on the way to a function with a ``Job[T]`` parameter use the job's ``value``?"""
     has_reader: bool = False
-    """Does any untyped function of the program?"""
+    """Did the search find a function of the user's that has no ``Job[T]`` parameter, and uses the job's ``value``?"""
     has_converter: bool = False
-    """Does one of them assign ``job.value``?"""
+    """Did the search find a function of the user's that has no ``Job[T]`` parameter, and assigns ``job.value``?"""
 
 
 def search(outer: Any, reach: Reach) -> Findings:
     found = Findings(reach)
     home = _package_of(_code_of(outer)[0])
-    seen = {_identity(outer): outer}  # It keeps them, so that nothing else gets their ids.
+    seen = {_identity(outer): outer}  # Keeps the callables alive, so that their ids are not reused.
     queue = [(outer, False)]
     for callee, is_behind_reader in queue:
         if (kind := type_among_parameters(callee, found.problems, is_outer=callee is outer)) is not ANY:
@@ -85,7 +90,7 @@ def search(outer: Any, reach: Reach) -> Findings:
 
 
 def _inside(callee: Any, reach: Reach) -> Iterator[Any]:
-    """What a callable holds or names, and so may call."""
+    """Yield the objects that ``callee`` holds or names, and so may call."""
     if issubclass(type_of(callee), functools.partial):
         yield from (callee.func, *callee.args, *callee.keywords.values())
     yield inspect.getattr_static(callee, "__wrapped__", None)
@@ -113,7 +118,7 @@ def _inside(callee: Any, reach: Reach) -> Iterator[Any]:
 
 
 def _parts(holder: Any, names: list[str], reach: Reach) -> Iterator[Any]:
-    """Its attributes of these names, and its items."""
+    """Yield the attributes ``names`` of ``holder``; at ``Reach.STORED``, also its items or base classes."""
     is_class = issubclass(type_of(holder), type)
     is_far = reach >= Reach.CALLED
     for name in [*names, "__init__", "__call__"] if is_class and is_far else names:
@@ -136,7 +141,10 @@ def _parts(holder: Any, names: list[str], reach: Reach) -> Iterator[Any]:
 
 
 def _uses_of_value(outer: CodeType) -> Iterator[_Use]:
-    """Those on what may be a job.  ``Color.RED.value``, ``self.value`` and a decorator's argument are none."""
+    """Yield each use of ``.value`` in the bytecode on an object that may be a job.
+
+    ``Color.RED.value``, ``self.value`` and the ``value`` of a decorator's argument do not count.
+    """
     for code in _codes_in(outer):
         steps = dis.get_instructions(code) if "value" in code.co_names else ()
         for before, step in itertools.pairwise(each for each in steps if each.opname != "EXTENDED_ARG"):
@@ -152,12 +160,12 @@ def _uses_of_value(outer: CodeType) -> Iterator[_Use]:
 
 
 def _codes_in(code: CodeType) -> list[CodeType]:
-    """With those of its lambdas and inner functions."""
+    """Return ``code`` and the code objects of its lambdas and inner functions, recursively."""
     return [code, *(inner for each in code.co_consts if isinstance(each, CodeType) for inner in _codes_in(each))]
 
 
 def _code_of(callee: Any) -> tuple[FunctionType | None, Any]:
-    """The function that a call runs, if it is written in Python, and its ``self``."""
+    """Return the Python function that calling ``callee`` runs, or None, and the ``self`` that it gets."""
     if type_of(callee) is FunctionType:
         return callee, None
     is_method = type_of(callee) is MethodType
@@ -166,7 +174,10 @@ def _code_of(callee: Any) -> tuple[FunctionType | None, Any]:
 
 
 def _identity(callee: Any) -> tuple[int, ...]:
-    """Each look-up makes a new method, and ``==`` would run the program's code."""
+    """Return a key of object ids that identifies a callable.
+
+    Each look-up makes a new bound method, and ``==`` would run the user's code.
+    """
     return (id(callee.__func__), id(callee.__self__)) if type_of(callee) is MethodType else (id(callee),)
 
 
