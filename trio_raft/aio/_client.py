@@ -30,27 +30,27 @@ MachineT_co = TypeVar("MachineT_co", covariant=True)
 
 
 class _Keys:
-    """What clients and sessions share."""
+    """The methods for idempotency keys (``CommandKey``), which ``Client`` and ``Session`` share."""
 
     def __init__(
         self, portal: Portal, inner: on_trio.Session[Any, Any] | trio_client.Client[Any], take: Callable[[Any], Any]
     ) -> None:
-        """``take``: see ``CommandEncoder.take``."""
+        """``take`` captures a command's current value before the command goes to Trio's thread."""
         self._portal = portal
         self._take = take
         self._inner: Any = inner
 
     async def new_key(self, *, lifetime: int = SESSION_LIFETIME) -> CommandKey:
-        """See ``trio_raft.Session.new_key``."""
+        """Return an idempotency key for a command that may be repeated: see ``trio_raft.Session.new_key``."""
         return cast("CommandKey", await self._portal.call(partial(self._inner.new_key, lifetime=lifetime)))
 
     async def release_key(self, key: CommandKey) -> None:
-        """See ``trio_raft.Session.release_key``."""
+        """Let the cluster forget an idempotency key: see ``trio_raft.Session.release_key``."""
         await self._portal.call(self._inner.release_key, key)
 
 
 class Session(_Keys, Generic[CommandT, ResultT]):
-    """Commands that are applied exactly once.  Created by ``Node.session``.  Many tasks may use one session."""
+    """Proposes commands so that each is applied exactly once.  Created by ``Node.session``; tasks may share it."""
 
     @overload
     async def propose(
@@ -60,7 +60,7 @@ class Session(_Keys, Generic[CommandT, ResultT]):
     async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT: ...
 
     async def propose(self, command: Any, *misplaced: object, key: CommandKey | None = None) -> Any:
-        """See ``trio_raft.Session.propose``."""
+        """Replicate a command exactly once, and return its result: see ``trio_raft.Session.propose``."""
         if misplaced:
             raise misplaced_error("propose", command)
         return await self._portal.call(partial(self._inner.propose, key=key), self._take(command))
@@ -93,7 +93,7 @@ class Client(_Keys, Generic[MachineT_co]):
         key: CommandKey | None = None,
         urgent: bool = False,
     ) -> ResultT:
-        """See ``trio_raft.Client.propose``."""
+        """Replicate a command exactly once, and return its result: see ``trio_raft.Client.propose``."""
         if misplaced:
             raise misplaced_error("propose", command)
         propose = (
@@ -107,7 +107,7 @@ class Client(_Keys, Generic[MachineT_co]):
     async def query(self: "Client[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
     async def query(self: "Client[Any]", question: Any, *misplaced: object) -> Any:
-        """See ``trio_raft.Client.query``."""
+        """Return the state machine's answer to a query: see ``trio_raft.Client.query``."""
         if misplaced:
             raise misplaced_error("query", question)
         return await self._portal.call(self._inner.query, take_question(self._inner, question))
@@ -115,12 +115,12 @@ class Client(_Keys, Generic[MachineT_co]):
     def subscribe(
         self: "Client[Answers[Query[Any], Never]]", question: Query[ValueT], /, *topics: str
     ) -> AbstractAsyncContextManager[Feed[State[ValueT] | Message]]:
-        """See ``trio_raft.Client.subscribe``."""
+        """Get a query's answer, and then each message on the topics: see ``trio_raft.Client.subscribe``."""
         return subscribed(self._portal, partial(self._inner.subscribe, take_question(self._inner, question), *topics))
 
     @property
     def why_not_connected(self) -> str:
-        """See ``trio_raft.Client.why_not_connected``."""
+        """Why no member serves this client now; empty if one does."""
         return self._portal.call_now(lambda: str(self._inner.why_not_connected))
 
 
@@ -134,7 +134,7 @@ async def open_client(
     insecure: bool = False,
     timeouts: Timeouts | None = None,
 ) -> AsyncIterator[Client[MachineT]]:
-    """Use a cluster from outside: see ``trio_raft.open_client``.  Raises RuntimeError under gevent."""
+    """Connect to a cluster as a client: see ``trio_raft.open_client``.  Raises RuntimeError under gevent."""
     opening = partial(
         trio_client.open_client, copy_of(members), cluster_id, machine, tls=tls, insecure=insecure, timeouts=timeouts
     )

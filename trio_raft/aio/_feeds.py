@@ -16,13 +16,16 @@ T = TypeVar("T")
 
 
 class Feed(Generic[T]):
-    """An asynchronous iterator.  One task may use it at a time.  Cancelled: nothing is skipped."""
+    """An async iterator over changes, events or messages, for one task at a time.  Cancelling loses no item."""
 
     def __init__(self, portal: Portal, inner: AsyncIterator[T]) -> None:
         self._portal = portal
         self._inner = inner
         self._kept: deque[T | Exception] = deque()
-        """What the other thread has taken, and the caller has not got.  An entry's error may come only once, too."""
+        """The items that were fetched in Trio's thread, but not yet returned to the caller.
+
+        Errors are queued here too, because the inner iterator may raise an entry's error only once.
+        """
 
     def __aiter__(self) -> Self:
         return self
@@ -45,7 +48,7 @@ class Feed(Generic[T]):
 
 
 class _SubscriptionFeed(Feed[State[T] | Message]):
-    """Takes all that a subscription has fetched at once."""
+    """The feed of a subscription.  Each trip to Trio's thread fetches all items that have arrived."""
 
     def __init__(self, portal: Portal, inner: Subscription[T]) -> None:
         super().__init__(portal, inner)
@@ -65,7 +68,7 @@ class _SubscriptionFeed(Feed[State[T] | Message]):
 async def subscribed(
     portal: Portal, subscribe: Callable[[], AbstractAsyncContextManager[Subscription[T]]]
 ) -> AsyncIterator[Feed[State[T] | Message]]:
-    """``async with subscribe()`` on Trio."""
+    """Enter ``subscribe()`` in Trio's thread, and yield the subscription as an asyncio ``Feed``."""
     async with portal.hold(subscribe) as subscription:
         feed = _SubscriptionFeed(portal, subscription)
         try:

@@ -51,7 +51,7 @@ T = TypeVar("T")
 
 
 class Watch(Feed[Batch[ValueT]]):
-    """See ``trio_raft.store.Watch``."""
+    """An async iterator over batches of changes to the store's keys: see ``trio_raft.store.Watch``."""
 
     def __init__(self, portal: Portal, inner: on_trio.Watch[ValueT]) -> None:
         super().__init__(portal, inner)
@@ -60,7 +60,7 @@ class Watch(Feed[Batch[ValueT]]):
 
     @property
     def revision(self) -> str | None:
-        """Pass it as ``after`` to resume."""
+        """The revision that this watch has reached.  Pass it as ``after`` to ``Store.watch`` to resume."""
         return self._watch.revision
 
     async def __anext__(self) -> Batch[ValueT]:
@@ -72,7 +72,7 @@ class Watch(Feed[Batch[ValueT]]):
 
 
 class Store(Generic[OwnT_co]):
-    """Keys, leases, locks and queues.  ``trio_raft.store.Store`` describes each call."""
+    """A replicated store of keys, leases, locks and queues.  ``trio_raft.store.Store`` describes each call."""
 
     def __init__(self, portal: Portal, inner: on_trio.Store[OwnT_co]) -> None:
         self._portal = portal
@@ -83,11 +83,11 @@ class Store(Generic[OwnT_co]):
 
     @property
     def why_not_connected(self) -> str:
-        """Why calls must wait now; empty if no reason is known."""
+        """Why the cluster cannot serve this store's calls right now; empty if no reason is known."""
         return self._portal.call_now(lambda: self._inner.why_not_connected)
 
     async def get(self, key: str, *, value_type: TypeForm[ValueT] = ANY) -> Item[ValueT] | None:
-        """Return the key's item, or None."""
+        """Return the key's value and revision as an ``Item``, or None if the key does not exist."""
         return await self._call(partial(self._inner.get, key, value_type=value_type))
 
     async def put(
@@ -125,7 +125,7 @@ class Store(Generic[OwnT_co]):
         holding: Lease | None = None,
         finish: Job | None = None,
     ) -> str:
-        """Make all changes, or none.  Returns the store's revision after them."""
+        """Apply the changes atomically, and return the store's revision after them."""
         changes, expect = take_changes(changes), take_expect(expect)
         return await self._call(partial(self._inner.commit, changes, expect=expect, holding=holding, finish=finish))
 
@@ -136,7 +136,7 @@ class Store(Generic[OwnT_co]):
         return await self._call(partial(self._inner.list, prefix, start=start, limit=limit, value_type=value_type))
 
     def watch(self, prefix: str = "", *, after: str | None = None, value_type: TypeForm[ValueT] = ANY) -> Watch[ValueT]:
-        """Follow the keys that begin with the prefix."""
+        """Return an async iterator over the changes to keys that begin with the prefix."""
         return Watch(self._portal, self._inner.watch(prefix, after=after, value_type=value_type))
 
     def lease(self, ttl: Duration = 10) -> AsyncBlocks[Lease]:
@@ -164,7 +164,7 @@ class Store(Generic[OwnT_co]):
         return await self._call(partial(self._inner.list_locks, prefix, start=start, limit=limit))
 
     async def end_lock(self, name: str, token: str) -> None:
-        """Take a lock from the holder with this token."""
+        """Revoke a lock from the holder that has this fencing token."""
         await self._call(self._inner.end_lock, name, token)
 
     async def push(self, queue: str, value: Any, *, delay: Duration = 0, holding: Lease | None = None) -> str:
@@ -181,7 +181,7 @@ class Store(Generic[OwnT_co]):
         backoff: Duration = 5.0,
         value_type: TypeForm[ValueT] = ANY,
     ) -> AsyncBlocks[Job[ValueT]]:
-        """Wait for a job, and work on it during a block, with a lease.  A normal end acknowledges it."""
+        """Wait for a job, and lease it during an ``async with`` block.  Leaving normally acknowledges the job."""
         return self._blocks(
             self._inner.take(queue, ttl=ttl, wait=wait, attempts=attempts, backoff=backoff, value_type=value_type)
         )
@@ -279,7 +279,7 @@ class Store(Generic[OwnT_co]):
         *misplaced: object,
         holding: Lease | None = None,
     ) -> ResultT:
-        """Apply a command to your own machine, once, and return its result."""
+        """Apply a command, once, to the ``machine`` that this store was opened with, and return its result."""
         if misplaced:
             raise misplaced_error("propose", command)
         return cast("ResultT", await self._call(self._own.proposal(command, held_id("holding", holding))))
@@ -290,13 +290,13 @@ class Store(Generic[OwnT_co]):
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
     async def query(self: "Store[Any]", question: Any, *misplaced: object) -> Any:
-        """Return the answer of your own machine's ``query``."""
+        """Query the ``machine`` that this store was opened with, and return its answer."""
         if misplaced:
             raise misplaced_error("query", question)
         return await self._call(self._own.inquiry(question))
 
     async def usage(self) -> Usage:
-        """Return the store's counts and its size."""
+        """Return the size and the object counts of the whole store."""
         return await self._call(self._inner.usage)
 
     async def set_quota(self, size: int) -> None:
@@ -304,7 +304,7 @@ class Store(Generic[OwnT_co]):
         await self._call(self._inner.set_quota, size)
 
     async def usage_by_namespace(self, *, limit: int = 100) -> Sequence[NamespaceUsage]:
-        """Return the largest users of each limit."""
+        """Return the usage of the ``limit`` namespaces that use the most of each of the store's resources."""
         return await self._call(partial(self._inner.usage_by_namespace, limit=limit))
 
     async def block_namespace(self, namespace: str, *, end_leases: bool = False) -> int:
@@ -312,7 +312,7 @@ class Store(Generic[OwnT_co]):
         return await self._call(partial(self._inner.block_namespace, namespace, end_leases=end_leases))
 
     async def unblock_namespace(self, namespace: str) -> bool:
-        """Lift a block.  Returns whether there was one."""
+        """Undo ``block_namespace``, and return whether the namespace was blocked."""
         return await self._call(self._inner.unblock_namespace, namespace)
 
     async def blocked_namespaces(self) -> Sequence[str]:
@@ -356,7 +356,7 @@ async def connect_store(
     fail_fast: bool = False,
     namespace: str | None = None,
 ) -> AsyncIterator[Store[OwnT]]:
-    """Use a store from outside its cluster during a block: see ``trio_raft.store.connect_store``."""
+    """Connect to a store as a client, in an ``async with`` block: see ``trio_raft.store.connect_store``."""
     opening = partial(
         on_trio.connect_store,
         copy_of(members),
