@@ -106,6 +106,6 @@ __all__ = [
     "PermissionDenied",
 ]
 
-Feed.__module__ = __name__  # It is defined below this package, because a SyncClient has feeds too.
+Feed.__module__ = __name__  # Feed is defined in a lower layer, because a SyncClient has feeds too.
 show_public_names(__name__, globals())
 del show_public_names

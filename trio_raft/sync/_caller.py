@@ -38,11 +38,14 @@ T = TypeVar("T")
 
 _SIGNALS = range(1, min(signal.NSIG, 32))
 _handler_of: Callable[[int], object] = sys.modules.get("_signal", signal).getsignal
-"""The public one takes longer than a read to make enums of all results."""
+"""The C version of ``signal.getsignal``.  The public one makes enums of its results, which costs more than a read."""
 
 
 class JobCalls:
-    """The calls that belong to one leader job.  They end when it is over.  Only for the node's thread."""
+    """Tracks the node calls made in one ``Node.leadership`` block, to cancel them when the leadership ends.
+
+    Use it only in the node's thread.
+    """
 
     def __init__(self) -> None:
         self._scopes: set[trio.CancelScope] = set()
@@ -63,17 +66,17 @@ class JobCalls:
 
 
 InJob = Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]]
-"""``JobCalls.run``, with its leadership."""
+"""A function that awaits a call, and raises LeadershipLost if the leadership ends first: see ``JobCalls.run``."""
 
 
 class Caller:
-    """Makes the calls of one node.  Any thread may use it."""
+    """Runs blocking calls from any thread on the event loop of one node."""
 
     def __init__(self, opened: "Opened[trio_raft.Node[Any]]") -> None:
         self._opened = opened
         self._process = os.getpid()
         self._jobs: dict[InJob, object] = {}
-        """The blocks of ``Node.leadership`` that run now, with their threads."""
+        """The threads that are inside a ``Node.leadership`` block, keyed by the block's wrapper for their calls."""
         self.bridge = opened.bridge
         server = opened.value._server  # noqa: SLF001
         self._reads: CallerReads | None = server.host.caller_reads(server, self.bridge.pulse)
@@ -86,21 +89,25 @@ class Caller:
 
     @property
     def failure(self) -> BaseException | None:
-        """Why the node has stopped by itself.  The server knows it before its tasks have ended."""
+        """The error that has stopped the node, or None.  It is known even before the node's tasks have ended."""
         return self._opened.value._server.crash or self._opened.problem  # noqa: SLF001
 
     def ask(self, timeout: Duration | None, function: Callable[[], Awaitable[T]]) -> T:
-        """A call that needs the cluster, and writes nothing."""
+        """Run ``function`` in the node's thread, and return its result.  For read-only calls that need the cluster."""
         seconds = seconds_of(timeout)
         return self._call(partial(within, seconds, self._why_no_leader, function), seconds)
 
     def begin(self, function: Callable[[], Awaitable[object]]) -> None:
-        """A quick call, which goes on by itself if the loop is held during an import: a replay may wait for that."""
+        """Run a quick call in the node's thread, and normally wait for it.
+
+        If the node's event loop is blocked during an import, return early and let the call finish by itself: the replay
+        of the log may be waiting for that import.
+        """
         pulse = self.bridge.pulse
         self._call(function, None, until=lambda: pulse.is_held_for(GRACE_SECONDS) and bool(being_imported()))
 
     def read_here(self, function: Callable[[Any], T], consistency: str, timeout: Duration | None) -> tuple[T] | None:
-        """Make a lease or stale read in this thread.  None if the node must make it, or refuse it."""
+        """Try a lease or stale read in the calling thread.  Returns ``(value,)``, or None to leave it to the node."""
         if consistency not in ("lease", "stale") or timeout is not None:  # Nothing could end a function that hangs.
             return None
         reads = self._reads
@@ -110,7 +117,7 @@ class Caller:
         if trio.lowlevel.in_trio_run() or is_worker_of(self.bridge.token):
             return None
         if self._jobs and threading.current_thread() in list(self._jobs.values()):
-            return None  # The end of the leadership must end it.
+            return None  # The read must end when the leadership does.
         is_main = thread == self._main_thread
         if is_main and _has_signal_handlers():
             return None
@@ -122,14 +129,20 @@ class Caller:
                 raise
 
     def write(self, timeout: Duration | None, function: Callable[[], Awaitable[T]]) -> T:
-        """A call that may write.  If it has, its cancel must say so: see ``in_doubt``."""
+        """Run ``function`` in the node's thread, and return its result.  For calls that may write.
+
+        If the call is cancelled after it may have written, it must mark the cancellation, as ``in_doubt`` does.
+        """
         seconds = seconds_of(timeout)
         return self._call(partial(within, seconds, self._why_no_leader, function), seconds, may_write=True)
 
     def wait(
         self, timeout: Duration | None, function: Callable[[], Awaitable[T]], is_ready: Callable[[], object] = bool
     ) -> T:
-        """A call whose timeout is no fault of the cluster.  With ``timeout=0``, it is made only if ``is_ready()``."""
+        """Run a waiting call in the node's thread.  A timeout raises a plain TimeoutError, never NoLeader.
+
+        With ``timeout=0``, the call is made only if ``is_ready()``.
+        """
         seconds = seconds_of(timeout)
         try:
             return self._call(partial(wait_within, seconds, function, is_ready), seconds)
@@ -152,7 +165,7 @@ class Caller:
 
     @contextmanager
     def in_job(self, run: InJob) -> Iterator[None]:
-        """During the block, the calls of this thread belong to a leader job."""
+        """During the block, pass this thread's calls through ``run``, which ends them when the leadership ends."""
         try:
             self._jobs[run] = threading.current_thread()
             yield
@@ -168,7 +181,7 @@ class Caller:
             )
 
     def refuse_own_thread(self) -> None:
-        """Raise RuntimeError where a wait for the node would never end."""
+        """Raise RuntimeError if the node is waiting for this thread, so that a blocking call would deadlock."""
         if threading.current_thread() is self.bridge or is_worker_of(self.bridge.token) or self._is_reading():
             raise RuntimeError(
                 "this call would wait for the node, which waits for the caller. A state machine, a log handler and a "
@@ -189,7 +202,7 @@ class Caller:
         self.refuse_fork()
         self.refuse_own_thread()
         refuse_trio()
-        refuse_green_threads()  # The patch may have come after the thread.
+        refuse_green_threads()  # Monkey-patching may have happened after the node's thread started.
         for run, thread in self._jobs.copy().items():
             if thread is threading.current_thread():
                 function = partial(run, function)
@@ -211,7 +224,10 @@ class Caller:
 
 
 def _has_signal_handlers() -> bool:
-    """Other than Python's for Ctrl-C.  One may call the node, which it must not do from inside a read."""
+    """Is any signal handler installed, apart from Python's own for Ctrl-C?
+
+    A handler may call the node, which must not happen in the middle of a read.
+    """
     return list(filter(callable, map(_handler_of, _SIGNALS))) not in ([], [signal.default_int_handler])
 
 
@@ -221,7 +237,7 @@ def refuse_trio() -> None:
 
 
 async def in_doubt(function: Callable[[], Awaitable[T]]) -> T:
-    """Await a write that may still take effect after a timeout."""
+    """Await a write.  If it is cancelled, mark the Cancelled to say that the write may still take effect."""
     try:
         return await function()
     except trio.Cancelled as cancelled:

@@ -1,4 +1,4 @@
-"""Leader jobs in plain threads.
+"""Runs *jobs*, work that only the leader may do, in ordinary threads.
 
 Nothing can cancel a thread.  So when the leadership ends, the thread's calls of the node raise LeadershipLost.
 
@@ -22,7 +22,7 @@ from trio_raft.sync._caller import Caller, InJob, JobCalls
 
 
 class LeadershipScope:
-    """One leadership of this node: see ``trio_raft.LeadershipScope``.  Any thread may use it."""
+    """A thread-safe handle on one period in which this node leads: see ``trio_raft.LeadershipScope``."""
 
     def __init__(self, caller: Caller, inner: "trio_raft.LeadershipScope", in_job: InJob) -> None:
         self._caller = caller
@@ -36,7 +36,7 @@ class LeadershipScope:
 
     @property
     def is_over(self) -> bool:
-        """Has the leadership ended, or may it have?  In a forked child, it has."""
+        """True if this node's leadership has ended, or may have ended.  Always True in a forked child."""
         return self._inner.is_over or self._caller.is_forked
 
     def check(self) -> None:
@@ -52,7 +52,7 @@ class LeadershipScope:
             self._caller.ask(None, partial(self._in_job, pause))
 
     def wait_end_of_leadership(self, *, timeout: Duration | None = None) -> None:
-        """Wait until this node no longer leads the term of this scope.  Inside the block, raises LeadershipLost."""
+        """Wait until this leadership has ended.  Inside the ``Node.leadership`` block, that raises LeadershipLost."""
         self._caller.wait(timeout, self._inner.wait_end_of_leadership, is_ready=lambda: self._inner.is_over)
 
     @contextmanager
@@ -65,7 +65,7 @@ class LeadershipScope:
 
 @contextmanager
 def hold_leadership(caller: Caller, node: "trio_raft.Node[Any]", timeout: Duration | None) -> Iterator[LeadershipScope]:
-    """``Node.leadership``."""
+    """Wait until the node leads, and yield a ``LeadershipScope``.  Implements ``Node.leadership``."""
     calls = JobCalls()
     block = Block(caller.bridge, node.leadership, interrupt=calls.cancel)
 
@@ -80,7 +80,7 @@ def hold_leadership(caller: Caller, node: "trio_raft.Node[Any]", timeout: Durati
             with caller.in_job(in_job):
                 yield LeadershipScope(caller, inner, in_job)
         except BaseException as error:
-            with suppress(trio.ClosedResourceError):  # It must not replace Ctrl-C.
+            with suppress(trio.ClosedResourceError):  # This error must not replace Ctrl-C.
                 leave(error)
             raise
         try:
@@ -96,7 +96,7 @@ def hold_leadership(caller: Caller, node: "trio_raft.Node[Any]", timeout: Durati
 def run_while_leading(
     hold: Callable[[], AbstractContextManager[LeadershipScope]], job: Callable[[LeadershipScope], object]
 ) -> None:
-    """``Node.run_while_leading``, given ``Node.leadership``.  It ends only with an error."""
+    """Run ``job`` each time the node becomes leader, until an error.  ``hold`` is ``Node.leadership``."""
     if inspect.iscoroutinefunction(job):
         raise _async_job()
     while True:
@@ -110,7 +110,7 @@ def run_while_leading(
                 scope.wait_end_of_leadership()
         except LeadershipLost:
             if scope is None or not scope.is_over:
-                raise  # It is about something else, for example another cluster.
+                raise  # The error is about another leadership, for example in another cluster.
 
 
 def _async_job() -> TypeError:

@@ -71,7 +71,7 @@ T = TypeVar("T")
 
 
 class Store(Generic[OwnT_co]):
-    """Keys, leases, locks and queues.  Use it in a ``with`` block, or call ``close`` at the end.
+    """A replicated store of keys, leases, locks and queues.  Use it in a ``with`` block, or call ``close`` at the end.
 
     It opens at the first call in each process, or at ``with``.  So a client may be made, and used, before a fork.
 
@@ -90,19 +90,19 @@ class Store(Generic[OwnT_co]):
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, KeyboardInterrupt | SystemExit):
-            self._store.close()  # The failure of a member must not replace it.
+            self._store.close()  # A member's failure must not replace Ctrl-C or SystemExit.
         else:
             self.close()
 
     def close(self) -> None:
-        """End the store's thread.  Calls of other threads end.  Raises the error with which a member has failed."""
+        """Close the store, and end its thread and all pending calls.  If its node has failed, raises that error."""
         if (problem := self._store.close()) is not None:
             raise problem
 
     def get(
         self, key: str, *, value_type: TypeForm[ValueT] = ANY, timeout: Duration | None = None
     ) -> Item[ValueT] | None:
-        """Return the key's item, or None."""
+        """Return the key's value and revision as an ``Item``, or None if the key does not exist."""
         return self._lone_call(timeout, lambda store: lambda: store.get(key, value_type=value_type), may_write=False)
 
     def put(
@@ -155,7 +155,7 @@ class Store(Generic[OwnT_co]):
         finish: Job | None = None,
         timeout: Duration | None = None,
     ) -> str:
-        """Make all changes, or none.  Returns the store's revision after them."""
+        """Apply the changes atomically, and return the store's revision after them."""
         changes, expect = take_changes(changes), take_expect(expect)
         return self._lone_call(
             timeout, lambda store: lambda: store.commit(changes, expect=expect, holding=holding, finish=finish)
@@ -181,13 +181,16 @@ class Store(Generic[OwnT_co]):
         value_type: TypeForm[ValueT] = ANY,
         timeout: Duration | None = None,
     ) -> "Watch[ValueT]":
-        """Follow the keys that begin with the prefix.  ``timeout`` is for each batch; you may go on after it."""
+        """Return an iterator over the changes to keys that begin with the prefix.
+
+        ``timeout`` limits the wait for each batch.  You may keep iterating after a TimeoutError.
+        """
         return Watch(
             self._store, self._store.get().value.watch(prefix, after=after, value_type=value_type), seconds_of(timeout)
         )
 
     def lease(self, ttl: Duration = 10, *, timeout: Duration | None = None) -> Blocks[Lease]:
-        """Hold a lease during a block.  ``timeout`` is for getting it."""
+        """Hold a lease during a ``with`` block.  ``timeout`` limits the wait for the lease."""
         return self._blocks(timeout, lambda store, _: store.lease(ttl))
 
     def lock(
@@ -225,7 +228,7 @@ class Store(Generic[OwnT_co]):
         return self._read(timeout, lambda store: store.list_locks(prefix, start=start, limit=limit))
 
     def end_lock(self, name: str, token: str, *, timeout: Duration | None = None) -> None:
-        """Take a lock from the holder with this token."""
+        """Revoke a lock from the holder that has this fencing token."""
         self._call(timeout, lambda store: store.end_lock(name, token))
 
     def push(
@@ -314,8 +317,8 @@ class Store(Generic[OwnT_co]):
     ) -> Blocks[None]:
         """During a block, run ``function(lock)`` in one process at a time, in a thread.
 
-        In place of a cancel, ``lock.lost`` is set.  The function must then return soon.  If it still runs after its
-        block, it keeps the lock while the store is open, and then until ``ttl`` has passed.
+        A thread cannot be cancelled, so ``lock.lost`` is set instead.  The function must then return soon.  If it still
+        runs after its block, it keeps the lock while the store is open, and then until ``ttl`` has passed.
         """
         run = _in_threads(function)
         options: Any = {"every": every, "cron": cron, "zone": zone, "ttl": ttl, "grace": grace}
@@ -337,8 +340,8 @@ class Store(Generic[OwnT_co]):
     ) -> Blocks[None]:
         """During a block, take jobs and run ``function(job)`` for each, in up to ``concurrency`` threads.
 
-        In place of a cancel, ``job.lost`` is set.  After ``grace`` or ``time_limit``, a job is given back although its
-        thread goes on.
+        A thread cannot be cancelled, so ``job.lost`` is set instead.  After ``grace`` or ``time_limit``, a job is given
+        back although its thread goes on.
 
         If the system refuses a new thread, the job returns to its queue after 5 s, and uses no attempt.
         """
@@ -383,7 +386,7 @@ class Store(Generic[OwnT_co]):
         holding: Lease | None = None,
         timeout: Duration | None = None,
     ) -> ResultT:
-        """Apply a command to your own machine, once, and return its result."""
+        """Apply a command, once, to the ``machine`` that this store was opened with, and return its result."""
         if misplaced:
             raise misplaced_error("propose", command)
         lease = held_id("holding", holding)
@@ -399,13 +402,13 @@ class Store(Generic[OwnT_co]):
     ) -> AnswerT: ...
 
     def query(self: "Store[Any]", question: Any, *misplaced: object, timeout: Duration | None = None) -> Any:
-        """Return the answer of your own machine's ``query``."""
+        """Query the ``machine`` that this store was opened with, and return its answer."""
         if misplaced:
             raise misplaced_error("query", question)
         return self._lone_call(timeout, lambda store: store._own.inquiry(question), may_write=False)  # noqa: SLF001
 
     def usage(self, *, timeout: Duration | None = None) -> Usage:
-        """Return the store's counts and its size."""
+        """Return the size and the object counts of the whole store."""
         return self._read(timeout, lambda store: store.usage())
 
     def set_quota(self, size: int, *, timeout: Duration | None = None) -> None:
@@ -413,7 +416,7 @@ class Store(Generic[OwnT_co]):
         self._call(timeout, lambda store: store.set_quota(size))
 
     def usage_by_namespace(self, *, limit: int = 100, timeout: Duration | None = None) -> Sequence[NamespaceUsage]:
-        """Return the largest users of each limit."""
+        """Return the usage of the ``limit`` namespaces that use the most of each of the store's resources."""
         return self._read(timeout, lambda store: store.usage_by_namespace(limit=limit))
 
     def block_namespace(self, namespace: str, *, end_leases: bool = False, timeout: Duration | None = None) -> int:
@@ -421,7 +424,7 @@ class Store(Generic[OwnT_co]):
         return self._call(timeout, lambda store: store.block_namespace(namespace, end_leases=end_leases))
 
     def unblock_namespace(self, namespace: str, *, timeout: Duration | None = None) -> bool:
-        """Lift a block.  Returns whether there was one."""
+        """Undo ``block_namespace``, and return whether the namespace was blocked."""
         return self._call(timeout, lambda store: store.unblock_namespace(namespace))
 
     def blocked_namespaces(self, *, timeout: Duration | None = None) -> Sequence[str]:
@@ -429,7 +432,7 @@ class Store(Generic[OwnT_co]):
         return self._read(timeout, lambda store: store.blocked_namespaces())
 
     def _lone_call(self, timeout: Duration | None, prepare: Prepare[T], *, may_write: bool = True) -> T:
-        """For a call that is one command or one query.  A client may make it in this thread."""
+        """Make a call that is a single command or query.  A client may send it directly from the calling thread."""
         opened = self._store.get()
         direct = self._direct
         if direct is None or direct.opened is not opened:
@@ -456,7 +459,7 @@ class Store(Generic[OwnT_co]):
         *,
         wait: bool = True,
     ) -> Blocks[T]:
-        """``open_one`` is told whether it may wait."""
+        """Wrap the async context manager ``open_one(store, may_wait)`` as a blocking, reusable one."""
         return Blocks(partial(self._enter, seconds_of(timeout), open_one, wait=wait))
 
     @contextmanager
@@ -481,7 +484,7 @@ class Store(Generic[OwnT_co]):
             try:
                 yield received(value)
             except BaseException as error:
-                with suppress(trio.ClosedResourceError):  # It must not replace Ctrl-C.
+                with suppress(trio.ClosedResourceError):  # This error must not replace Ctrl-C.
                     leave(error)
                 raise
             leave(None)
@@ -502,7 +505,7 @@ class Watch(Generic[ValueT]):
 
     @property
     def revision(self) -> str | None:
-        """Pass it as ``after`` to resume."""
+        """The revision that this watch has reached.  Pass it as ``after`` to ``Store.watch`` to resume."""
         return self._watch.revision
 
     def __iter__(self) -> Self:
@@ -540,7 +543,7 @@ def _call_wait(opened: Opened[on_trio.Store], seconds: float | None, function: C
 
 
 async def _wait(seconds: float | None, store: on_trio.Store, function: Callable[[], Awaitable[T]]) -> T:
-    """For a lock, job or change.  That none comes is no fault of the cluster, so the error does not blame it."""
+    """Wait up to ``seconds`` for a lock, job or change.  If none comes, the error does not blame a healthy cluster."""
     try:
         longest = ANSWER_SECONDS if seconds == 0 else seconds
         return await within(longest, lambda: store.why_not_connected, function, may_write=False)
@@ -551,7 +554,7 @@ async def _wait(seconds: float | None, store: on_trio.Store, function: Callable[
 
 
 async def _try(enter: Callable[[], Awaitable[T]]) -> T:
-    """Enter a block that does not wait, for a caller that expects TimeoutError."""
+    """Try once to get a lock or job, for ``timeout=0``.  If none is free, raise TimeoutError instead of Conflict."""
     try:
         return await enter()
     except Conflict as error:
@@ -561,7 +564,7 @@ async def _try(enter: Callable[[], Awaitable[T]]) -> T:
 
 
 def open_store(place: Config | str | os.PathLike[str], *, machine: OwnT | None = None) -> Store[OwnT]:
-    """A member of a store: see ``trio_raft.store.open_store``."""
+    """Return a store that runs a cluster member in this process: see ``trio_raft.store.open_store``."""
     _ = trio_raft.open_node  # Imports the server now, not on the store's event loop at its first call.
     wait_for_old_worker()
     return Store(partial(on_trio.open_store, place, machine=machine))
@@ -578,7 +581,7 @@ def connect_store(
     fail_fast: bool = False,
     namespace: str | None = None,
 ) -> Store[OwnT]:
-    """A client of a store: see ``trio_raft.store.connect_store``."""
+    """Return a store that connects to its cluster as a client: see ``trio_raft.store.connect_store``."""
     return Store(
         partial(
             on_trio.connect_store,

@@ -1,4 +1,4 @@
-"""What ``timeout`` means, for stores and nodes alike."""
+"""Converts the ``timeout`` argument of stores and nodes to seconds."""
 
 from datetime import timedelta
 

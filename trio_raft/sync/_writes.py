@@ -39,11 +39,14 @@ class Ticket(Generic[ResultT]):
 
     @property
     def settled(self) -> bool:
-        """Is the outcome known?"""
+        """Is the command's outcome known?"""
         return self._inner.settled
 
     def wait(self, *, timeout: Duration | None = None) -> ResultT:
-        """See ``trio_raft.Ticket.wait``.  After a timeout, you may wait again."""
+        """Wait until the command is applied on this node, and return its result: see ``trio_raft.Ticket.wait``.
+
+        After a timeout, you may wait again.
+        """
         if not self._inner.settled:
             # The end of the node settles every ticket, and only the ticket says what became of the command.
             with suppress(trio.ClosedResourceError):
@@ -60,7 +63,7 @@ class Ticket(Generic[ResultT]):
 
 
 class Session(Generic[CommandT, ResultT]):
-    """Commands that are applied exactly once.  Created by ``Node.session``.  Many threads may use one session.
+    """Proposes commands so that each is applied exactly once.  Created by ``Node.session``; threads may share it.
 
     It ends with its ``with`` block, with ``close``, with its node, or when nothing refers to it any more.
     """
@@ -71,7 +74,7 @@ class Session(Generic[CommandT, ResultT]):
         open_one: Callable[[], AbstractAsyncContextManager[trio_raft.Session[CommandT, ResultT]]],
         take: Callable[[Any], Any],
     ) -> None:
-        """``take``: see ``CommandEncoder.take``."""
+        """``take`` captures a command's current value before the command goes to the node's thread."""
         self._caller = caller
         self._take = take
         self._is_closed = False
@@ -101,22 +104,25 @@ class Session(Generic[CommandT, ResultT]):
     def propose(
         self, command: Any, *misplaced: object, key: CommandKey | None = None, timeout: Duration | None = None
     ) -> Any:
-        """See ``trio_raft.Session.propose``.  After a timeout that is no NoLeader, it may still be applied, once."""
+        """Replicate a command exactly once, and return its result: see ``trio_raft.Session.propose``.
+
+        After a TimeoutError that is not also a NoLeader, the command may still be applied, once.
+        """
         if misplaced:
             raise misplaced_error("propose", command)
         taken = self._take(command)
         return self._ask(timeout, lambda session: session.propose(taken, key=key))
 
     def new_key(self, *, lifetime: int = SESSION_LIFETIME, timeout: Duration | None = None) -> CommandKey:
-        """See ``trio_raft.Session.new_key``."""
+        """Return an idempotency key for a command that may be repeated: see ``trio_raft.Session.new_key``."""
         return self._ask(timeout, lambda session: session.new_key(lifetime=lifetime))
 
     def release_key(self, key: CommandKey, *, timeout: Duration | None = None) -> None:
-        """See ``trio_raft.Session.release_key``."""
+        """Let the cluster forget an idempotency key: see ``trio_raft.Session.release_key``."""
         self._ask(timeout, lambda session: session.release_key(key))
 
     def close(self) -> None:
-        """Let the cluster forget the session.  Its keys stay valid.  Closing twice does no harm."""
+        """Let the cluster forget the session.  Keys from ``new_key`` stay valid.  Closing twice does no harm."""
         if not self._caller.is_forked:
             self._caller.refuse_own_thread()
             self._is_closed = True
