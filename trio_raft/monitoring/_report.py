@@ -1,7 +1,7 @@
-"""The body of ``/status``.
+"""Builds the JSON body of the HTTP route ``/status``.
 
-House rule: nothing of the program's data.  An exception from a state machine may quote keys, values or commands, so
-texts that may quote one are replaced.
+House rule: it shows none of the application's data.  An exception from a state machine may quote keys, values or
+commands, so texts that may quote one are replaced.
 """
 
 import json
