@@ -18,13 +18,13 @@ from trio_raft._etcd.requests import Fields
 from trio_raft.store.raw import Outcome, Record
 
 _WORK_PER_TURN, _WORK_PER_RECORD = 1 << 18, 1 << 9
-"""Bytes written before other tasks may run, and as how many a record counts."""
+"""How many bytes of JSON are written before other tasks may run, and how many extra bytes each record counts as."""
 
 _SORT_FIELDS = {"KEY": "key", "VERSION": "version", "CREATE": "created", "MOD": "modified", "VALUE": "value"}
 
 
 def id_of(name: str) -> int:
-    """etcd's ids of members and clusters have 64 bits."""
+    """Hash ``name`` to a 64-bit integer, which is the form of etcd's member and cluster ids."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8])
 
 
@@ -39,7 +39,10 @@ class Headers:
 
     @cached_property
     def _ids(self) -> str:
-        """Patroni refuses a lower term under the same id, so a cluster that is created again needs another one."""
+        """The header's JSON fields ``cluster_id`` and ``member_id``.
+
+        A cluster that is created again gets another id, because Patroni refuses a lower term under the same id.
+        """
         server = self._node._server  # noqa: SLF001  # It knows the origin before it can answer anything.
         cluster = id_of(server.config.cluster_id + server.standing.bootstrap.origin)
         return f'"cluster_id":"{cluster}","member_id":"{id_of(server.node_id)}"'
@@ -74,7 +77,7 @@ def key_value(record: Record, *, keys_only: bool = False) -> str:
 
 
 class Writer:
-    """Writes one answer.  A large one lets other tasks run in between, because this is a member's event loop."""
+    """Builds the JSON of one response.  A large one lets other tasks run in between, as it shares the node's loop."""
 
     def __init__(self) -> None:
         self._work = 0
@@ -90,7 +93,7 @@ class Writer:
         return written
 
     async def fields(self, kind: str, request: Fields, outcome: Outcome) -> str:
-        """Those after the header.  Raises Refusal for a read at another revision than the present one."""
+        """Return the JSON fields after a response's header.  Raises Refusal for a read at a past or future revision."""
         if kind == "put":
             return f',"prev_kv":{key_value(outcome.records[0])}' if outcome.records else ""
         if kind == "range":

@@ -1,4 +1,4 @@
-"""Keeps out the web pages in a browser, which can reach loopback and may have a client's certificate.
+"""Refuses requests from web pages, because a browser can reach loopback and may have a client's certificate.
 
 A browser sends ``Origin`` with each POST, and a page cannot prevent that.  The check of ``Host`` also stops the GET of
 a page whose own name was made to resolve to this machine (DNS rebinding).
@@ -13,18 +13,24 @@ from trio_raft._etcd.http_parser import Headers
 from trio_raft._etcd.replies import Code, Refusal
 
 _PRIVATE_NAME = re.compile(r"[^.]*|.*\.(internal|local|svc)")
-"""Only the local network can give such a name an address."""
+"""Matches host names that only the local network can resolve."""
 
 
 def refuse_pages(headers: Headers) -> None:
-    """Raises Refusal.  With TLS this is enough, because a browser checks the name in the certificate."""
-    # Node's fetch sends Sec-Fetch-Mode, but neither of these.
+    """Raise Refusal if the request comes from a browser.
+
+    With TLS no check of ``Host`` is needed, because a browser checks the name in the certificate.
+    """
+    # The fetch of Node.js sends Sec-Fetch-Mode, but neither of these.
     if b"origin" in headers or b"sec-fetch-site" in headers:
         raise Refusal(Code.PERMISSION_DENIED, "browsers are refused; send neither Origin nor Sec-Fetch-Site")
 
 
 def refuse_pages_and_other_hosts(headers: Headers, *, names: frozenset[str], is_loopback: bool) -> None:
-    """Raises Refusal.  ``names``: those of this server, in lower case."""
+    """Raise Refusal if the request comes from a browser, or its ``Host`` header may not mean this server.
+
+    ``names`` are this server's host names, in lower case.
+    """
     refuse_pages(headers)
     host = headers.get(b"host", b"localhost")[:300]
     if not _is_own(host, names, accepts_private=not is_loopback or _is_from_proxy(headers)):
@@ -36,9 +42,12 @@ def refuse_pages_and_other_hosts(headers: Headers, *, names: frozenset[str], is_
 
 
 def _is_from_proxy(headers: Headers) -> bool:
-    """nginx sends the name of its upstream block as the host.  A page can make no request that looks like its own."""
+    """Whether the request looks like one from a proxy such as nginx, which a web page cannot imitate.
+
+    This matters because nginx sends the name of its upstream block as the host.
+    """
     if headers.get(b":version") == b"1.0":
-        return True  # No browser speaks it, but nginx did until 1.29.6.
+        return True  # No browser speaks HTTP/1.0, but nginx did until 1.29.6.
     # A browser names every port but 80, and always asks to keep the connection.  A page can change neither header.
     has_port = b":" in headers.get(b"host", b"")
     return not has_port and headers.get(b"connection", b"close").strip().lower() == b"close"

@@ -1,9 +1,9 @@
-"""What all HTTP connections share: descriptors and memory.
+"""Shares file descriptors and memory among the etcd gateway's HTTP connections, and enforces their timeouts.
 
 One task looks at all connections a few times a second, for those that are late or whose client has gone.  So a request
 needs neither a timer nor a second task.
 
-House rule: where something is short, the namespace that has the most gives way.
+House rule: when a resource runs short, the namespace that uses the most of it loses a connection.
 
 The member ends a connection when its certificate expires.  A client whose certificate was renewed must not notice::
 
@@ -32,16 +32,19 @@ logger = logging.getLogger("trio_raft.etcd")
 
 LOOK_SECONDS = 0.25
 HALF_CLOSED_SECONDS = 1.0
-"""A client that has closed its side may still read, as ``nc`` does.  Its request gets so long."""
+"""Seconds before a request is abandoned if its client has closed its side.  That client may still read, like ``nc``."""
 
 UNREAD_BYTES = 64 << 20
-"""Of all responses that wait for their readers.  Beyond it, the largest user's oldest one is given up."""
+"""The most bytes of responses that may wait for slow clients to read them.
+
+Beyond that, the namespace with the most unread bytes loses the connection with its oldest response.
+"""
 
 LAST_REUSE_SECONDS = 60.0
 LAST_IDLE_SECONDS = 10.0
 
 LOG_SECONDS = 60.0
-"""Between two lines of one kind."""
+"""The shortest interval between two logged warnings of the same kind."""
 
 _HUNG_UP = getattr(select, "POLLRDHUP", select.POLLHUP)
 
@@ -76,11 +79,11 @@ class Connection:
         self.scope = trio.CancelScope()
         self.phase = Phase.HANDSHAKE
         self.since = trio.current_time()
-        """The start of the phase."""
+        """When the connection entered its current ``phase``, on Trio's clock."""
         self.namespace: str | None = None
-        """None until it is admitted.  Empty if the client has all rights."""
+        """The namespace to which the client is limited, or "" if it has all rights.  None until it is admitted."""
         self.expires_at = math.inf
-        """The end of the client's certificate, on Trio's clock."""
+        """When the client's certificate expires, on Trio's clock."""
         self.is_watching = False
 
     def enter(self, phase: Phase) -> None:
@@ -92,14 +95,17 @@ class Connection:
 
 
 class Connections:
-    """``limit`` is for all clients.  A reserve of an eighth comes on top."""
+    """Tracks the gateway's open connections, of which all clients together may have ``limit``.
+
+    A reserve of an eighth comes on top, so that no namespace can lock the others out.
+    """
 
     def __init__(self, limit: int) -> None:
         self.places = Places(limit, most_reserve=limit // RESERVE_DIVISOR)
-        """Of those that are admitted."""
+        """Counts each namespace's admitted connections against the shared limit."""
         self.open: set[Connection] = set()
         self._unread: dict[Connection, int] = {}
-        """Bytes.  The oldest comes first."""
+        """The size in bytes of each response that waits for its client to read it, by connection, oldest first."""
 
     def close(self, connection: Connection) -> None:
         if connection in self.open and connection.namespace is not None:
@@ -109,11 +115,14 @@ class Connections:
         connection.scope.cancel()
 
     def make_room(self) -> bool:
-        """For a new connection, whose namespace is not known yet.  False if there is none."""
+        """Find a slot for a new connection whose namespace is not known yet, closing another if needed.
+
+        Returns False if no slot can be freed.
+        """
         limit = self.places.limit
         if len(self.open) < limit:
             return True
-        # Without a certificate, one can displace only a quarter.
+        # Unauthenticated connections may displace others only up to a quarter of the limit.
         if len(self.open) - self.places.used > limit // 4:
             return self._close_one_of(None)
         if self._close_one_of(self._largest()) or len(self.open) < limit + self.places.reserve:
@@ -121,7 +130,10 @@ class Connections:
         return any(map(self._close_one_of, [None, *self.places.held]))
 
     def admit(self, connection: Connection, namespace: str) -> bool:
-        """False if the namespace has no room, or the connection was closed meanwhile."""
+        """Count ``connection`` towards ``namespace``, closing other connections if that is needed to free a slot.
+
+        Returns False if the namespace gets no slot, or the connection was closed meanwhile.
+        """
         if connection not in self.open:
             return False
         while not self.places.has_room(namespace):
@@ -136,7 +148,7 @@ class Connections:
         return max(held, key=held.__getitem__, default=None)
 
     def _close_one_of(self, namespace: str | None) -> bool:
-        """Close the connection that has waited longest for its client.  False if none does."""
+        """Close the connection of ``namespace`` that has waited longest for its client.  False if none is waiting."""
         waiting = [each for each in self.open if each.namespace == namespace and each.phase is not Phase.ANSWER]
         if waiting:
             self.close(min(waiting, key=lambda each: each.since))
@@ -144,7 +156,7 @@ class Connections:
 
     @contextmanager
     def unread(self, connection: Connection, size: int) -> Iterator[None]:
-        """Hold so many bytes for a slow reader."""
+        """Account for ``size`` bytes that wait for a slow client.  Over the limit, disconnects other slow clients."""
         while self._unread and sum(self._unread.values()) + size > UNREAD_BYTES:
             self._close_a_reader()
         before = connection.phase
@@ -164,7 +176,7 @@ class Connections:
         self.close(next(each for each in self._unread if each.namespace == largest))
 
     async def close_late_and_abandoned(self) -> None:
-        """Never returns."""
+        """Periodically close connections that have timed out, or whose client has hung up.  Never returns."""
         while True:
             await trio.sleep(LOOK_SECONDS)
             now, poll, waiting = trio.current_time(), select.poll(), dict[int, Connection]()
@@ -182,13 +194,16 @@ class Connections:
 
 
 class SparseLog:
-    """Clients decide how often these lines would come."""
+    """Logs each kind of warning at most once a minute, because clients could otherwise flood the log."""
 
     def __init__(self) -> None:
         self._next: dict[tuple[str, Hashable], float] = {}
 
     def warn(self, template: str, *values: object, kind: Hashable = None) -> None:
-        """Each ``kind`` of a template has its own line, so that a frequent one hides no other.  Use only a few."""
+        """Log a warning, unless one with the same ``template`` and ``kind`` was logged in the last minute.
+
+        ``kind`` keeps a frequent warning from hiding a rare one.  Use only a few different kinds.
+        """
         if (now := trio.current_time()) >= self._next.get((template, kind), -math.inf):
             self._next[template, kind] = now + LOG_SECONDS
             logger.warning(template, *(ascii(str(each)[:400])[1:-1] for each in values))

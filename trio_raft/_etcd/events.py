@@ -1,6 +1,7 @@
-"""The events of watches as JSON.  Watches of the same keys share them, and so the work of fetching them.
+"""Caches the events of watches as JSON.  Watches of the same keys share them, and so the work of fetching them.
 
-All that is kept here can be fetched again.  So the oldest events make room at once, and no watch waits for memory.
+A *view* is a watch's key range and options, and a *step* is a view's events at one revision.  Everything in the cache
+can be fetched again.  So the oldest events are evicted at once, and no watch waits for memory.
 """
 
 from collections import OrderedDict
@@ -14,14 +15,14 @@ from trio_raft._etcd.turns import Line
 from trio_raft.store.raw import Changes, RawStore, Record
 
 KEPT_BYTES, STEP_BYTES = 32 << 20, 400
-"""Of all steps, and what each counts beside its events."""
+"""The size limit of the cache of watch events, and the overhead counted for each entry in it, in bytes."""
 LITTLE_BYTES = 32 << 10
-"""Of changes that are fetched without standing in line.  One write can wake all watches in one turn."""
+"""The most bytes of changes that a watch fetches without queueing.  One write can wake all watches at once."""
 FRAGMENT_BYTES = 2 << 20
 
 
 class View(NamedTuple):
-    """All that decides the events of a watch, and whose turn it is to fetch them."""
+    """A watch's key range and options, which determine its events, and its namespace, for fair queueing."""
 
     key: str
     end: str | None
@@ -32,7 +33,7 @@ class View(NamedTuple):
 
 
 class Step(NamedTuple):
-    """The events of the next revision that has any for a view; or none, if only other keys have changed."""
+    """A watch's events at the next revision that has any, as JSON.  It has no events if only other keys changed."""
 
     revision: int
     fragments: list[bytes]
@@ -40,7 +41,7 @@ class Step(NamedTuple):
 
 
 class Events:
-    """Those of one member.  A step is known by its view and by the revision from which on it was looked for."""
+    """A member's cache of watch events, keyed by a watch's ``View`` and the revision from which it asked for them."""
 
     def __init__(self, raw: RawStore) -> None:
         self._raw, self._line, self._size = raw, Line(2), 0
@@ -48,7 +49,7 @@ class Events:
         self._fetches: dict[tuple[View, int], tuple[trio.Event, list[Exception]]] = {}
 
     async def next(self, view: View, since: int) -> Step:
-        """Wait for the step.  Raises the errors of ``RawStore.changes``."""
+        """Wait for a watch's next events, from revision ``since`` on.  Raises the errors of ``RawStore.changes``."""
         while (step := self.kept.get((view, since))) is None:
             if (fetch := self._fetches.get((view, since))) is None:
                 return await self._fetch_for_all(view, since)
@@ -77,7 +78,7 @@ class Events:
         return await self._raw.changes(*view[:2], since=since, previous=view.has_previous, wait=wait, at_most=at_most)
 
     async def _keep(self, view: View, since: int, changes: Changes) -> Step:
-        """Returns the first step."""
+        """Encode ``changes`` as JSON events, cache one ``Step`` for each revision, and return the first."""
         revisions: dict[int, list[str]] = {}
         texts = await Writer().each(_event(view, *item) for item in changes.items)
         for (record, _), text in zip(changes.items, texts, strict=True):
@@ -105,7 +106,7 @@ def _step(view: View, revision: int, events: list[str]) -> Step:
 
 
 def _event(view: View, record: Record, previous: Record | None) -> str:
-    """Empty if the view leaves it out."""
+    """Return the JSON of one watch event, or "" if the watch's filters exclude it."""
     if ("NOPUT" if record.version else "NODELETE") in view.filters:
         return ""
     kind = "" if record.version else '"type":"DELETE",'

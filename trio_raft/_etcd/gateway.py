@@ -31,20 +31,23 @@ from trio_raft.store.raw import RawStore, Read
 logger = logging.getLogger("trio_raft.etcd")
 
 VERSION, CLUSTER_VERSION = "3.4.23", "3.4.0"
-"""Of the etcd that the tests compare with.  Clients choose their paths by these."""
+"""The etcd versions that the gateway reports: those that the tests compare with.  Clients choose API paths by them."""
 
 HEALTH_SECONDS = 2.0
 ANNOUNCE_SECONDS = 2.0
-"""Between two looks at this member's URL in the store."""
+"""The interval at which the gateway checks that the store still has this member's URL."""
 REPEAT_SECONDS = 1200.0
-"""Between two announcements.  They keep the session of keepalives open, whose opening waits for this member's disk."""
+"""The interval at which this member writes its URL to the store again, even if it is unchanged.
+
+That keeps open the session that lease keepalives use.  Opening it again would wait for this member's disk.
+"""
 SHORTEST_TTL, LONGEST_TTL = 2, 10**9
 REVISION_SECONDS = 0.1
-"""How long the answer to a grant or a keepalive waits for the revision in its header."""
+"""How long the response to a lease grant or keepalive waits to read the store's revision for its header."""
 MOST_KEEPALIVES = 1000
-"""In one body."""
+"""The most lease keepalives in one request body."""
 AT_ONCE = {"one value": 32, "large": 3}
-"""By ``Translation.size``."""
+"""How many requests may run concurrently, for each size class (``Translation.size``).  Small ones have no limit."""
 
 _LEFT_OUT = {
     "kv/compaction": "compactions",
@@ -54,11 +57,11 @@ _LEFT_OUT = {
     "cluster/": "changes of members through this port",
     "maintenance/": "maintenance calls other than status",
 }
-"""By the start of the path."""
+"""The features of etcd that the gateway lacks, as its errors name them, by path prefix."""
 
 
 class Gateway:
-    """``url`` is where clients reach this member."""
+    """Answers requests of etcd's JSON API from one member's store.  ``url`` is where clients reach this member."""
 
     def __init__(self, store: Store[Any], url: str, most_watches: int = MOST_WATCHES) -> None:
         if store.node is None:
@@ -67,11 +70,11 @@ class Gateway:
         self._headers = Headers(self._node)
         self._request_seconds = request_seconds(self._node._server.config.timeouts.election_timeout)  # noqa: SLF001
         self._known_revision = 0
-        """The last that ``_revision`` has returned."""
+        """The store's revision when ``_revision`` last read it."""
         self._has_been_current = False
         self.watch_places = Places(most_watches, most_reserve=most_watches // RESERVE_DIVISOR)
         self._watches = Watches(self._raw, self._headers, self.watch_places)
-        # Stale reads have lines of their own, so that they do not stand behind requests that wait for a leader.
+        # Stale reads have queues of their own, so that they are not stuck behind requests that wait for a leader.
         self._lines = {(size, stale): Line(most) for size, most in AT_ONCE.items() for stale in (False, True)}
         calls: dict[str, Callable[[bytes, Caller], Awaitable[Reply]]] = {
             "kv/range": partial(self._operate, "range", requests.RANGE),
@@ -97,7 +100,10 @@ class Gateway:
         self._routes |= {"/version": ("GET", self._version), "/health": ("GET", self._health)}
 
     async def respond(self, method: str, path: str, body: bytes, caller: Caller = WITH_ALL_RIGHTS) -> Reply:
-        """Never raises for bad input or for an error of the store.  Cancelled: a write may still take effect."""
+        """Route one HTTP request, and return its response.  Never raises for bad input or for an error of the store.
+
+        If it is cancelled, a write may still take effect.
+        """
         # HAProxy's default check is OPTIONS.  Without CORS headers, a browser gains nothing from the answer.
         allowed, call = (method, self._health) if method == "OPTIONS" else self._routes.get(path, ("", None))
         if call is None:
@@ -133,28 +139,35 @@ class Gateway:
         return self._known_revision
 
     async def _prepare_write(self, caller: Caller) -> None:
-        """Raises Refusal if the caller is blocked."""
+        """Raise Refusal if the writer's namespace is blocked; otherwise register that namespace with the store."""
         if not caller.namespace:
             return
         if not self._has_been_current:
-            await self._node.barrier()  # A member that has just started could forward a write before it knows a block.
+            # A member that has just started could forward a write before it knows that the namespace is blocked.
+            await self._node.barrier()
             self._has_been_current = True
         if why := self._node._server.roster.why_blocked(caller.namespace):  # noqa: SLF001
             raise blocked(why)
         await self._make_known(caller)
 
     async def _make_known(self, caller: Caller) -> None:
-        """The status names only namespaces that the store knows, and the id of a lease has only a hash of the name."""
+        """Register the caller's namespace with the store, so that the status can name it.
+
+        The id of a lease has only a hash of the namespace's name.
+        """
         if caller.namespace:
             host: Any = self._node._server.host  # noqa: SLF001
             await host.housekeeping.make_known(caller.namespace)
 
     async def _answer(self, fields: str) -> str:
-        """With the revision that this member has reached."""
+        """Return a JSON response with ``fields``, whose header has the revision that this member has reached."""
         return f"{{{self._headers.at(await self._revision(stale=True))}{fields}}}"
 
     async def _answer_holder(self, fields: str) -> str:
-        """A holder gives up its lease without an answer.  So none waits while this member restores or catches up."""
+        """Return the JSON response to a lease grant or keepalive, waiting only briefly for the header's revision.
+
+        A holder that gets no answer gives up its lease, so it must not wait while this member restores or catches up.
+        """
         with suppress(*FAILURES), trio.move_on_after(REVISION_SECONDS):
             await self._revision(stale=True)
         return f"{{{self._headers.at(self._known_revision)}{fields}}}"
@@ -169,7 +182,7 @@ class Gateway:
             await self._prepare_write(caller)
         size, stale = translation.size, translation.is_stale
         if size == "large" and not translation.writes and not stale:
-            # Outside of the line, so that all such reads share the wait.  Any later state is then current.
+            # Wait before queueing, so that all such reads share the wait.  Any later state is then current.
             await self._node.barrier()
             stale = True
         if line := self._lines.get((size, stale)):
@@ -191,7 +204,7 @@ class Gateway:
         return Reply(f"{{{self._headers.at(outcome.revision)}{fields}}}".encode())
 
     async def _in_pages(self, request: Fields, read: Read, caller: Caller) -> Reply:
-        """For a range beyond the limits of one read."""
+        """Answer a range request that is too large for one read of the store, by streaming it page by page."""
         if not is_in_key_order(request):
             problem = "a range that is sorted or filtered by revision may have 10,000 keys and 4 MiB: narrow it"
             raise Refusal(Code.INVALID_ARGUMENT, f"trio-raft: {problem}")

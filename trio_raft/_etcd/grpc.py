@@ -14,12 +14,12 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 def _literal(name: str, value: str) -> bytes:
-    """Both must be shorter than 127 bytes."""
+    """Encode an HTTP/2 header as an HPACK literal.  ``name`` and ``value`` must each be shorter than 127 bytes."""
     return bytes([0, len(name), *name.encode(), len(value), *value.encode()])
 
 
 def has_call(received: bytes) -> bool:
-    """Has the first call begun?  ``received`` starts with the preface."""
+    """Has the client begun its first gRPC call?  ``received`` is all that it has sent, from the HTTP/2 preface on."""
     at = len(PREFACE)
     while at + 3 < len(received) and received[at + 3] != _HEADERS:
         at += 9 + int.from_bytes(received[at : at + 3])
@@ -34,9 +34,9 @@ _FIELDS = {
 }
 
 GREETING = _frame(_SETTINGS, 0, 0) + _frame(_SETTINGS, _ACK, 0)
-"""A client waits for this before its first call."""
+"""The server's HTTP/2 SETTINGS frames, for which a gRPC client waits before its first call."""
 
 REFUSAL = _frame(_HEADERS, _END_STREAM_AND_HEADERS, 1, b"".join(map(_literal, _FIELDS, _FIELDS.values()))) + _frame(
     _GOAWAY, 0, 0, (1).to_bytes(4) + bytes(4)
 )
-"""Ends the first call, and the connection."""
+"""The HTTP/2 frames that fail the client's first gRPC call with UNIMPLEMENTED, and end the connection."""

@@ -9,13 +9,13 @@ import httptools
 from trio_raft._etcd.replies import Code, Refusal
 
 LARGEST_HEAD, LARGEST_BODY = 16 << 10, 2 << 20
-"""Bytes.  A head is measured to within one read."""
+"""The size limits of a request's headers and body, in bytes.  The headers are measured only to within one read."""
 
 SMALL_READ, LARGE_READ = 4 << 10, 64 << 10
-"""Bytes.  Only a body is read in large pieces, so that few pipelined requests wait in memory."""
+"""The least and most bytes to ask a socket for.  Only bodies get large reads, so few pipelined requests pile up."""
 
 Headers: TypeAlias = dict[bytes, bytes]
-"""The names are in lower case.  A check also gets ``:version``, that of HTTP."""
+"""A request's headers, by lower-case name.  For header checks, the extra key ``:version`` has the HTTP version."""
 
 
 class Request(NamedTuple):
@@ -27,13 +27,16 @@ class Request(NamedTuple):
 
 
 class Requests:
-    """``check`` sees the headers of each request before its body, and may raise Refusal."""
+    """An incremental parser for the HTTP requests of one connection.
+
+    ``check`` is called with the headers of each request before its body is parsed, and may raise Refusal.
+    """
 
     def __init__(self, check: Callable[[Headers], None]) -> None:
         self.complete: deque[Request | Refusal] = deque()
-        """Nothing follows a refusal."""
+        """The parsed requests that are not answered yet.  A Refusal stands for a bad request; nothing follows it."""
         self.body = bytearray()
-        """Of the request that is arriving."""
+        """The part of the current request's body that has arrived so far."""
         self.is_arriving = False
         self.expects_continue = False
         self._check = check
@@ -42,7 +45,10 @@ class Requests:
         self._headers: Headers = {}
         self._length = 0
         self._head_bytes = 0
-        """Bytes since the last progress.  Trailers and the extensions of chunks count too."""
+        """Bytes received since the last complete headers, body data or request, to limit the size of headers.
+
+        Trailers and chunk extensions count too.
+        """
 
     @property
     def wanted(self) -> int:
@@ -62,7 +68,7 @@ class Requests:
             self.complete.append(Refusal(Code.INVALID_ARGUMENT, f"the headers exceed {LARGEST_HEAD >> 10} KiB", 431))
 
     def _parse(self, data: bytes) -> bytes:
-        """Returns what must still be parsed."""
+        """Feed ``data`` to the parser.  Returns b"", or the bytes to parse again after ignoring an ``Upgrade``."""
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade as upgrade:

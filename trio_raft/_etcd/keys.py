@@ -1,4 +1,4 @@
-"""etcd's keys and ranges, which are bytes, as the store's, which are text.  UTF-8 gives both the same order."""
+"""Converts etcd's keys and ranges, which are bytes, to the store's, which are text.  UTF-8 preserves their order."""
 
 import sys
 from bisect import bisect_left
@@ -7,13 +7,13 @@ from trio_raft._etcd.replies import Code, Refusal
 from trio_raft.store.raw import AFTER_ALL_KEYS
 
 KEY_BYTES = 1 << 10
-"""The store's limit."""
+"""The length of the longest key that the store accepts, in bytes."""
 
 NO_END = b"\0"
 
 
 def key_to_write(key: bytes) -> str:
-    """Raises Refusal."""
+    """Decode the key of a put.  Raises Refusal if it is too long, or is not UTF-8."""
     if len(key) > KEY_BYTES:
         raise Refusal(Code.INVALID_ARGUMENT, f"trio-raft: the key has {len(key)} bytes, but the limit is {KEY_BYTES}")
     try:
@@ -23,7 +23,7 @@ def key_to_write(key: bytes) -> str:
 
 
 def range_of(key: bytes, end: bytes) -> tuple[str, str | None]:
-    """The ``key`` and ``end`` of an operation.  A key that the store cannot have becomes an empty range."""
+    """Convert etcd's key and range end to the store's.  A key that the store cannot have becomes an empty range."""
     start = _bound(key)
     if end:
         return start, max(start, AFTER_ALL_KEYS if end == NO_END else _bound(end))
@@ -31,7 +31,7 @@ def range_of(key: bytes, end: bytes) -> tuple[str, str | None]:
 
 
 def _bound(bound: bytes) -> str:
-    """A text before which the same keys sort as before these bytes."""
+    """Convert a range boundary, which may not be UTF-8, to a string that sorts at the same place among the keys."""
     bound = bound[: KEY_BYTES + 1]
     try:
         return bound.decode()

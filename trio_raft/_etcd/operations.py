@@ -1,4 +1,4 @@
-"""etcd's ranges, puts, deletes and transactions as operations of the store, with etcd's checks in etcd's order."""
+"""Translates etcd's ranges, puts, deletes and transactions to store operations, with etcd's checks in etcd's order."""
 
 from collections.abc import Iterator, Sequence
 from typing import Literal, TypeAlias
@@ -9,9 +9,12 @@ from trio_raft._etcd.requests import Fields
 from trio_raft.store.raw import Compare, Erase, Read, Transaction, Write
 
 MOST_OPERATIONS = 128
-"""etcd's default: of comparisons, and in each branch.  A nested transaction has what those around it leave."""
+"""The most comparisons in a transaction, and the most operations in each branch; etcd's default.
+
+A nested transaction may have only what the enclosing ones leave of this limit.
+"""
 MOST_PARTS, DEEPEST = 1000, 32
-"""The store's limits on a transaction."""
+"""The store's limits on a transaction: its total of comparisons and operations, and its nesting depth."""
 
 Operation: TypeAlias = Read | Write | Erase | Transaction
 
@@ -24,11 +27,11 @@ _TARGETS: dict[str, tuple[Literal["value", "created", "modified", "version", "le
     "VALUE": ("value", "value"),
     "LEASE": ("lease", "lease"),
 }
-"""The field of a record, and that of the request with the operand."""
+"""For each etcd comparison target: the record's field to compare, and the request's field that has the operand."""
 
 
 def kind_of(operation: Fields) -> tuple[str, Fields]:
-    """Of an operation in a branch."""
+    """Return the kind, such as "put", and the request of one operation in a transaction's branch."""
     for kind in ("range", "put", "delete_range", "txn"):
         if request := operation["request_" + kind]:
             return kind, request
@@ -36,13 +39,13 @@ def kind_of(operation: Fields) -> tuple[str, Fields]:
 
 
 def is_in_key_order(request: Fields) -> bool:
-    """Does a range ask for its keys as the store has them?"""
+    """Does a range request ask for ascending key order, as the store has it, and use no revision filter?"""
     is_sorted = request["sort_order"] == "DESCEND" or request["sort_target"] != "KEY"
     return not is_sorted and not any(map(request.get, REVISION_FILTERS))
 
 
 class Translation:
-    """The operation for one request, and what the gateway must know of it.  Raises Refusal."""
+    """Translates one etcd request into a store operation, and notes its size and whether it writes.  Raises Refusal."""
 
     def __init__(self, kind: str, request: Fields) -> None:
         self._parts = self._values = 0
@@ -104,7 +107,7 @@ class Translation:
         elif request["limit"] > 0 and is_in_key_order(request):
             limit = request["limit"]
         elif request["limit"] > 0 and order == "NONE" and not any(map(request.get, REVISION_FILTERS)):
-            limit = request["limit"] + 1  # etcd sorts only these.
+            limit = request["limit"] + 1  # etcd sorts only the first limit + 1 keys.
         return Read(*self._range(request), limit, values=not request["keys_only"] or target == "VALUE")
 
     def _range(self, request: Fields) -> tuple[str, str | None]:

@@ -1,7 +1,7 @@
-"""A range that is too large for one step of the store, as a stream of pages.
+"""Streams a key range that is too large for one read of the store, page by page.
 
-Each page is read when the client has taken the one before.  The history then undoes what has changed since the first
-page, so the whole answer is that of one revision.
+Each page is read when the client has taken the one before.  The store's history is then used to undo what has changed
+since the first page, so the whole answer is that of one revision.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,10 @@ PAGE_BYTES, PAGE_KEYS = 256 << 10, 1000
 
 
 class Pages:
-    """``first`` has the revision and the count of the answer.  A page is made inside ``place()``."""
+    """Streams the response to a large range request page by page, all as of one revision.
+
+    ``first`` has that revision, and the number of keys.  Each page is read inside ``place()``, to limit concurrency.
+    """
 
     def __init__(
         self, raw: RawStore, read: Read, first: Outcome, place: Callable[[], AbstractAsyncContextManager[None]]
@@ -31,7 +34,10 @@ class Pages:
         self._limit, self._sent = read.limit, 0
 
     async def send(self, header: str, page_seconds: float, send: Send) -> None:
-        """Raises Refusal, which leaves the JSON incomplete."""
+        """Send the whole response, allowing ``page_seconds`` to read each page.
+
+        May raise Refusal, which leaves the JSON incomplete.
+        """
         await send(f"{{{header}".encode())
         while self._rest.key != self._rest.end and self._sent != self._limit:
             with in_time(page_seconds):

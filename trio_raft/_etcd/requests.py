@@ -14,11 +14,11 @@ from typing import Any, NoReturn, TypeAlias
 from trio_raft._etcd.replies import Code, Refusal
 
 MOST_PARTS = 20_000
-"""Commas and opening brackets in a body.  Parsing takes time and memory for each part, however small it is."""
+"""The most commas and opening brackets in a request body.  Each JSON element costs time and memory, however small."""
 
 Fields: TypeAlias = dict[str, Any]
 _Kind: TypeAlias = Callable[[Any], Any]
-"""Converts a JSON value, and None to the default."""
+"""A function that validates and converts the JSON value of a field.  Given None, it returns the field's default."""
 
 _SPACE = re.compile(r"[ \t\r\n]*")
 _INTEGER = re.compile(r"[ \t\r\n]*(?:(-?(?:0|[1-9][0-9]{0,18}))|null)[ \t\r\n]*")
@@ -33,7 +33,7 @@ _JSON_TYPES: dict[type, str] = {
 
 
 class Layout:
-    """The layout of a request, or of a part of one."""
+    """The schema of an etcd request, or of a part of one: its field names, each with a converter for its value."""
 
     def __init__(self, **kinds: _Kind) -> None:
         self._defaults: Fields = {}
@@ -63,11 +63,14 @@ class Layout:
         return None if given is None else self(given)
 
     def parse(self, body: bytes) -> Fields:
-        """The first request of a body.  Raises Refusal."""
+        """Parse the first JSON request in ``body``.  Raises Refusal if it is malformed."""
         return next(self._parse_each(body), None) or self(None)
 
     def parse_stream(self, body: bytes, most: int) -> list[Fields]:
-        """As in etcd, a malformed request ends the stream, and raises Refusal only if it is the first."""
+        """Parse up to ``most`` consecutive JSON requests from ``body``.
+
+        As in etcd, a malformed request ends the stream, and raises Refusal only if it is the first.
+        """
         found: list[Fields] = []
         try:
             for request in islice(self._parse_each(body), most):
@@ -78,7 +81,7 @@ class Layout:
         return found
 
     def _parse_each(self, body: bytes) -> Iterator[Fields]:
-        """Raises Refusal at the first one that is malformed."""
+        """Yield each JSON request in ``body``.  Raises Refusal at the first one that is malformed."""
         if len(body) > MOST_PARTS and sum(map(body.count, b",[{")) > MOST_PARTS:
             _malformed(f"trio-raft: the JSON of the request has more than {MOST_PARTS} parts")
         text, end = body.decode(errors="replace"), 0
@@ -123,7 +126,7 @@ def _bytes(given: Any) -> bytes:
                 return binascii.a2b_base64(text, strict_mode=True)
         except ValueError:
             pass
-        # As Go counts: a character that is none of base64, else misplaced padding, else the incomplete group.
+        # Report the position as Go does: an invalid character, else misplaced padding, else the incomplete group.
         wrong = re.search(r"[^A-Za-z0-9+/=]", text) or re.search("=", text)
         _malformed(f"illegal base64 data at input byte {wrong.start() if wrong else len(text) // 4 * 4}")
     if given.__class__ is list and all(each.__class__ is int and 0 <= each < 256 for each in given):

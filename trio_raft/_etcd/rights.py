@@ -1,4 +1,6 @@
-"""What the gateway refuses a limited client (A7).  The store's own rules decide; keys keep their names.
+"""Permission checks for etcd clients whose certificate is limited to one namespace (A7).
+
+The store's own rules decide, and keys get no namespace prefix added.
 
 House rule: a call that is not in ``CHECKED`` is refused.  Add one only if it asks its ``Caller``, or has no data.
 """
@@ -20,12 +22,12 @@ CHECKED = frozenset(
 
 
 class Caller:
-    """The client of one connection.  Each ``require`` raises Refusal."""
+    """The permissions of one connection's client.  Each ``require_`` method raises Refusal if they do not suffice."""
 
     def __init__(self, rights: Rights | None = None) -> None:
         self._rights = rights
         self.namespace = "" if rights is None else rights.namespace
-        """Empty with all rights."""
+        """The namespace to which the client is limited, or "" if it has all rights."""
         self._prefix = "" if rights is None else f"{rights.namespace}/"
 
     def may_use(self, operation: object) -> bool:

@@ -1,4 +1,4 @@
-"""The order in which requests get the member's event loop, and the places for work that may be large.
+"""Fair scheduling of etcd requests: their order on the event loop, and a semaphore for work that may be large.
 
 House rule: the namespaces take turns.  So a request waits for one request of each other namespace, not for all of them.
 """
@@ -14,7 +14,7 @@ WORK_PER_TURN = 64 << 10
 """Bytes that all connections may begin to work on in one turn of the event loop."""
 
 SMALL_WORK = 8 << 10
-"""Bytes.  So little, such as a keepalive, does not wait for all large requests of its own namespace either."""
+"""The size in bytes up to which a request, such as a keepalive, is queued apart from its namespace's large requests."""
 
 
 class _Waiter(NamedTuple):
@@ -28,11 +28,11 @@ class Turns:
     def __init__(self) -> None:
         self._left = WORK_PER_TURN
         self._queues: dict[Hashable, deque[_Waiter]] = {}
-        """None is empty.  The first is served next."""
+        """The waiting tasks, by namespace and size class.  No queue is empty, and the first is served next."""
         self._idle = trio.lowlevel.ParkingLot()
 
     async def wait(self, work: int, namespace: str | None) -> None:
-        """This is a checkpoint only if the present share is used up."""
+        """Wait for a turn to process ``work`` bytes.  This is a checkpoint only if the current budget is used up."""
         if self._left > 0:
             self._left -= work
             return
@@ -42,7 +42,10 @@ class Turns:
         await waiter.turn.wait()
 
     async def run(self) -> None:
-        """Never returns."""
+        """While tasks wait, renew the byte budget on each event loop pass, and wake them round-robin.
+
+        Never returns.
+        """
         while True:
             if self._queues:
                 await trio.lowlevel.checkpoint()
@@ -64,15 +67,15 @@ class Turns:
 
 
 class Line:
-    """A semaphore at which the namespaces take turns."""
+    """A semaphore that serves its waiting tasks round-robin by namespace."""
 
     def __init__(self, places: int) -> None:
         self._free = places
         self._waiting: dict[str, trio.lowlevel.ParkingLot] = {}
-        """The first is served next.  A lot whose tasks were cancelled is dropped then."""
+        """The waiting tasks, by namespace.  The first entry is served next, or dropped if its tasks were cancelled."""
 
     async def enter(self, namespace: str) -> None:
-        """This is a checkpoint only if it has to wait.  Cancelled: no effect."""
+        """Acquire the semaphore.  This is a checkpoint only if it has to wait.  If cancelled, it has no effect."""
         if self._free:
             self._free -= 1
         else:

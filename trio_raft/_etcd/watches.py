@@ -1,6 +1,6 @@
-"""Watches: one for each request, as a stream of messages.
+"""Serves etcd's watches.  Each HTTP request opens one watch, and gets a stream of messages.
 
-House rule: while a watch waits for its client, it holds one piece of a message.  So it delays no other watch.
+House rule: while a watch waits for its client, it holds only one chunk of a message.  So it delays no other watch.
 """
 
 import math
@@ -21,13 +21,13 @@ from trio_raft.store.raw import RawStore, Read
 MOST_WATCHES = 1000
 PIECE_BYTES = 32 << 10
 PROGRESS_SECONDS = 600.0
-"""etcd's default."""
+"""The interval between progress notifications on an idle watch that asks for them.  This is etcd's default."""
 
 _END = b"]}}\n"
 
 
 class Watches:
-    """Those of one member."""
+    """Opens and serves the etcd watches of one member, and limits their number."""
 
     def __init__(self, raw: RawStore, headers: Headers, places: Places) -> None:
         self._events = Events(raw)
@@ -35,7 +35,7 @@ class Watches:
         self._places = places
 
     def open(self, request: Fields, caller: Caller, revision: int) -> Reply:
-        """``revision`` is the present one.  Raises Refusal."""
+        """Return the streamed response for a new watch.  ``revision`` is the store's current one.  Raises Refusal."""
         key, end = request["key"] or b"\0", request["range_end"]
         if not caller.may_use(Read(*range_of(key, end))):
             return Reply(
@@ -75,7 +75,10 @@ class Watches:
 
 
 class _Watch:
-    """A header names the revision up to which the watch is complete, because clients may resume after it."""
+    """Sends the messages of one watch to its client.
+
+    Each message's header has the revision up to which all events were sent, because clients may resume after it.
+    """
 
     def __init__(self, events: Events, headers: Headers, request: Fields, namespace: str, send: Send) -> None:
         self._events, self._headers, self._send = events, headers, send
@@ -110,7 +113,7 @@ class _Watch:
                 await self._send(message) if message else await trio.lowlevel.checkpoint()
 
     def _gather(self, first: Step) -> tuple[int, bytes]:
-        """Where to go on, and one message for this step and the kept ones that fit."""
+        """Join ``first`` and the next cached events that fit into one message.  Returns (next revision, message)."""
         kept, view, (revision, texts, size) = self._events.kept, self._view, first
         texts = [*texts]
         while (step := kept.get((view, revision + 1))) and (size := size + step.size) <= PIECE_BYTES:
