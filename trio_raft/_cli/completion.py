@@ -1,4 +1,4 @@
-"""``trio-raft completion``: a script for the shell, which completes without starting Python."""
+"""``trio-raft completion``: prints a tab-completion script for the shell, which works without starting Python."""
 
 import argparse
 from typing import Any, cast

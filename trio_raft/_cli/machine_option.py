@@ -1,4 +1,4 @@
-"""``--machine module:Class``: the user's state machine."""
+"""Loads the user's state machine class, which ``--machine module:Class`` names."""
 
 import inspect
 from functools import partial
@@ -11,7 +11,7 @@ from trio_raft.abc import StateMachine
 
 
 def load_machine_class(reference: str) -> type[StateMachine[Any, Any]]:
-    """Raises ConfigurationError."""
+    """Import the state machine class that ``reference`` names as ``module:Class``.  Raises ConfigurationError."""
     module, _, name = reference.partition(":")
     if not all(module.split(".")) or not all(part.isidentifier() for part in name.split(".")):
         raise must_be("machine", "MODULE:CLASS, such as blog:Blog for the class Blog in blog.py", reference)

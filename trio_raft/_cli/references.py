@@ -11,7 +11,10 @@ from trio_raft._cli.parser import closest
 
 
 def load_reference(reference: str, mistake: Callable[[str], Exception]) -> Any:
-    """The working directory comes first on the path.  Raises ``mistake`` with the cause."""
+    """Import and return the object named ``module:name``, looking in the working directory first.
+
+    On failure, raises ``mistake(message)``, where the message gives the cause.
+    """
     if sys.path[:1] != [os.getcwd()]:
         sys.path.insert(0, os.getcwd())
     module, _, path = reference.partition(":")
@@ -39,7 +42,7 @@ def _why_not_imported(error: BaseException, module: str) -> str:
 
 
 def cause_of(error: BaseException) -> str:
-    """An error of the user's code, and where it was raised."""
+    """Describe an exception from the user's code, with the file and line where it was raised."""
     places = _places(error)
     text = "".join(traceback.format_exception_only(error)).strip()
     if isinstance(error, SyntaxError) and error.filename:
@@ -47,7 +50,7 @@ def cause_of(error: BaseException) -> str:
         text = f"{type(error).__name__}: {error.msg}"
     if not places:
         return text
-    # The last place may be deep inside a library.
+    # Name the outermost frame too, because the innermost may be deep inside a library.
     return f"{', from '.join(dict.fromkeys([places[-1], places[0]]))}: {text}"
 
 

@@ -1,4 +1,4 @@
-"""``import``, ``export`` and ``vacuum``.  Each prints its result, and returns the exit status."""
+"""The SQLite commands ``import``, ``export`` and ``vacuum``.  Each prints its result, and returns the exit status."""
 
 import argparse
 
@@ -15,7 +15,7 @@ from trio_raft._storage.files import ExportFiles
 
 
 def import_file(options: argparse.Namespace) -> int:
-    """``import``."""
+    """Run ``trio-raft import``: create a new cluster of one node from an SQLite file."""
     kind = _database_class(options.machine)
     target = Target(
         directory=options.to, node_id=options.node_id, cluster_id=options.cluster_id, address=options.address
@@ -40,7 +40,7 @@ def import_file(options: argparse.Namespace) -> int:
 
 
 def export_backup(options: argparse.Namespace) -> int:
-    """``export``."""
+    """Run ``trio-raft export``: create a plain SQLite file from a backup of a database."""
     with Bar() as bar:
         exported = export_to(options.backup, options.file, files=ExportFiles(), progress=bar)
     if options.json:
@@ -53,7 +53,7 @@ def export_backup(options: argparse.Namespace) -> int:
 
 
 def vacuum_file(options: argparse.Namespace) -> int:
-    """``vacuum``."""
+    """Run ``trio-raft vacuum``: shrink a stopped member's database by releasing its free pages."""
     kind = _database_class(options.machine)
     with Bar() as bar:
         sizes = vacuum(options.file, kind, bar)

@@ -21,28 +21,29 @@ from trio_raft._cli.serve.log import logger
 from trio_raft._runtime.real_time import real_seconds
 
 QUEUE_BYTES = 4 << 20
-"""A queue with so many takes no more."""
+"""The capacity of an output queue, in bytes.  While the queue is full, further output is dropped."""
 
 CHUNK_BYTES = 16 << 10
-"""The most for one system call, so that a slow reader is seen to make progress."""
+"""The most bytes written in one system call, so that a slow reader is seen to make progress."""
 
 WRITE_SECONDS = 0.02
-"""A write waits so long for the reader."""
+"""How long a write to standard output or standard error waits for the program that reads it."""
 
 RETRY_SECONDS = 0.05
-"""The pause after an error.  A named pipe may get a new reader, and a full disk new room."""
+"""The delay before a failed write is retried.  A named pipe may get a new reader, or disk space may be freed."""
 
 STALL_SECONDS = 1.0
-"""The exit gives up on a reader that takes no chunk for so long."""
+"""At exit, queued output is abandoned if its reader makes no progress for this many seconds."""
 
 EXIT_SECONDS = 10.0
-"""The exit gives up on any reader after so long."""
+"""The longest time that the process waits at exit for its queued output to be read."""
 
 
 def queue_standard_streams() -> None:
-    """Replace them until the process ends, so that the traceback of a fatal error is queued too.
+    """Replace ``sys.stdout`` and ``sys.stderr`` with queued streams, so that a slow reader cannot block the node.
 
-    A stream that the program has replaced already stays.
+    They are never restored, so the traceback of a fatal error is queued too.  A stream that the program has already
+    replaced is left alone.
     """
     ignore_sigpipe()
     errors = None
@@ -65,7 +66,7 @@ def _text_stream(outlet: "_Outlet", *, like: TextIO) -> TextIO:
 
 
 class _Outlet(io.RawIOBase):
-    """This is the queue in front of one descriptor.  Any thread may write."""
+    """A binary stream that queues output for a thread, which writes it to one file descriptor.  Thread-safe."""
 
     def __init__(self, descriptor: int, name: str) -> None:
         self.name = name
@@ -73,9 +74,9 @@ class _Outlet(io.RawIOBase):
         self._process = os.getpid()
         self._changed = threading.Condition()
         self._queue = bytearray()
-        """It includes the chunk that is being written."""
+        """The bytes that are not written yet, including the chunk that is being written."""
         self._dropped = 0
-        """Lines that the log has not reported yet."""
+        """The number of dropped lines that have not been reported in the log yet."""
         self._thread = threading.Thread(target=self._run, name=f"trio_raft writes {name}", daemon=True)
         self._thread.start()
         atexit.register(self._drain)
@@ -94,7 +95,7 @@ class _Outlet(io.RawIOBase):
         if os.getpid() != self._process:  # A forked child has neither the thread nor the node.
             with suppress(OSError), open(self._descriptor, "wb", closefd=False) as direct:
                 direct.write(content)
-        elif sys.is_finalizing():  # The thread has stopped, perhaps with the lock.
+        elif sys.is_finalizing():  # The thread has stopped, perhaps while holding the lock.
             with suppress(OSError, ValueError):
                 if not self._queue and select.select([], [self._descriptor], [], 0)[1]:
                     os.write(self._descriptor, content[: select.PIPE_BUF])
@@ -104,7 +105,7 @@ class _Outlet(io.RawIOBase):
         return len(content)
 
     def close(self) -> None:
-        """Both streams may share this queue, and a stream closes its buffer when a program replaces it."""
+        """Do nothing: stdout and stderr may share this queue, which must stay open if a program replaces either."""
 
     def _add(self, content: bytes) -> None:
         if threading.current_thread() is self._thread:
@@ -112,7 +113,7 @@ class _Outlet(io.RawIOBase):
             return
         is_keeping_up = not self._queue
         if not self._dropped:
-            # In a burst, the thread may only have lacked its turn.
+            # In a burst, the queue may be full only because the writing thread has not been scheduled yet.
             self._changed.wait_for(self._has_room, WRITE_SECONDS)
         if not self._has_room():
             self._dropped += content.count(b"\n") or 1
@@ -154,7 +155,7 @@ class _Outlet(io.RawIOBase):
             self._changed.notify_all()
 
     def _drain(self) -> None:
-        """Wait while the reader takes the rest.  A signal ends the wait."""
+        """At exit, wait a limited time until the queued output is written.  A signal ends the wait."""
         if os.getpid() != self._process:
             return
         ends = real_seconds() + EXIT_SECONDS

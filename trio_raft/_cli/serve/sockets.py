@@ -12,7 +12,7 @@ from trio_raft._settings.names import split_address
 
 @contextmanager
 def listening(address: str, setting: str) -> Iterator[list[socket.socket]]:
-    """Raises ConfigurationError."""
+    """Listen on each IP address that ``address`` resolves to, and yield the sockets.  Raises ConfigurationError."""
     with ExitStack() as stack:
         try:
             found = socket.getaddrinfo(*split_address(setting, address), type=socket.SOCK_STREAM)

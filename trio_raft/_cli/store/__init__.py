@@ -5,5 +5,5 @@ shell), ``keys`` (``get``, ``delete``, ``list`` and ``watch``) with ``putting`` 
 ``lock`` with ``process_group`` (the command that it runs) and ``period`` (its option ``--every``).  Then what operators
 use: ``quota`` with ``shares`` (what fills the store), ``locks``, ``queues``, ``schedules``, ``clients``, and
 ``namespaces`` with ``namespace_usage``; all with ``output`` (tables and JSON) and ``destroying`` (asking first).
-``location`` serves the options ``-d`` and ``--config``.
+``location`` and ``directory`` serve the options ``-d`` and ``--config``.
 """

@@ -1,4 +1,4 @@
-"""A command that destroys much asks first, and says so if it ends halfway."""
+"""Helpers for destructive commands: asking for confirmation, and reporting a change that stopped halfway."""
 
 import argparse
 import io
@@ -15,11 +15,14 @@ from trio_raft._errors import NoLeader, OutcomeUnknown, RaftError
 from trio_raft.store import InvalidArgument
 
 ANSWER_SECONDS = 120.0
-"""A script may have a terminal that nobody watches, as under ``ssh -t`` or in CI."""
+"""How long to wait for the user's confirmation.  A script's terminal may be unwatched, as under ``ssh -t`` or in CI."""
 
 
 async def confirm(options: argparse.Namespace, action: str) -> None:
-    """Return if the user agrees to the action, a printable phrase such as "delete 5 keys"."""
+    """Ask the user to confirm ``action``, a printable phrase such as "delete 5 keys", unless ``--yes`` was given.
+
+    Raises Failure if the user does not agree, and InvalidArgument if there is no terminal on which to ask.
+    """
     if options.yes:
         return
     if not can_ask():
@@ -55,14 +58,17 @@ def _read_answer() -> bytes:
 
 @contextmanager
 def in_steps(done: Callable[[BaseException], str]) -> Iterator[None]:
-    """Around a change that is not atomic.  ``done`` says what was changed before an exception, if anything."""
+    """Wrap a change that is not atomic, so that an error or interruption tells the user how far it got.
+
+    ``done(error)`` describes what was changed before the exception, or returns "" if it knows of nothing.
+    """
     rest = "Run the command again for the rest"
     try:
         yield
     except RaftError as error:
         if not (part := done(error)):
             raise
-        # Their own texts and exit statuses are about one write, and may say that nothing was written.
+        # The texts and exit statuses of these errors are about one write, and may say that nothing was written.
         why = "the store stopped answering" if isinstance(error, NoLeader | OutcomeUnknown) else str(error)
         raise Failure("Incomplete", f"{part}; then {why}. {rest}", ["OutcomeUnknown"]) from None
     except BaseException as error:

@@ -17,20 +17,23 @@ from trio_raft._types.lineage import Lineage, origin_of
 from trio_raft._types.messages import Incarnation, ServerId
 
 PATIENCE = 5.0
-"""Seconds for the node's answer on its control socket."""
+"""Seconds to wait for the node's answer on its control socket."""
 
 _LOG_READS = 3
-"""A node that writes meanwhile may make its log look damaged."""
+"""How many times to try reading a node's log, which may look damaged while the node is writing to it."""
 
 
 @attrs.frozen(kw_only=True)
 class Identity:
-    """The result of the control socket's request ``identity``.  A log has the fields without a default."""
+    """Which node and cluster a data directory belongs to, as the node reports it on its control socket.
+
+    The fields without a default can also be read from the log.
+    """
 
     node_id: str
     cluster_id: str
     founders: dict[ServerId, Incarnation]
-    """Empty until the node has joined its cluster."""
+    """The cluster's initial members, with the ids of their data directories.  Empty until the node has joined."""
     boot_id: str = ""
     serves_clients: bool = True
 
@@ -41,12 +44,15 @@ class Identity:
 
 
 def ask_node(directory: Path, verb: str) -> dict[str, Any]:
-    """Raises Failure."""
+    """Send the request ``verb`` to the node that runs in ``directory``, and return the result.  Raises Failure."""
     return ask(directory, verb, {}, silence=PATIENCE, limit=PATIENCE, hear=lambda _: None)
 
 
 def identity_of(directory: Path) -> Identity:
-    """From the node, or from the log if the node is stopped or too old to say.  Raises RaftError."""
+    """Return which node and cluster ``directory`` belongs to.  Raises RaftError.
+
+    Asks the node, or reads the log if the node is stopped or its release is too old to answer.
+    """
     try:
         answer = ask_node(directory, "identity")
     except Failure:
@@ -55,7 +61,7 @@ def identity_of(directory: Path) -> Identity:
 
 
 def _read_log(directory: Path, attempts: int = _LOG_READS) -> OpenLog:
-    """Takes no lock."""
+    """Read the log in ``directory`` without taking the directory's lock, trying up to ``attempts`` times."""
     files = OsFiles()
     try:
         return OpenLog(files, directory, snapshot=next(iter(newest_first(names_in(files, directory))), None))

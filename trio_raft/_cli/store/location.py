@@ -21,9 +21,10 @@ POLL_SECONDS = 0.1
 
 
 async def locate_store(options: argparse.Namespace, patience: float) -> ExpectedCluster | None:
-    """Fill in the options of the connection.  Returns the cluster that the command means, if a directory says so.
+    """Fill in the missing connection options from the node in ``--data-directory``, and from the ``--config`` file.
 
-    A node in its first start has ``patience`` seconds to join its cluster.
+    Returns the identity of that node's cluster, or None if no directory is named.  A node in its first start has
+    ``patience`` seconds to join its cluster.
     """
     if options.data_directory is not None:
         expected = await _take_from_node(options, patience)
@@ -60,7 +61,7 @@ async def _take_from_node(options: argparse.Namespace, patience: float) -> Expec
 
 
 def _take_from_file(options: argparse.Namespace) -> None:
-    """Flags win over variables, and variables over the file."""
+    """Fill in from the TOML file each connection option that neither a flag nor an environment variable sets."""
     table = written_settings(options)
     if _is_open(options, "address"):
         options.address = _addresses(table)
@@ -88,7 +89,10 @@ def _addresses(table: Mapping[str, Any]) -> list[str]:
 
 
 def _client_certificate(tls: Any) -> Path | None:
-    """A client cannot use a member's certificate, but ``certificates`` puts the client's next to it."""
+    """Return the directory of the client's certificate, given a member's ``tls`` setting.
+
+    A client cannot use a member's certificate, but ``trio-raft certificates`` puts the client's next to it.
+    """
     if isinstance(tls, str):
         member, is_required = as_path("tls", tls), True
     elif isinstance(tls, dict):

@@ -1,4 +1,4 @@
-"""``trio-raft locks`` and ``unlock``."""
+"""``trio-raft locks`` lists the locks and their holders, and ``unlock`` takes a lock from its holders."""
 
 import argparse
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from trio_raft._cli.store.values import to_json
 from trio_raft.store import Conflict, Holder, LockInfo
 
 MOST_NAMED = 3
-"""Holders of a semaphore in one sentence."""
+"""The most holders of a semaphore that one message names."""
 
 
 def run(options: argparse.Namespace) -> int:
@@ -22,7 +22,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def named(holders: Sequence[Holder]) -> str:
-    """The holders, for a sentence."""
+    """Describe a lock's first few holders and their tokens, for use in a message."""
     first = [f"{who(holder.value)} with the token {holder.token}" for holder in holders[:MOST_NAMED]]
     return ", ".join(first) + (f" and {len(holders) - MOST_NAMED} more" if len(holders) > MOST_NAMED else "")
 
@@ -53,7 +53,10 @@ async def _unlock(connection: Connection, options: argparse.Namespace) -> None:
 
 
 async def _end_all(connection: Connection, name: str, holders: Sequence[Holder]) -> list[Holder]:
-    """By their tokens, so whoever has got the lock while the user was thinking keeps it."""
+    """Take the lock from each of ``holders``, and return those that still had it.
+
+    Holders are identified by token, so whoever has acquired the lock since the user was asked keeps it.
+    """
     ended: list[Holder] = []
     with in_steps(lambda _: f"the lock was taken from at least {counted(len(ended), 'holder')}" if ended else ""):
         for holder in holders:
@@ -66,7 +69,7 @@ async def _end_all(connection: Connection, name: str, holders: Sequence[Holder])
 
 
 def who(value: Any) -> str:
-    """A holder, from the value that it has published."""
+    """Describe a holder, as in "process 12 on host1", from the value that it published with its lock or job."""
     match cast("object", value):
         case {"host": str(host), "pid": int(pid)} if len(value) == 2:
             return f"process {pid} on {value_cell(host)}"

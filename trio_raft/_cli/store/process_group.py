@@ -1,4 +1,4 @@
-"""A command that ends, with its children, when a block ends or this process dies."""
+"""Runs a subprocess that is killed, with its children, when a ``with`` block ends or this process dies."""
 
 import os
 import signal
@@ -40,7 +40,7 @@ async def open_group(
                 env=environment,
                 start_new_session=True,
                 close_fds=False,
-                # By the child, so that the command never runs unguarded.
+                # The child itself sends its pid to the guard, so that the command never runs unguarded.
                 preexec_fn=lambda: to_guard.write(b"%d" % os.getpid()),
             )
             try:
@@ -52,7 +52,7 @@ async def open_group(
 
 
 def signal_group(process: trio.Process, number: int) -> bool:
-    """False if no process of the group is left that this user may signal."""
+    """Send a signal to the process group of ``process``.  False if it has no process left that this user may signal."""
     try:
         os.killpg(process.pid, number)
     except (ProcessLookupError, PermissionError):
@@ -63,7 +63,7 @@ def signal_group(process: trio.Process, number: int) -> bool:
 def start_helper(arguments: Sequence[str], descriptors: Sequence[int] = ()) -> "subprocess.Popen[bytes]":
     """Start a bare Python that outlasts this process.  Its input is a pipe, which ends when this process dies."""
     command = [sys.executable, "-I", "-S", *arguments]
-    # It inherits the mask, so it survives a signal that is sent to all processes of a service.
+    # The helper inherits the mask, so it survives a signal that is sent to all processes of a service.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
         return subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0, pass_fds=descriptors, start_new_session=True)

@@ -1,7 +1,7 @@
 """The rows of ``trio-raft usage``: which prefixes, keys and queues fill the store.
 
-House rules: the shell keeps only the largest rows, however many there are.  Scripts search the lines above the table
-for ``size``, ``quota``, ``keys``, ``jobs`` and ``leases``, so the table's own words are other ones.
+House rules: the command keeps only the largest rows, however many there are.  Scripts search the lines above the table
+for ``size``, ``quota``, ``keys``, ``jobs`` and ``leases``, so the table avoids these words.
 """
 
 from collections.abc import AsyncIterator, Iterator
@@ -22,7 +22,10 @@ class Share(NamedTuple):
 
 
 async def read_shares(connection: Connection, prefix: str, total: int | None) -> list[Share]:
-    """The largest first, and then the sums of the others.  Without a prefix, they add up to ``total``, if given."""
+    """Return the largest prefixes, keys and queues by size, followed by rows that sum up the rest.
+
+    Without a ``prefix``, the sizes add up to ``total``, if that is given.
+    """
     largest: list[Share] = []
     others = {kind: Share(kind, None, 0, 0) for kind in ("other-key", "other-job")}
     for of_jobs in (False, True):
@@ -39,7 +42,7 @@ async def read_shares(connection: Connection, prefix: str, total: int | None) ->
 
 
 async def _pages(connection: Connection, prefix: str, *, of_jobs: bool) -> AsyncIterator[list[Share]]:
-    """Of whole rows: the last one of an answer may go on in the next."""
+    """Yield pages with the sizes of keys and prefixes, or of queues.  A row that spans two answers is merged."""
     start, job, page = "", "", list[Share]()
     while True:
         with connection.reading():

@@ -11,7 +11,7 @@ from trio_raft._settings.mistakes import shown
 from trio_raft._settings.units import as_seconds
 
 MOST_PROCESSES = 256
-"""The parent has two pipes for each, and often may open only 1024 files."""
+"""The upper limit of ``--processes``.  The parent has two pipes for each child, and often may open only 1024 files."""
 
 
 def add_worker(verbs: Verbs) -> None:

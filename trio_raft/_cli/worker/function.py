@@ -1,4 +1,4 @@
-"""Imports the user's function, and finds out where it must run.
+"""Imports the user's function, and decides whether it runs in threads, on asyncio or on Trio.
 
 House rule: every mistake is an InvalidArgument that names it.  Found later, it would use up the attempts of every job.
 """
@@ -20,7 +20,7 @@ from trio_raft.store._typed.values import ANY
 
 _OF_TRIO = ("trio.", "trio_raft.store.connect_store.")
 _OF_ASYNCIO = ("asyncio.", "trio_raft.aio.")
-"""Imports that show a module's event loop."""
+"""Prefixes of the imports which show that a module uses asyncio."""
 
 
 @attrs.frozen
@@ -67,7 +67,7 @@ def _is_async(call: Any) -> bool:
 
 
 def _imports_beside(call: Any) -> Iterator[str]:
-    """From the source of its module, which also has the imports inside functions."""
+    """Yield the names that the module of ``call`` imports.  Parses its source, to find imports inside functions too."""
     module: Any = inspect.getmodule(call)
     try:
         tree = ast.parse(inspect.getsource(module))

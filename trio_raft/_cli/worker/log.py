@@ -16,14 +16,14 @@ from trio_raft._cli.serve.log import line_handler
 logger = logging.getLogger("trio_raft.worker")
 
 _ALWAYS_FROM = {"trio_raft": logging.ERROR, "trio_raft.store": logging.ERROR, logger.name: logging.INFO}
-"""For the loggers that a worker uses, the level from which no set-up turns them off."""
+"""For each logger that a worker uses, the level from which it logs regardless of the user's logging set-up."""
 
 
 class _Log:
     _is_started = False
 
     def start(self, log_format: str | None, level: str | None) -> None:
-        """The arguments are what a flag or a variable has chosen, if any has."""
+        """Install the worker's log handler.  An argument is None if no flag or environment variable has set it."""
         self._is_started = True
         self._format = log_format
         self._level = level
@@ -38,7 +38,7 @@ class _Log:
 
     @contextmanager
     def importing(self) -> Iterator[None]:
-        """In this block ``basicConfig`` takes effect, although the root logger has the command's handler."""
+        """Wrap the import of the user's module, so that its ``basicConfig`` works despite our root handler."""
         if not self._is_started:
             yield
             return
@@ -87,7 +87,7 @@ _basic_config = logging.basicConfig
 
 
 class _Fallback(logging.Handler):
-    """Stands in for the command's handler where the module has removed it, and passes it what must not be lost."""
+    """Forwards records that must not be lost to the worker's own handler, if the user's module has removed that."""
 
     def __init__(self, *, shows_all: bool) -> None:
         super().__init__()
@@ -102,7 +102,7 @@ class _Fallback(logging.Handler):
 
 
 def _path(name: str) -> list[logging.Logger]:
-    """The loggers whose handlers get the records of this one."""
+    """Return the logger ``name``, and the ancestors to which its records propagate."""
     path = [logging.getLogger(name)]
     while path[-1].propagate and path[-1].parent is not None:
         path.append(path[-1].parent)
@@ -124,7 +124,10 @@ def _is_console(handler: logging.Handler) -> bool:
 
 
 class _LastingLogger(logging.Logger):
-    """The library's own loggers.  By default, ``dictConfig`` and ``fileConfig`` disable each logger that exists."""
+    """The class of the loggers in ``_ALWAYS_FROM``, which the user's logging set-up cannot disable.
+
+    By default, ``dictConfig`` and ``fileConfig`` disable all existing loggers.
+    """
 
     disabled = cast("bool", property(lambda _: False, lambda _, _value: None))
 

@@ -1,4 +1,4 @@
-"""``trio-raft worker``: checks everything that it can, and only then connects."""
+"""The entry point of ``trio-raft worker``.  It validates everything that it can before it connects to the store."""
 
 import argparse
 import os
@@ -60,7 +60,7 @@ def _work_in_children(options: argparse.Namespace) -> int:
 
 
 def _check_limits(options: argparse.Namespace) -> None:
-    """As ``Store.worker`` does, which needs a connection."""
+    """Validate the queue names and numeric options as ``Store.worker`` does, but without needing a connection."""
     for queue in options.queue:
         v2.StoreTakeV2("any", options.ttl, queue, True, options.attempts, options.backoff).validate()
     if not 1 <= options.concurrency <= v1.MOST_ITEMS:
@@ -71,7 +71,7 @@ def _check_limits(options: argparse.Namespace) -> None:
 
 
 def _prepare(options: argparse.Namespace) -> Settings:
-    """Start the log, find the store, and export its variables."""
+    """Start logging, find the store, export its connection settings to the environment, and return all settings."""
     log_format = _choice(options, "log_format", LOG_FORMATS)
     log_level = _choice(options, "log_level", LOG_LEVELS)
     start_output(log_format, log_level)
@@ -89,7 +89,7 @@ def _prepare(options: argparse.Namespace) -> Settings:
         _run_in_thread(partial(refuse_other_store, route))
         route.expected.export(connection["members"])
     if connection["tls"]:
-        # The module may change the directory.
+        # The user's module may change the working directory.
         connection["tls"] = os.path.abspath(options.tls or read_variable("tls"))
     _export(connection)
     timeouts = connection.pop("timeouts")
@@ -112,7 +112,10 @@ def _prepare(options: argparse.Namespace) -> Settings:
 
 
 def _run_in_thread(function: Callable[[], Awaitable[T]]) -> T:
-    """A signal now raises KeyboardInterrupt anywhere in the main thread, which Trio's event loop would not survive."""
+    """Run ``function`` with Trio in another thread, and return its result.
+
+    During start-up, a signal raises KeyboardInterrupt anywhere in the main thread, which Trio would not survive.
+    """
     result: Future[T] = Future()
 
     def run_trio() -> None:
@@ -128,7 +131,7 @@ def _run_in_thread(function: Callable[[], Awaitable[T]]) -> T:
 
 
 def _choice(options: argparse.Namespace, name: str, choices: Sequence[str]) -> str | None:
-    """None if neither the flag nor the variable is set."""
+    """Return the option ``name``, one of ``choices``, from its flag or environment variable; None if neither is set."""
     text: str = getattr(options, name) or read_variable(name).lower()
     if text and text not in choices:
         raise must_be(variable_of(name), " or ".join(choices), text)
@@ -136,7 +139,11 @@ def _choice(options: argparse.Namespace, name: str, choices: Sequence[str]) -> s
 
 
 def _permitted_namespace(connection: dict[str, Any]) -> str | None:
-    """A worker outlasts every refusal, so with a certificate for reading it would run for ever, and do nothing."""
+    """Return the namespace to work in: the one that the user named, or else that of the TLS certificate.
+
+    Raises ConfigurationError for a read-only certificate: a worker retries after every refusal, so it would run for
+    ever, and do nothing.
+    """
     members, cluster_id, tls, timeouts = (connection[name] for name in ("members", "cluster_id", "tls", "timeouts"))
     config = settings_of(members, cluster_id, tls, timeouts, insecure=connection["insecure"])
     rights = rights_in(certificate_names(load_credentials(config, tls).certificate))
@@ -148,7 +155,7 @@ def _permitted_namespace(connection: dict[str, Any]) -> str | None:
 
 
 def _export(connection: dict[str, Any]) -> None:
-    """So that ``connect_store()`` in the user's module, and in its child processes, reaches the same data."""
+    """Set environment variables so that ``connect_store()`` in user code and its subprocesses reaches the same data."""
     texts = {
         "address": ",".join(connection["members"]),
         "cluster_id": connection["cluster_id"],

@@ -1,4 +1,4 @@
-"""What a process needs to work.  It is plain data, so that a parent can pass it to its children as JSON."""
+"""The settings of a worker process.  They are plain data, so that a parent can pass them to its children as JSON."""
 
 import io
 import sys
@@ -12,7 +12,7 @@ from trio_raft._settings.config import Timeouts
 
 @attrs.frozen(kw_only=True)
 class Settings:
-    """Each field is the flag of that name.  Times are in seconds."""
+    """The options of ``trio-raft worker``.  Most fields hold the flag of the same name.  Times are in seconds."""
 
     function: str
     run_in: str | None
@@ -29,7 +29,7 @@ class Settings:
     connection: dict[str, Any]
     """The arguments of ``connect_store``, without ``timeouts``."""
     stall_timeout: float
-    """``Timeouts.replication_stall_timeout``."""
+    """The value of ``Timeouts.replication_stall_timeout`` for the connection to the store, in seconds."""
 
     def connection_arguments(self) -> dict[str, Any]:
         return self.connection | {"timeouts": Timeouts(replication_stall_timeout=self.stall_timeout)}

@@ -16,15 +16,16 @@ from trio_raft._cli.worker.log import logger
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 STOP_SECONDS = 10.0
-"""Beyond the grace period, for the worker's block.  That needs 2 s, unless a job blocks the event loop."""
+"""Seconds beyond the grace period that the worker gets to stop.  It needs 2 s, unless a job blocks the event loop."""
 EXIT_SECONDS = 5.0
-"""After that block, for closing the connection and for Python's exit, which would wait for threads that hang."""
+"""Seconds that the process gets to disconnect and exit after the worker stops.  Python would wait for hung threads."""
 
 
 class Stop:
-    """Takes over the signals.  Until ``watch``, they raise KeyboardInterrupt, so that they end a slow import.
+    """Handles SIGINT and SIGTERM for a worker process, and forces its exit if it does not stop in time.
 
-    ``name`` is for the log.  Without ``counts_signals``, a second signal means no more than the first.
+    Until ``watch`` is called, the signals raise KeyboardInterrupt, so that they end a slow import.  ``name`` is for the
+    log.  A second signal ends the process at once, unless ``counts_signals`` is false.
     """
 
     def __init__(self, name: str = "the worker", *, counts_signals: bool = True) -> None:
@@ -48,15 +49,18 @@ class Stop:
         self._is_watching = True
 
     def ignore_signals(self) -> None:
-        """In place of ``watch``, for a process without ``counts_signals`` that is about to exit."""
+        """Ignore SIGINT and SIGTERM from now on, in a process that is about to exit without calling ``watch``.
+
+        Only for use with ``counts_signals=False``.
+        """
         self._was_signalled = True
 
     def request(self, status: int, reason: str) -> None:
-        """From any thread.  The first request counts."""
+        """Ask the worker to stop with the exit status ``status``.  Thread-safe.  Only the first request counts."""
         self._requests.put((status, reason))
 
     def fail(self, error: BaseException) -> None:
-        """The worker's blocks have ended with this error."""
+        """Log that the worker has ended with ``error``, and stop the process with the exit status 1."""
         if not self._has_failed:
             self._has_failed = True
             self.status = 1
@@ -96,7 +100,7 @@ class Stop:
     # ------------------------------------------------------------------------------------ a job's forks
 
     def _block(self) -> None:
-        """Otherwise a child would lose a signal that comes before it has reset the handlers."""
+        """Block the stop signals before a fork, or the child would lose one that came before it reset the handlers."""
         self._forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
 
     def _unblock(self) -> None:

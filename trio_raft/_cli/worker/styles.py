@@ -1,4 +1,4 @@
-"""Runs a worker for each queue until the stop is due: in threads, on asyncio or on Trio.
+"""Runs a worker for each queue until a stop is requested: in threads, on asyncio or on Trio.
 
 House rule: a job's end never ends the store, and the store's end always ends the process.
 """
@@ -24,7 +24,7 @@ from trio_raft.store._background.function import NO_GENERATOR
 from trio_raft.store._background.worker import at_bound
 
 WAKE_SECONDS = 1.0
-"""Python runs a signal's handler in the main thread, but does not wake that if another thread got the signal."""
+"""How often the main thread wakes to run signal handlers.  Python does not wake it if another thread got the signal."""
 
 
 @attrs.frozen
@@ -33,7 +33,7 @@ class Work:
     function: Function
     stop: Stop
     manner: str
-    """How it works, for the log."""
+    """A description of how the function is run, for the log, such as "threads, concurrency 4"."""
 
     def options(self) -> dict[str, Any]:
         """The keyword arguments of ``Store.worker``."""
@@ -50,7 +50,7 @@ class Work:
 
 
 def work_until_stopped(work: Work) -> int:
-    """Returns the exit status.  Raises ConfigurationError."""
+    """Process jobs until the worker is stopped or fails, and return the exit status.  Raises ConfigurationError."""
     at_bound.append(partial(work.stop.request, 1, "too many of its calls never ended"))
     try:
         _STYLES[work.function.style](work)
@@ -76,7 +76,7 @@ def _in_threads(work: Work) -> None:
 
 
 def _check_open(client: sync.Store[Any]) -> None:
-    """Only a call tells a plain thread that its store has ended.  This one asks nothing of the cluster."""
+    """Raise if the store client has ended.  A plain thread learns that only from a call, so make a local no-op call."""
 
     async def nothing(_: object) -> None:
         pass
@@ -153,13 +153,13 @@ _STYLES = {"threads": _in_threads, "asyncio": _on_asyncio, "trio": _on_trio}
 
 ASYNCIO_STOPS = (asyncio.CancelledError, GeneratorExit)
 TRIO_STOPS = (trio.Cancelled,)
-"""What the event loop itself raises in a task."""
+"""The exceptions that Trio itself raises in a task to stop it."""
 
 
 def without_exits(
     function: Callable[[Any], Any], stops: tuple[type[BaseException], ...]
 ) -> Callable[[Any], Awaitable[None]]:
-    """The function raises only an Exception, or one of ``stops``.
+    """Wrap ``function`` so that it raises only an Exception or one of ``stops``; others become RuntimeError.
 
     The signals have handlers, so SystemExit and KeyboardInterrupt can only be the job's own.
     """

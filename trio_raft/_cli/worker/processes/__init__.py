@@ -1,4 +1,4 @@
-"""``trio-raft worker --processes``: a job that does not end is ended with its process.
+"""``trio-raft worker --processes``: runs jobs in child processes, so that a stuck job can be killed.
 
 ::
 

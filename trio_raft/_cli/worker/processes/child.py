@@ -1,4 +1,4 @@
-"""A child process: a worker as without ``--processes``, except that ``limit`` enforces the time limit."""
+"""A child process of ``worker --processes``: an ordinary worker, except that ``limit.py`` enforces the time limit."""
 
 import gc
 import math
@@ -22,7 +22,10 @@ from trio_raft.store._background.supervisor import supervisors
 
 
 def main(fields: dict[str, Any], *, reports: int) -> int:
-    """Returns the exit status.  ``fields``: of ``Settings``; ``reports``: a descriptor."""
+    """Run the worker in this child process, and return the exit status.
+
+    ``fields`` are those of ``Settings``.  ``reports`` is the file descriptor of the pipe to the parent.
+    """
     reporter = Reporter(reports)
     try:
         return _work(Settings(**fields), reporter)
@@ -30,12 +33,12 @@ def main(fields: dict[str, Any], *, reports: int) -> int:
         reporter.send(Report.REFUSED, error_line(error))
         return 2
     finally:
-        gc.freeze()  # The exit is quicker so.
+        gc.freeze()  # This makes the exit quicker.
 
 
 def _work(settings: Settings, reporter: Reporter) -> int:
     try:
-        # A service manager's signal comes twice: from it, and from the parent.
+        # A service manager's signal comes twice: directly, and from the parent.
         stop = Stop(f"process {os.getpid()}", counts_signals=False)
         escape_as_json(sys.stdout)
         start_output(settings.log_format, settings.log_level)

@@ -1,6 +1,6 @@
-"""The end of a child whose calls have no right to go on: at the end of the grace period, or when all are overdue.
+"""Ends a child process whose jobs outlast the grace period, or have all exceeded their time limit.
 
-Nothing tells which call has started a program.  So the child ends together with all programs:
+Nothing tells which job has started which program (subprocess).  So the child ends together with all of them:
 
 1. The child gives the parent the commands that report its jobs, and sends none itself any more.
 2. The keeper stops the child and its programs, and then kills them.  So none sees another die.
@@ -32,15 +32,18 @@ from trio_raft.store._format.commands_v3 import StoreWorkV3
 from trio_raft.store._typed.values import from_plain
 
 LEAVE_SECONDS = 4.0
-"""After the grace period, until the store's worker has ended.  That needs 2 s, unless a job blocks it."""
+"""Seconds beyond the grace period that a child's worker gets to stop.  It needs 2 s, unless a job blocks it."""
 REPORT_SECONDS = 5.0
-"""For the parent to reach the store."""
+"""How long the parent process may take to report a killed child's jobs to the store."""
 
 _COMMANDS = {kind.__name__: kind for kind in (StoreWorkV3, StoreReleaseV2)}
 
 
 class Cutoff:
-    """The ``Supervisor`` of a child's workers.  It has a thread of its own."""
+    """Asks the parent to kill this child process when its jobs outlast the grace period, or all exceed the time limit.
+
+    It is the ``Supervisor`` of the child's workers, and has a thread of its own.
+    """
 
     def __init__(self, settings: Settings, calls: Calls, stop: Stop, reporter: Reporter) -> None:
         self.time_limit = calls.time_limit
@@ -58,8 +61,8 @@ class Cutoff:
                 if self._calls.has_overdue:
                     self.workers[0].token.run_sync_soon(self._cut_if_all_are_overdue)
         if self._calls.running:
-            os._exit(self._stop.status)  # Their jobs were taken away.  Python's exit would wait for them.
-        self._reporter.send(Report.STOPPING, EXIT_SECONDS + 1)  # ``Stop`` comes first, unless it is blocked.
+            os._exit(self._stop.status)  # These calls have lost their jobs.  Python's exit would wait for them.
+        self._reporter.send(Report.STOPPING, EXIT_SECONDS + 1)  # ``Stop`` exits earlier, unless it is blocked.
 
     def _cut_if_all_are_overdue(self) -> None:
         if all(worker.has_only_overdue_jobs for worker in self.workers) and not self._calls.are_cleaning_up:
@@ -81,7 +84,10 @@ class Cutoff:
 
 
 def report_jobs(settings: Settings, pid: int | None, details: str) -> None:
-    """In a thread of the parent, when the child and its programs are dead.  ``details``: of ``Report.CUT``."""
+    """Report a killed child's jobs to the store, with the commands in ``details``, the payload of ``Report.CUT``.
+
+    Runs in a thread of the parent, once the child and its subprocesses are dead.
+    """
     listed = cast("list[tuple[str, object]]", msgpack.unpackb(bytes.fromhex(details)))
     commands = [from_plain(fields, _COMMANDS[kind], "a command") for kind, fields in listed]
     try:
@@ -97,7 +103,7 @@ async def _send(settings: Settings, commands: Sequence[LastCommand]) -> None:
             calls = store._calls  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
             for command in commands:
                 while True:
-                    with suppress(RaftError):  # Repeating it does no harm.
+                    with suppress(RaftError):  # Repeating the command does no harm.
                         await calls.propose(command, urgent=True)
                         break
                     await trio.sleep(RETRY_SECONDS)

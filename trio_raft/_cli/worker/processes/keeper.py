@@ -26,7 +26,7 @@ from contextlib import suppress
 from pathlib import Path
 
 END_SECONDS = 5.0
-"""For killed programs to go.  One may wait for a disk, or belong to another user."""
+"""How long to wait for killed processes to disappear.  One may be waiting for a disk, or belong to another user."""
 POLL_SECONDS = 0.01
 
 _PR_SET_PDEATHSIG = 1
@@ -65,7 +65,7 @@ def _prepare_child() -> None:
 
 def _prctl(option: int, value: int) -> None:
     if sys.platform == "linux":
-        with suppress(ImportError):  # Some builds of Python lack it.
+        with suppress(ImportError):  # Some builds of Python lack ctypes.
             import ctypes  # noqa: PLC0415
 
             ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0)))
@@ -79,7 +79,7 @@ def _obey_parent(child: int) -> None:
 
 
 def _wait_for(child: int) -> int:
-    """Its status, as in ``subprocess``.  Orphans that end meanwhile are reaped."""
+    """Wait for ``child`` to exit, and return its status as ``subprocess`` would.  Reaps orphans that end meanwhile."""
     while True:
         ended, status = os.wait()
         if ended == child:
@@ -95,9 +95,9 @@ def _report(reports: int, line: str) -> None:
 
 
 def _kill_all(child: int) -> bool:
-    """True if any was alive: call again then, because it may have started another.
+    """Kill ``child`` and all its descendants.  True if any was alive: call again then, as it may have started another.
 
-    All are stopped first.  One that saw another die could take half an output for a result.
+    All are stopped first.  A process that saw another die could mistake half an output for a result.
     """
     signal_group(child, signal.SIGSTOP)
     _signal_descendants(signal.SIGSTOP)
@@ -112,21 +112,21 @@ def signal_group(leader: int, number: int) -> None:
 
 
 def _can_list_processes() -> bool:
-    """A /proc of another namespace has other process ids."""
+    """Whether /proc can be used to list processes.  A /proc from another PID namespace has other process ids."""
     with suppress(OSError):
         return sys.platform == "linux" and os.readlink("/proc/self") == str(os.getpid())
     return False
 
 
 def _signal_descendants(number: int) -> bool:
-    """Parents before their children.  True if any was alive."""
+    """Send a signal to all descendants of this process, parents before their children.  True if any was alive."""
     if not _can_list_processes():
         return False
     children = defaultdict[int, list[int]](list)
     zombies = set[int]()
     for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
-        with suppress(OSError, ValueError):  # It has ended.
-            # The fields follow the program's name, which is in parentheses and may contain any.
+        with suppress(OSError, ValueError):  # The process has ended.
+            # The fields follow the program's name, which is in parentheses and may itself contain parentheses.
             state, parent, *_ = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
             children[int(parent)].append(pid)
             if state == b"Z":

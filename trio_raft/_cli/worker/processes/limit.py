@@ -1,4 +1,7 @@
-"""The calls of a child, and their time limit.  The function runs in the style in which it would without a child."""
+"""Enforces the time limit on calls of the user's function in a child process.
+
+The function runs in threads, on asyncio or on Trio, just as it would without ``--processes``.
+"""
 
 import asyncio
 import math
@@ -19,23 +22,26 @@ from trio_raft.store import Job
 
 POLL_SECONDS = 0.05
 STEPS = 20
-"""The time limit is counted in so many steps.  So if another job freezes the process, that costs a call only two."""
+"""The number of steps in which a job's time limit is counted down.
+
+If another job freezes the process, the freeze costs this job at most two steps.
+"""
 CLEANUP_SECONDS = 1.0
-"""For a call that was cancelled."""
+"""How long a cancelled async job gets to clean up before its process is killed."""
 
 
 @attrs.define(eq=False)
 class _Call:
     job: Job[Any]
     run_soon: Callable[[Callable[[], None]], object]
-    """In its event loop, from any thread."""
+    """Runs a callback in this call's event loop, or at once if it has none.  Any thread may use it."""
     cancel: Callable[[], object] | None
     seconds_left: float
     counted_at: float = attrs.field(factory=time.monotonic)
 
 
 class Calls:
-    """``time_limit`` is infinite if there is none."""
+    """Tracks the running calls of the user's function, and enforces ``time_limit``, which may be infinite."""
 
     def __init__(self, time_limit: float, stop: Stop, reporter: Reporter) -> None:
         self.time_limit = time_limit
@@ -47,7 +53,7 @@ class Calls:
         self.has_overdue = False
 
     def watched(self, function: Function) -> Function:
-        """The function for the store's worker."""
+        """Wrap ``function`` so that each call is timed, and its start and end are reported to the parent process."""
 
         def in_thread(job: Job[Any]) -> object:
             with self._watch(_Call(job, lambda count: count(), None, self.time_limit)):
@@ -77,7 +83,7 @@ class Calls:
             self._reporter.send(Report.ENDED, call.job.lease_id)
 
     def cancel_async_calls(self) -> None:
-        """The grace period has ended."""
+        """Cancel the async calls that are still running at the end of the grace period."""
         for call in self.running.copy():
             if call.cancel is not None and call.seconds_left > 0:
                 call.seconds_left, call.counted_at = 0, time.monotonic()
@@ -91,7 +97,7 @@ class Calls:
         return any(time.monotonic() < call.counted_at + CLEANUP_SECONDS for call in cancelled)
 
     def count_time(self) -> None:
-        """Each call counts in its event loop, so no time counts while that is blocked."""
+        """Count down each running call's time limit, in its own event loop, so no time counts while that is blocked."""
         now = time.monotonic()
         for call in self.running.copy():
             if call.seconds_left > 0 and now >= call.counted_at + min(self._step, call.seconds_left):

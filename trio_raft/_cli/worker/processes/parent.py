@@ -1,4 +1,4 @@
-"""The parent: keeps its children at work, and stops them.  It imports no user's code, and takes no job.
+"""The parent process: starts, replaces and stops the worker's children.  It imports no user code, and takes no job.
 
 ==========================================  ================================  ================
 event                                       what the parent does              exit status
@@ -27,17 +27,20 @@ from trio_raft._cli.worker.settings import Settings
 from trio_raft._cli.worker.stop import SIGNALS
 
 LOOK_SECONDS = 0.05
-"""The parent polls, so that the reports of a busy child do not wake it for each job."""
+"""The interval at which the parent polls its children.  It polls so that a busy child does not wake it for each job."""
 SIGNAL_SECONDS = 0.25
-"""A signal to all processes of a service may reach a child so much earlier than the parent."""
+"""How much earlier than the parent a child may get a signal that is sent to all processes of a service."""
 FIRST_PAUSE = 0.1
 LONGEST_PAUSE = 5.0
-"""Seconds before a dead child is replaced.  The pause doubles until a child has worked for so long."""
+"""The longest backoff before a dead child process is replaced, in seconds.
+
+The backoff doubles with each death, and is reset once a child has worked for this long.
+"""
 
 
 @attrs.define
 class _Place:
-    """For one child, and then for its replacement."""
+    """A slot for one child process and its later replacements, with the backoff between them."""
 
     child: WatchedChild | None = None
     pause: float = 0.0
@@ -46,18 +49,21 @@ class _Place:
 
     @property
     def status_after_refusal(self) -> int:
-        """2 tells a supervisor that another start is useless.  But for an earlier child, the arguments were right."""
+        """The worker's exit status if the child cannot start: 2 for the first child, and 1 for a replacement.
+
+        2 tells a service manager that a restart is useless.  But if an earlier child ran, the arguments were right.
+        """
         return 1 if self.has_had_child else 2
 
 
 class Parent:
-    """Takes over the signals."""
+    """Starts the worker's child processes, replaces them, and stops them.  Creating it installs signal handlers."""
 
     def __init__(self, settings: Settings, processes: int) -> None:
         self._settings = settings
         self._places = [_Place() for _ in range(processes)]
         self._status: int | None = None
-        """Set when the stop begins."""
+        """The worker's exit status.  None until it begins to stop."""
         self._signals: list[int] = []
         ignore_sigpipe()
         for each in SIGNALS:
@@ -68,7 +74,7 @@ class Parent:
                 signal.signal(each, lambda number, _frame: self._signals_to_pass.append(number))
 
     def run(self) -> int:
-        """Returns the exit status, when all children have ended."""
+        """Supervise the children until the worker is stopped and all have ended, and return the exit status."""
         while self._status is None or self._children():
             self._heed_signals()
             for place in self._places:
@@ -106,7 +112,7 @@ class Parent:
             child.stop()
 
     def _fail(self, status: int, cause: str) -> None:
-        """Only the first cause is told: the other children usually have the same."""
+        """Print ``cause``, and stop all children.  Only the first cause is printed: the others are usually the same."""
         if self._status is None:
             say_error("Failure", cause, as_json=False)
             self._stop(status)

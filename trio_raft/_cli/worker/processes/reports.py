@@ -1,4 +1,7 @@
-"""What a child and its keeper tell the parent: lines of a word and its details, through one pipe."""
+"""The pipe through which a child process and its keeper (``keeper.py``) report to the parent.
+
+Each report is one line: a keyword, and then its details.
+"""
 
 import os
 import threading
@@ -8,33 +11,33 @@ from enum import StrEnum
 from trio_raft._errors import one_line
 
 LONGEST_DETAILS = 10_000
-"""Characters."""
+"""The most characters of detail text that ``Reporter.send`` puts into one report."""
 PIPE_BYTES = 1 << 20
-"""No pipe holds more."""
+"""How many bytes the parent reads from the pipe at once.  No pipe holds more."""
 
 
 class Report(StrEnum):
     # From the keeper:
     STARTED = "started"
-    """The child's process id."""
+    """The child has started.  The report carries its process id."""
     EXITED = "exited"
-    """The child's status, as in ``subprocess``."""
+    """The child has exited.  The report carries its status, as in ``subprocess.Popen.returncode``."""
     # From the child:
     IMPORTED = "imported"
     REFUSED = "refused"
-    """Why it cannot work.  Another child would fail in the same way."""
+    """The child cannot work, and another child would fail in the same way.  The report carries the reason."""
     BEGAN = "began"
-    """The lease of a call, and the id of its job."""
+    """The child has begun a job.  The report carries the job's lease id and the job's id."""
     ENDED = "ended"
-    """The lease of a call that has ended, or whose time limit the child has noticed itself."""
+    """A job has ended, or the child has noticed that it exceeded its time limit.  The report carries its lease id."""
     STOPPING = "stopping"
-    """The seconds within which it will exit, or report this again."""
+    """The child is stopping.  The report carries the seconds within which it will exit, or report this again."""
     CUT = "cut"
-    """The commands that report its jobs.  It waits to be killed."""
+    """The child waits to be killed.  The report carries the store commands that the parent must send for its jobs."""
 
 
 class Reporter:
-    """The child's end.  Any thread may use it."""
+    """Sends reports from a child process to the parent, through a pipe.  Any thread may use it."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -55,7 +58,7 @@ class Reporter:
 
 
 class Listener:
-    """The parent's end."""
+    """Reads the reports of one child process from a pipe, in the parent."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -63,7 +66,7 @@ class Listener:
         os.set_blocking(descriptor, False)
 
     def receive(self) -> list[tuple[str, str]]:
-        """The word and the details of all that has arrived.  It never waits."""
+        """Return each report that has arrived, as (keyword, details).  Never waits."""
         try:
             data = os.read(self._descriptor, PIPE_BYTES)
         except BlockingIOError:

@@ -1,4 +1,4 @@
-"""One child, as its parent sees it.
+"""The states of one child process, as its parent tracks them.  In the table, "it" is the child.
 
 =========  ==================================================================  ==========
 state      event                                                               next state
@@ -39,7 +39,7 @@ from trio_raft._cli.worker.processes.reports import Listener, Report
 from trio_raft._cli.worker.settings import Settings
 
 NOTICE_SECONDS = 2.0
-"""A child that has not noticed a time limit after so long is blocked."""
+"""Seconds that a child gets to notice that a job exceeded its time limit.  Then it counts as blocked, and is killed."""
 MOST_JOBS_SHOWN = 20
 
 # With the parent's path and arguments, the child imports what a worker without children would.
@@ -67,28 +67,28 @@ class _Call(NamedTuple):
 
 
 class WatchedChild:
-    """It starts at once, or raises OSError.  No method waits."""
+    """The parent's handle on one child process.  Creating it starts the child, or raises OSError.  No method waits."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self.state = Phase.IMPORTING
         self.pid: int | None = None
         self.status: int | None = None
-        """As in ``subprocess``.  It stays None if the keeper was killed."""
+        """The child's return code, once known.  It stays None if the keeper process, which reports it, was killed."""
         self.imported_at: float | None = None
         self.refusal = ""
-        """Why it cannot work, if it has said so."""
+        """The reason why the child cannot work, if it has reported one."""
         self.has_died = False
-        """Has it ended, although neither it nor the parent meant it to?"""
+        """Whether the child has ended unexpectedly: it neither stopped cleanly nor was killed by the parent."""
         self._calls: dict[str, _Call] = {}
-        """By lease, oldest first."""
+        """The jobs that the child is running, by lease id, oldest first."""
         self._held_signals: set[int] = set()
-        """To pass on when the module has had its chance to set handlers."""
+        """Signals to forward once the child has imported the user's module, which may set handlers for them."""
         self._passed_signals: set[int] = set()
         self._deadline = math.inf
-        """For leaving STOPPING or KILLED."""
+        """The monotonic time by which the child must have exited, in the states STOPPING and KILLED."""
         self._reporting: threading.Thread | None = None
-        """Made when it is cut off, and started when its programs are dead."""
+        """The thread that reports the jobs of a child that asked to be killed.  Starts once its processes are dead."""
         reading, writing = os.pipe()
         try:
             self._keeper = start_helper([keeper.__file__, str(writing), *_command(settings, writing)], [writing])
@@ -101,13 +101,13 @@ class WatchedChild:
         self._listener = Listener(reading)
 
     def stop(self) -> None:
-        """Let its jobs finish for the grace period."""
+        """Ask the child to stop.  Its running jobs get the grace period to finish."""
         if self.state in (Phase.IMPORTING, Phase.WORKING):
             self._expect_exit(self._settings.grace + LEAVE_SECONDS if self.state is Phase.WORKING else LEAVE_SECONDS)
             self._send(signal.SIGTERM)
 
     def pass_on(self, number: int) -> None:
-        """A signal that means something only to the user's module."""
+        """Forward a signal that is meant for the user's module to the child, once that module is imported."""
         if self.imported_at is None:
             self._held_signals.add(number)
         elif self.state in (Phase.WORKING, Phase.STOPPING):
@@ -115,7 +115,7 @@ class WatchedChild:
             self._send(number)
 
     def fatal_signal(self) -> int | None:
-        """The one that was passed on, if it has died of that."""
+        """Return the signal that killed the child, if it is one that the parent forwarded; otherwise None."""
         if self.status is not None and -self.status in self._passed_signals:
             return -self.status
         return None
@@ -133,12 +133,12 @@ class WatchedChild:
             self._to_keeper.close()
 
     def look(self) -> None:
-        """Take in its reports, and go to the next state if that is due."""
+        """Read the child's reports, check its deadlines, and move to the next state if that is due."""
         if self.state is Phase.REPORTING and self._reporting is not None and not self._reporting.is_alive():
             self.state = Phase.ENDED
         if self.state in (Phase.REPORTING, Phase.ENDED):
             return
-        # Both before the reports, so that no decision misses one.
+        # Read the clock and poll the keeper before reading the reports, so that no decision misses a report.
         now = time.monotonic()
         has_exited = self._keeper.poll() is not None
         for word, details in self._listener.receive():
@@ -214,7 +214,7 @@ class WatchedChild:
         return f"was killed by signal {-self.status} ({signal.strsignal(-self.status)})"
 
     def about_jobs(self) -> str:
-        """Follows a sentence."""
+        """Return a sentence that lists the child's running jobs, to append to a log message; "" if there are none."""
         if not self._calls:
             return ""
         ids = [call.job_id for call in self._calls.values()]
@@ -223,7 +223,7 @@ class WatchedChild:
 
 
 def _command(settings: Settings, reports: int) -> list[str]:
-    # Such as -O and -W.  multiprocessing passes them on in the same way.
+    # The interpreter's flags, such as -O and -W.  multiprocessing passes them on in the same way.
     flags: list[str] = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # noqa: SLF001
     facts = attrs.asdict(settings), [str(each) for each in sys.path], sys.argv
     return [sys.executable, *flags, "-P", "-c", _CHILD, *map(json.dumps, facts), str(reports)]
