@@ -17,11 +17,11 @@ def _is_command() -> bool:
 
 
 is_deferred = _is_command()
-"""While this is true, the package gets its public names only when one of them is used."""
+"""Whether ``import trio_raft`` puts off its imports until a public name is used.  Only the command line does so."""
 
 
 def load_package() -> None:
-    """Give the package its public names.  A command that needs them calls this once its arguments are valid."""
+    """Run the imports that ``trio_raft`` has deferred.  A CLI command that needs them calls this after parsing."""
     global is_deferred  # noqa: PLW0603
     if is_deferred:
         is_deferred = False
