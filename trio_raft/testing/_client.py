@@ -1,6 +1,6 @@
 """A client of a simulated cluster.  It behaves like a careful client on a real network.
 
-It sends a command to the leader, or to any member, which passes it on.  It tries another node only while no node has
+It sends a command to the leader, or to any member, which forwards it.  It tries another node only while no node has
 accepted the command.  After that it waits for the result.  If the leadership ends first, the outcome is unknown: the
 caller gets an error, and the operation stays open in the history.  Sending the command again could apply it twice.
 
@@ -71,13 +71,13 @@ class _CallProgress:
 
 @attrs.frozen(eq=False)
 class _Answer:
-    """The answer to one copy of a command in a session.  It may get lost."""
+    """The pending reply to one attempt at sending a session's command.  The reply may get lost."""
 
     ticket: Ticket[Any]
     deliver: Callable[[], Awaitable[bool]]
     clock: Clock
     patience: float
-    """Seconds after which the client sends another copy."""
+    """How many seconds the client waits for the reply before it sends the command again."""
 
     @property
     def index(self) -> int:
@@ -88,7 +88,11 @@ class _Answer:
         return self.ticket.term
 
     async def wait_alone(self) -> object:
-        """The result.  Raises the errors of ``Ticket.wait``; OutcomeUnknown also if no answer arrives in time."""
+        """Wait for the command's result.
+
+        Raises as ``Ticket.wait`` does, except that ``NOT_TAKEN`` errors become ProposalDropped.  Raises OutcomeUnknown
+        if the reply is lost or times out.
+        """
         with self.clock.move_on_after(self.patience):
             try:
                 result = await self.ticket.wait()
@@ -105,7 +109,10 @@ class _Answer:
 
 
 class Client(Generic[MachineT_co]):
-    """Made by ``Cluster.client``.  Make one call at a time."""
+    """A simulated client that records its calls in the cluster's history.
+
+    Create one with ``Cluster.client``, and make one call at a time.
+    """
 
     def __init__(
         self,
@@ -275,7 +282,7 @@ class Client(Generic[MachineT_co]):
         action: Hashable = None,
         within: float = CALL_SECONDS,
     ) -> Any:
-        """Return the answer of the state machine's ``query``.  Otherwise as ``read``."""
+        """Return the state machine's answer to a query.  The options and errors are those of ``read``."""
         if misplaced:
             raise misplaced_error("query", question)
         return await self.read(_AskingForCaller(question), key=key, action=action, within=within)
@@ -285,10 +292,13 @@ class Client(Generic[MachineT_co]):
     async def _propose_in_session(
         self, session: Session[Any, Any], command: object, call: Call | None, *, within: float
     ) -> object:
-        """As ``propose``.  An outcome is unknown only if the session expired, or after ``within`` seconds."""
+        """Propose a command in ``session``, retrying until its outcome is known, and return its result.
+
+        The outcome stays unknown only if the session expired, or after ``within`` seconds.
+        """
         self._progress = progress = _CallProgress()
         with self._clock.move_on_after(within):
-            # Without an answer, the session tries for its lifetime only.
+            # Without an answer, ``open`` gives up after the session's lifetime, so it is retried here.
             while not session.is_open:
                 with suppress(OutcomeUnknown, ProposalDropped):
                     await session.open()
@@ -308,7 +318,7 @@ class Client(Generic[MachineT_co]):
         raise Unanswered(self.name, repr(command), seconds=within, sent=progress.sent, last_answer=progress.last_answer)
 
     async def _submit_in_session(self, data: bytes, kind: EntryKind) -> Ticket[Any]:
-        """Send one copy of a command.  Returns an ``_Answer``, which ``Session`` uses like a ticket."""
+        """Make one attempt at sending a command.  Returns an ``_Answer``, which ``Session`` uses like a ticket."""
         progress = self._progress
 
         async def submit(node: Node[MachineT_co]) -> Ticket[Any]:
@@ -348,7 +358,7 @@ class Client(Generic[MachineT_co]):
     async def _ask(
         self, question: Callable[[Node[MachineT_co]], Awaitable[ValueT]], progress: _CallProgress
     ) -> tuple[SimulatedMember[MachineT_co], Life[MachineT_co], ValueT]:
-        """Ask one node after the other until one accepts."""
+        """Call ``question`` on one node after another until a node accepts the request."""
         while True:
             await self._wait_latency()
             member = self._choose()
@@ -376,7 +386,7 @@ class Client(Generic[MachineT_co]):
             raise NotLeader(node.node_id, node.leader, node.leader_address)
 
     def _choose(self) -> SimulatedMember[MachineT_co]:
-        """Any node, or the one that the last hint named, or else the next one in turn."""
+        """Pick the member to ask: a random one if ``any_member`` is set, else the presumed leader, else the next."""
         ids = list(self._members)
         if self._any_member:
             return self._members[self._random.choice(ids)]
@@ -418,7 +428,7 @@ def _hashable(value: object) -> bool:
 
 
 class _AskingForCaller(Asking):
-    """The history records the decoded answer."""
+    """A read function that runs a query and decodes its answer, so that the history records the decoded value."""
 
     def __call__(self, machine: Any) -> Any:
         return for_caller(super().__call__(machine))

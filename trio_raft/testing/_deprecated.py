@@ -13,7 +13,7 @@ from trio_raft.testing._world.errors import SimulationFailed
 
 
 def add_old_names() -> None:
-    """Called once, by the package."""
+    """Install the deprecated names as aliases of the current ones.  Called once, when the package is imported."""
     accept_two_types(Client)
     accept_two_types(Cluster)
     alias(Cluster, judge="checker", lanes="workers")
@@ -24,12 +24,12 @@ def add_old_names() -> None:
 
 
 def add_old_flags(command: argparse.ArgumentParser) -> None:
-    """For ``run``, ``replay`` and ``mutants``."""
+    """Add the deprecated option ``--ruined`` to the parser of ``run``, ``replay`` or ``mutants``."""
     command.add_argument("--ruined", type=int, dest="damaged_disks", help=argparse.SUPPRESS)
 
 
 def with_old_keys(summary: Mapping[str, object]) -> dict[str, object]:
-    """The output of ``run --json``."""
+    """Return the summary that ``run --json`` prints, with its deprecated keys added."""
     return {
         **summary,
         "faults_that_never_struck": summary["faults_never_injected"],

@@ -1,14 +1,14 @@
 """The first step of the final check: while a minority stays dead, the others must serve a write and a read.
 
-Starting the dead would hide a deadlock that lasts as long as they are missing.  So this check only heals the network
-and ends pauses, stalls and disk errors.  It starts no server, and replaces no disk.
+Starting the dead members would hide a deadlock that lasts as long as they are missing.  So this check only heals the
+network and ends pauses, stalls and disk errors.  It starts no server, and replaces no disk.
 
 The cluster *owes progress* if the servers that run with intact data are a majority of every configuration that may be
 in force: the newest committed one, and each later one in the log of a running server.  Earlier configurations do not
 matter, because such a majority includes a server that has the committed one, and the others cannot win against it.
 Fenced servers count, but one voter must be able to serve, and to catch up from their logs.
 
-House rule: whether progress is owed is decided again at each look.  A message that was held up may bring a later
+House rule: whether progress is owed is decided again at each poll.  A message that was held up may bring a later
 configuration, and a disk error from before may stop its node only now.
 """
 
@@ -31,16 +31,16 @@ from trio_raft.testing._world.member import WIPED
 LIVING_MAJORITY = "A living majority serves (E7, E9)"
 
 PROGRESS_SECONDS = 120.0
-"""Virtual seconds within which the living must serve.  One of them may need a snapshot first."""
+"""Virtual seconds within which the running members must serve a write and a read.  One may need a snapshot first."""
 
 PROGRESS_ELECTIONS = 30
-"""With long timeouts they get the time for so many elections instead."""
+"""How many election timeouts the running members get to serve again, if that is longer than ``PROGRESS_SECONDS``."""
 
 
 async def check_progress(cluster: Cluster[Any]) -> bool:
     """If members are dead, check that the others serve without them.  Raises TooSlow.
 
-    Returns whether they have served: False if no member is dead, or if the others owe no progress.
+    Returns whether they have served: False if no member is dead, or if the others cannot be expected to serve.
     """
     if not _dead_members(cluster) or not _owes_progress(cluster):
         return False
@@ -75,7 +75,7 @@ def _dead_members(cluster: Cluster[Any]) -> list[ServerId]:
 
 
 def _configurations(cluster: Cluster[Any]) -> list[Configuration]:
-    """Those that may be in force, the committed one first."""
+    """The configurations that may be in force: the committed one, then any later ones that running servers use."""
     found = [cluster.configuration]
     for server in cluster.servers():
         if server.state.configuration.index > found[0].index and server.state.configuration not in found:
@@ -96,12 +96,18 @@ def _owes_progress(cluster: Cluster[Any]) -> bool:
 
 
 def _is_within_reach(server: Server, fenced: Server) -> bool:
-    """A fenced member may win the election.  It then sends its log, but no snapshot."""
+    """Whether ``server`` could catch up from the log of the member ``fenced`` without a snapshot.
+
+    A fenced member, whose state is in doubt, may win the election.  It then sends its log, but no snapshot.
+    """
     return server.state.commit_index >= fenced.state.log.base_index
 
 
 def _is_intact(cluster: Cluster[Any], server: Server) -> bool:
-    """Whether it has all that it ever acknowledged.  After a wipe it counts again once its readmission is committed."""
+    """Whether ``server`` still has all the data that it ever acknowledged.
+
+    After its disk was wiped, it counts as intact again once its readmission is committed.
+    """
     return (
         server.standing.may_vote
         and cluster.members[server.node_id].disk_damage in ("", WIPED)
@@ -126,7 +132,7 @@ async def _serves(cluster: Cluster[Any], leader: Node[Any]) -> bool:
 
 
 async def _failure(cluster: Cluster[Any], seconds: float) -> TooSlow:
-    """The error that says who is dead, who may decide, and who refuses whom."""
+    """Build the error for a stuck majority.  It lists the dead members, the configurations and the refused votes."""
     lines = [
         f"a majority runs with intact data, but served no write and read within {seconds:g} virtual seconds",
         f"  dead: {', '.join(_dead_members(cluster))}",
@@ -150,7 +156,10 @@ def _roles(configuration: Configuration) -> str:
 
 
 async def _watch_campaigns(cluster: Cluster[Any]) -> dict[str, str]:
-    """Candidate → its fullest report.  A report grows during each round, which takes up to two election timeouts."""
+    """Watch the elections for a while, and return each candidate's longest report on its campaign.
+
+    A report grows during each round of voting, which takes up to two election timeouts.
+    """
     reports: dict[str, str] = {}
     with cluster.clock.move_on_after(4 * cluster.settings.timeouts.election_timeout):
         while True:

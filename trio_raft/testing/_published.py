@@ -1,4 +1,4 @@
-"""Shows a unit test what its instance has published."""
+"""Lets a unit test see the messages that a ``Replicated`` instance has published."""
 
 from typing import cast
 

@@ -1,6 +1,6 @@
 """``running_cluster``: run a simulated cluster during an ``async with`` block, and check it at the end.
 
-House rules: no failure gets lost.  The first recorded failure leaves the block, even if the block swallowed its
+House rules: no failure gets lost.  The first recorded failure is raised from the block, even if the block swallowed its
 cancellation or raised another exception.  Its report fits on a screen: the tasks that were cancelled because of it are
 not shown.
 """
@@ -73,7 +73,7 @@ async def running_cluster(
 
 @asynccontextmanager
 async def checked_cluster(make: Callable[[trio.Nursery], Cluster[MachineT]]) -> AsyncIterator[Cluster[MachineT]]:
-    """``running_cluster`` for a cluster whose members the block starts."""
+    """Like ``running_cluster``, but ``make`` creates the cluster, and the caller has to start its members."""
     cluster: Cluster[MachineT] | None = None
     try:
         async with trio.open_nursery() as nursery:
@@ -120,7 +120,7 @@ def _raise_failure(cluster: Cluster[Any]) -> None:
     failure = cluster.checker.failure
     if failure is not None:
         _add_notes(failure, cluster)
-        # Without the exceptions of the block: the failure has cancelled it.
+        # Hide the block's own exceptions: they only result from this failure, which cancelled the block.
         raise failure from failure.__cause__
 
 

@@ -31,7 +31,7 @@ Application = Callable[[Message, Receive, Send], Awaitable[None]]
 
 @attrs.frozen(eq=False)
 class _Server:
-    """The web server of one life of a member."""
+    """The simulated web server of one member, from a start of its node until that process ends."""
 
     application: Application
     requests: trio.Nursery
@@ -39,7 +39,7 @@ class _Server:
 
 @attrs.define(eq=False, repr=False)
 class WebServers(Generic[MachineT]):
-    """Made by ``Cluster.serve_web``."""
+    """An ASGI application that routes each request to the member in its URL.  Made by ``Cluster.serve_web``."""
 
     _make_application: Callable[[Node[MachineT]], Application]
     _members: Mapping[str, SimulatedMember[MachineT]]

@@ -53,7 +53,10 @@ class LogStartsAfter:
 
 
 DurableItem = Entry | SaveVote | SaveBootstrap | SaveSnapshot | LogStartsAfter
-"""An entry replaces all entries at and above its index.  A snapshot marker without ``keep`` replaces the whole log."""
+"""One record read from the durable log.
+
+An entry replaces all entries at and above its index.  A snapshot marker without ``keep`` replaces the whole log.
+"""
 
 
 class DurableSource(Protocol):
@@ -61,7 +64,7 @@ class DurableSource(Protocol):
 
     @property
     def incarnation(self) -> Incarnation | None:
-        """The incarnation of the data directory; None until it is durable."""
+        """The random id of the data directory; None until it is durable."""
         ...
 
     @property
@@ -81,7 +84,7 @@ class DurableSource(Protocol):
 
     @property
     def damaged_snapshots(self) -> list[str]:
-        """Snapshot files with a final name and damaged or incomplete content."""
+        """The snapshot files that are damaged or incomplete although they no longer have a temporary name."""
         ...
 
     def news(self) -> list[DurableItem]:
@@ -89,7 +92,7 @@ class DurableSource(Protocol):
         ...
 
     def base(self) -> int:
-        """Entries up to this index would be missing from the log after a power failure now."""
+        """The last index that compaction has removed from the log, as a start after a power failure would find it."""
         ...
 
 
@@ -102,13 +105,13 @@ class DurableSnapshots:
     newest: LogPosition | None = None
     """The newest intact snapshot, by (term, index)."""
     damaged: list[str] = attrs.field(factory=list[str])
-    """Files with a final name and damaged or incomplete content."""
+    """The snapshot files that are damaged or incomplete although they no longer have a temporary name."""
     _name_changes: int = -1
     _known: dict[str, tuple[File, LogPosition | None]] = attrs.field(factory=dict[str, tuple[File, LogPosition | None]])
-    """Name → the file, and the position of its snapshot if it is intact."""
+    """For each snapshot file's name: the file, and the log position of its snapshot if that is intact."""
 
     def refresh(self) -> None:
-        """Read new files, if any name has changed."""
+        """Read the new durable snapshot files, if any directory entry on the disk has changed since the last call."""
         if self._name_changes == self._disk.name_changes:
             return
         self._name_changes = self._disk.name_changes
@@ -137,7 +140,7 @@ def _read(name: str, file: File) -> LogPosition | None:
 
 @attrs.define
 class _Segment:
-    """What later segments need to know about one segment."""
+    """A summary of one log segment file, kept to work out where the log starts once older segments are removed."""
 
     path: Path
     lowest: int
@@ -158,7 +161,7 @@ class _Segment:
 
 @attrs.define
 class DurableLog:
-    """Follows the durable log in one directory of a disk.  Each life of the server gets a new one."""
+    """Reads a server's log from a simulated disk as it becomes durable.  Each start of the server gets a new reader."""
 
     _disk: SimDisk
     _directory: Path = attrs.field(converter=Path)
@@ -170,11 +173,14 @@ class DurableLog:
     _file: File = attrs.field(init=False, factory=File)
     """The current segment."""
     _end: int = attrs.field(init=False, default=0)
-    """The offset of its next batch."""
+    """The offset of the next batch in the current segment."""
     _next_number: int = attrs.field(init=False, default=1)
     """The number of the next segment."""
     _next_path: Path = attrs.field(init=False)
-    """Stored because creating a Path is slower than looking whether the file exists."""
+    """The path of the next segment.
+
+    Cached, because creating a Path is slower than checking whether the file exists.
+    """
     _segments: list[_Segment] = attrs.field(init=False, factory=list[_Segment])
     """All segments since this object was created."""
     _name_changes: int = attrs.field(init=False, default=-1)
@@ -187,7 +193,7 @@ class DurableLog:
 
     @property
     def incarnation(self) -> Incarnation | None:
-        """The incarnation of the data directory; None until it is durable."""
+        """The random id of the data directory; None until it is durable."""
         return None if self._segment_header is None else self._segment_header.incarnation
 
     @property
@@ -197,7 +203,7 @@ class DurableLog:
 
     @property
     def damaged_snapshots(self) -> list[str]:
-        """Snapshot files with a final name and damaged or incomplete content."""
+        """The snapshot files that are damaged or incomplete although they no longer have a temporary name."""
         self._snapshots.refresh()
         return self._snapshots.damaged
 
@@ -219,7 +225,7 @@ class DurableLog:
         return news
 
     def base(self) -> int:
-        """Entries up to this index would be missing from the log after a power failure now."""
+        """The last index that compaction has removed from the log, as a start after a power failure would find it."""
         if self._name_changes != self._disk.name_changes:
             self._name_changes = self._disk.name_changes
             gone = [place for place, contents in enumerate(self._segments) if not self._disk.exists(contents.path)]
@@ -331,20 +337,20 @@ def _without_overwritten(news: list[DurableItem], *, base: int) -> list[DurableI
 
 
 class DurableState:
-    """The log, the votes and the map of members that a start would find on one server's disk."""
+    """The log, the votes and the founding members that a server would find on its disk if it started now."""
 
     def __init__(
         self, node_id: str, source: DurableSource, truth: GroundTruth, violations: ViolationRecorder, *, first: bool
     ) -> None:
-        """``first``: this is the first life of the server in this run, so its disk may hold older entries."""
+        """``first`` is True at the server's first start in this run, when its disk may hold entries from before."""
         self.node_id = node_id
         self._source = source
         self._truth = truth
         self._violations = violations
         self._log: list[Slot] = [ROOT]
-        """The log by index.  Below its first entry: the committed entries."""
+        """The durable log entries by index.  The compacted prefix is filled in with the committed entries."""
         self.slots: list[Slot] = self._log
-        """The entries that a start would find, by index: the log, or the snapshot that replaces it."""
+        """The entries that a starting node would find, by index: from the log, or the snapshot that replaces it."""
         self.snapshot: Slot = ROOT
         """The last entry of the newest snapshot."""
         self._point: LogPosition | None = None
@@ -356,14 +362,14 @@ class DurableState:
         """Term → the durable vote in this term."""
         self.bootstrap: SaveBootstrap | None = None
         self.maps: list[tuple[Mapping[ServerId, Incarnation], bool]] = []
-        """Every map of members that was durable, and whether it was complete (done)."""
+        """Every map of founding members to data directory ids that was ever durable, and whether it was complete."""
         self._may_be_new = first
         self.replaced = False
         """Whether a fault replaced the disk, so that no server can learn its content any more."""
 
     @property
     def incarnation(self) -> Incarnation | None:
-        """The incarnation of the data directory."""
+        """The random id of the data directory; None until it is durable."""
         return self._source.incarnation
 
     @property
@@ -378,7 +384,7 @@ class DurableState:
 
     @property
     def damaged_snapshots(self) -> list[str]:
-        """Snapshot files with a final name and damaged or incomplete content."""
+        """The snapshot files that are damaged or incomplete although they no longer have a temporary name."""
         return self._source.damaged_snapshots
 
     @property
@@ -438,7 +444,7 @@ class DurableState:
     # ------------------------------------------------------------------------------------ snapshots
 
     def _apply_snapshot_marker(self, marker: SaveSnapshot) -> None:
-        """A marker in the log: a snapshot replaced the log, or the part that it covers."""
+        """Process a log record which says that a snapshot replaced the whole log, or the part that it covers."""
         point = marker.position
         slot = self._truth.check_snapshot_position(self.node_id, point.index, point.term)
         if slot is None:
@@ -455,7 +461,7 @@ class DurableState:
             self._log[:] = self._truth.committed[: slot.index + 1]
 
     def _start_log_after(self, base: int) -> None:
-        """The log starts after ``base``."""
+        """Record that the entries up to ``base`` were compacted away, and check that they were committed."""
         committed = self._truth.committed
         if base < len(committed):
             self._log[:] = committed[: base + 1]
@@ -481,7 +487,7 @@ class DurableState:
         self.snapshot = newest
 
     def _choose_log_or_snapshot(self) -> None:
-        """Decide as a start does: keep the log, or replace it by the snapshot."""
+        """Decide as a starting node does: keep the log if it has the snapshot's last entry, else use the snapshot."""
         if self.log_holds(self.snapshot):
             self.slots = self._log
         elif self.slots is self._log or self.slots[-1] is not self.snapshot:
@@ -508,7 +514,7 @@ class DurableState:
     # ---------------------------------------------------------------------------------- first configuration and queries
 
     def _check_first_configuration(self, item: SaveBootstrap) -> None:
-        """Check that all complete maps of members are equal, as long as a disk with an earlier one exists.
+        """Check that all disks which still exist agree on the complete map of the founding members.
 
         If the disk that completed the first map was replaced before any other member learned it, the members start
         over and may agree on another map.
@@ -529,7 +535,7 @@ class DurableState:
         return slot.index < len(self.slots) and self.slots[slot.index] is slot
 
     def describe(self) -> str:
-        """A description for error messages."""
+        """Describe where the durable log and the snapshot end, for error messages."""
         return f"a log that ends at {self._log[-1]}, a snapshot up to {self.snapshot}"
 
     def log_holds(self, slot: Slot) -> bool:

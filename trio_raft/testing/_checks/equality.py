@@ -1,4 +1,4 @@
-"""When two of the user's state machines hold the same state.  ``check_machine`` and the simulator both decide it here.
+"""Decides whether two of the user's state machines hold the same state, for ``check_machine`` and the simulator.
 
 If their class defines ``__eq__``, this decides.  Otherwise all their attributes decide, also those of objects inside
 (``value_comparison``), and the rows of their SQLite databases (``sqlite_rows``).  Two things are no part of a state:
@@ -32,38 +32,41 @@ DEFINE_EQUALITY = (
 )
 
 _METHODS = ("apply", "snapshot", "restore")
-"""The simulation replaces them in each machine that it watches."""
+"""The methods that the simulation replaces on each machine instance.  They are ignored when attributes are compared."""
 
 
 class Compared:
-    """A machine, and what is known about its storage.  Make it before the machine gets an entry."""
+    """A state machine and its storage, prepared for comparison.  Create this before the machine applies any entry."""
 
     def __init__(self, machine: AnyMachine, storage: Storage) -> None:
         self.machine = machine
         self.storage = storage
         self._paths: dict[str, Path] = {}
-        """By their descriptions.  A new machine has no replicated data, so these say where its files are."""
+        """The file system paths in the new machine's attributes, keyed by ``repr``.
+
+        A new machine has no replicated data yet, so these paths say where its files are.
+        """
         if storage.directory is None:
             for value in values_in(self.attributes()):
                 if path := path_in(value, is_storage=value is storage.value):
                     self._paths[repr(value)] = path
         self._path_places: Parts = {}
         if self._paths:
-            with suppress(Exception):  # With ``__eq__``, its attributes need no description.
+            with suppress(Exception):  # A machine with ``__eq__`` may have attributes that cannot be described.
                 first = self._attribute_parts()
                 self._path_places = {place: text for place, text in first.items() if text in self._paths}
 
     @property
     def has_storage(self) -> bool:
-        """Whether a part of its state may be outside of its attributes."""
+        """Whether some of the machine's state may be outside its attributes, such as in files or a database."""
         return self.storage.is_kept or bool(self._paths) or _has_database(self.machine)
 
     def attributes(self) -> dict[str, Any]:
-        """By their names."""
+        """The machine's data attributes, by name."""
         return {name: value for name, value in fields(self.machine).items() if name not in _METHODS}
 
     def parts(self) -> Parts:
-        """Attributes and rows, except what says where the files are."""
+        """Describe the machine's attributes and SQLite rows as a flat dict, leaving out the location of its files."""
         found = {
             place: "its first path" if self._path_places.get(place) == text else text
             for place, text in self._attribute_parts().items()
@@ -71,7 +74,7 @@ class Compared:
         return {**self._without_location(found), **self.rows()}
 
     def rows(self) -> Parts:
-        """The rows alone."""
+        """Describe the rows of the machine's SQLite databases as a flat dict."""
         # A directory that the machine has found by itself may hold the files of others, too.
         files = [path for path in self._paths.values() if os.path.isfile(path)]
         own = [] if self.storage.path is None else [self.storage.path]
@@ -89,15 +92,15 @@ class Compared:
 
 @attrs.frozen
 class Equality:
-    """How the machines of one function are compared."""
+    """The rules for comparing the states of machines that come from the same factory."""
 
     by_method: bool
-    """Whether ``__eq__`` decides."""
+    """Whether machines are compared with their own ``__eq__``, rather than by their attributes and rows."""
     ignored: Collection[str] = ()
-    """Places that may differ between equal states."""
+    """The access paths of attributes and row values that may differ between equal states, such as a stored index."""
 
     def parts(self, one: Compared) -> Parts:
-        """The parts of its state."""
+        """Describe the state of the machine ``one`` as a flat dict, without the keys in ``ignored``."""
         return self._relevant(one.parts())
 
     def difference(self, one: Compared, other: Compared, names: tuple[str, str]) -> str:
@@ -115,7 +118,7 @@ class Equality:
         return compare(self.parts(one), self.parts(other), names=names)
 
     def row_difference(self, one: Compared, other: Compared, names: tuple[str, str]) -> str:
-        """As ``difference``, for the rows alone."""
+        """Describe how the SQLite rows of the two machines differ; empty if they are equal."""
         return compare(self._relevant(one.rows()), self._relevant(other.rows()), names=names)
 
     def _relevant(self, found: Parts) -> Parts:
@@ -127,18 +130,21 @@ def _has_database(machine: AnyMachine) -> bool:
 
 
 def _have_equal_attributes(one: Compared, other: Compared) -> bool:
-    """Faster than their parts.  It also leaves out what the ``__eq__`` of a record leaves out."""
+    """Whether the two machines' attributes are equal; False if comparing them raises.
+
+    This is faster than comparing ``parts``.  It also skips fields that a dataclass or the like excludes from ``==``.
+    """
     with suppress(Exception):
         return are_equal(one.attributes(), other.attributes())
     return False
 
 
 def find_equality(one: Compared, other: Compared) -> Equality:
-    """Find it out with two new machines, which are of no use afterwards."""
+    """Work out how to compare machines of this kind by experimenting on two new ones, which are unusable afterwards."""
     by_method = defines_equality(one.machine)
     if not one.has_storage:
         return Equality(by_method)
-    with suppress(Exception):  # The comparison of two states reports it.
+    with suppress(Exception):  # The later comparison of two states reports the error.
         # The ``__eq__`` of a dataclass compares paths and connections, too.
         by_method = by_method and bool(one.machine == other.machine)
     return Equality(by_method, _position_places(one, other))
@@ -150,12 +156,12 @@ def defines_equality(machine: AnyMachine) -> bool:
 
 
 def _position_places(one: Compared, other: Compared) -> set[str]:
-    """Where a machine stores its index and term: in the first version, and in its latest one."""
+    """Find the attributes and row values where a machine stores its index and term, in its first and last version."""
     places: set[str] = set()
     # If a new machine is not empty, its storage belongs to another one.
     if one.machine.applied_index() or not takes_snapshots(host_of(one.machine)):
         return places
-    with suppress(Exception):  # The checks of snapshots report it.
+    with suppress(Exception):  # The checks of snapshots report the error.
         places |= _restore_apart(one, other, version=FIRST_VERSION, index=1)
     with suppress(Exception):
         latest = host_of(one.machine).code().announced
@@ -167,7 +173,7 @@ def _position_places(one: Compared, other: Compared) -> set[str]:
 
 
 def _restore_apart(one: Compared, other: Compared, *, version: int, index: int) -> set[str]:
-    """Restore the same state at two positions.  Returns the places that differ then."""
+    """Restore the same state into both machines at different log positions; return the names of values that differ."""
     for each in (one, other):
         host_of(each.machine).set_version(version)
     written_in = one.machine.state_version
@@ -179,7 +185,7 @@ def _restore_apart(one: Compared, other: Compared, *, version: int, index: int) 
 
 @contextmanager
 def spare(make_machine: MakeMachine) -> Iterator[Compared]:
-    """A new machine on an empty storage, which no node has.  Files that were made for it last as long as the block."""
+    """Yield a throwaway state machine on an empty storage.  Files that were made for it are removed after the block."""
     with closing(Storage(make_machine)) as storage:
         machine = storage.open(make_machine)
         try:
@@ -192,7 +198,10 @@ def spare(make_machine: MakeMachine) -> Iterator[Compared]:
 
 
 def ask_new(make_machine: MakeMachine, question: Callable[[AnyMachine], AnswerT]) -> AnswerT:
-    """Learn something from a new machine, such as its types.  Faster than ``spare``."""
+    """Call ``question`` with a throwaway state machine, for example to learn its types, and return the result.
+
+    Faster than ``spare``.
+    """
     with closing(Storage(make_machine)) as storage:
         machine = storage.open(make_machine)
         try:
@@ -210,9 +219,9 @@ def close_machine(machine: AnyMachine) -> None:
 
 
 def close_connections(machine: AnyMachine) -> None:
-    """As the end of its process would."""
+    """Close the machine's storage and SQLite connections, as the end of its process would."""
     if (storage := host_of(machine).storage) is not None:
         storage.close()
     for connection in connections_of(machine):
-        with suppress(Exception):  # It may belong to another thread.
+        with suppress(Exception):  # The connection may belong to another thread.
             connection.close()

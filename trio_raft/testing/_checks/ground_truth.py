@@ -27,12 +27,12 @@ from trio_raft.testing._checks.result_comparison import SeenResult
 from trio_raft.testing._checks.violations import ViolationRecorder
 
 Identity = tuple[ServerId, Incarnation]
-"""A member: an id with one data directory."""
+"""A member's identity: its server id, and the random id of its data directory."""
 
 
 @attrs.define(eq=False, repr=False)
 class Slot:
-    """One entry, and through ``previous`` all entries before it."""
+    """The checker's record of one log entry, linked through ``previous`` to all entries before it."""
 
     index: int
     term: int
@@ -40,41 +40,43 @@ class Slot:
     kind: EntryKind
     previous: "Slot | None"
     bytes_through: int
-    """Size of all records up to this one."""
+    """The total size in bytes of the log's records, up to and including this entry."""
     configuration: Configuration | None = None
-    """The last configuration up to this entry; None if that is the first one, which has no entry."""
+    """The last configuration up to this entry; None for the initial configuration, which has no entry."""
     named: "frozenset[Identity]" = frozenset()
-    """The members of all configurations up to this entry, without the first one."""
+    """The members of all configurations up to this entry, except the initial configuration."""
     version: int = FIRST_VERSION
-    """The version in force after this entry."""
+    """The cluster's ``state_version`` after this entry."""
     commands: tuple[tuple[object, object, str], ...] = ()
-    """(command type, command, repr) from the first state machine of each command type that received it.  The repr is
-    kept because a machine may change the object."""
+    """The entry's command as first applied with each command type, as (command type, command, repr).
+
+    The repr is kept because a machine may change the object.
+    """
     outcomes: tuple[SeenResult, ...] = ()
-    """The first result from each type of results."""
+    """The first result that was seen for this entry, for each result type that state machines declare."""
     not_applied_by: str = ""
-    """A member that did not give it to its state machine: it is a repeated or refused command of a session."""
+    """The first member that skipped this entry as a duplicate or refused command of a session; empty if none has."""
     stack_depth: int = 0
-    """Of the last member that has applied it.  A replay needs as much room for a deep recursion."""
+    """The stack depth at which this entry was last applied.  A replay uses it to allow equally deep recursion."""
     is_rejected: bool = False
-    """Has the operator marked it on some member?"""
+    """Whether the operator has rejected this entry on any member, with ``trio-raft reject``."""
 
     def __str__(self) -> str:
         return f"{self.index}:{self.term}"
 
     @property
     def time(self) -> float:
-        """Its log time, in seconds since 1970."""
+        """The timestamp that the leader wrote into this entry, in seconds since 1970."""
         return seconds_of(time_in(self.record)) if self.record else 0.0
 
     @property
     def is_applied(self) -> bool:
-        """Whether state machines receive it.  For a command in a session: whether one has received it so far."""
+        """Whether state machines apply this entry.  For a command in a session: whether any has applied it so far."""
         return not self.is_rejected and (self.kind is EntryKind.COMMAND or bool(self.commands))
 
     @property
     def is_switch(self) -> bool:
-        """Whether the cluster switches to a higher version here."""
+        """Whether the cluster switches to a higher ``state_version`` at this entry."""
         return self.previous is not None and self.version > self.previous.version
 
     @property
@@ -89,12 +91,12 @@ class Slot:
 
 
 ROOT = Slot(0, 0, b"", EntryKind.NO_OP, None, 0)
-"""Comes before entry 1 in every log."""
+"""The placeholder entry at index 0, which precedes entry 1 in every log."""
 
 
 @attrs.frozen
 class Leadership:
-    """The leader of a term: which server, in which of its lives, and since when."""
+    """The leader of a term: which server, in which of its process lifetimes, and since when."""
 
     node_id: str
     life: int
@@ -123,7 +125,7 @@ class ReplaceableDisk(Protocol):
 
 
 class GroundTruth:
-    """Everything that no server of the run may contradict."""
+    """The true history of a run's entries, votes, leaders and commits, which no server may contradict."""
 
     def __init__(self, violations: ViolationRecorder) -> None:
         self._violations = violations
@@ -131,11 +133,11 @@ class GroundTruth:
         self.leaders: dict[int, Leadership] = {}
         """Term → its only leader."""
         self.voters: dict[tuple[int, ServerId, bool], dict[Identity, None]] = {}
-        """(term, candidate, whether it is a pre-vote) → the servers that granted it."""
+        """The servers that granted their vote, keyed by (term, candidate, whether it is a pre-vote)."""
         self.leading: dict[ServerId, Server] = {}
         """The servers that have led since their last start."""
         self.orders: dict[tuple[int, ServerId], None] = {}
-        """(term, server): the leader of this term has asked this server to take over."""
+        """The leadership transfers, as (term, server): the leader of the term has asked the server to take over."""
         self.rounds: dict[int, dict[Identity, int]] = {}
         """Term → the last round of heartbeats that each server acknowledged to its leader."""
         self.committed: list[Slot] = [ROOT]
@@ -144,23 +146,26 @@ class GroundTruth:
         self._last_committed: list[int] = []
         """For each term in ``_commit_terms``: the last index that its leader was the first to commit."""
         self.settled: list[tuple[ReplaceableDisk, SaveBootstrap]] = []
-        """Each disk on which a complete map of members became durable, with that map."""
+        """Each disk on which a complete map of the founding members became durable, with that map."""
         self.captured: dict[int, dict[str, None]] = {}
-        """Index of a command → digests of all states that were captured after it."""
+        """The digests of all snapshots that were taken after each command, keyed by the command's index."""
         self.capturing: dict[type[StateMachine[Any, Any]], None] = {}
-        """The classes that have captured them."""
+        """The state machine classes that have taken a snapshot in this run."""
         self.session_commands: dict[tuple[int, int, int], Slot] = {}
         """(session's index and term, sequence number) → the only copy of the command that is applied."""
         self.most_ahead = 0.0
-        """How many seconds the clocks of a majority were ahead, at most."""
+        """The most that the wall clocks of a majority have ever been ahead of the true time, in seconds."""
         self._removed: dict[Identity, None] = {}
         """Every server that a committed configuration has removed."""
         self._states: dict[int, CapturedState] = {}
-        """Index of a command → the first captured state, while there is room."""
+        """The first snapshot that was taken after each command, keyed by the command's index.
+
+        The oldest are dropped once their total size exceeds ``CAPTURED_BYTES``.
+        """
         self._state_bytes = 0
 
     def note_rejected(self, index: int, term: int) -> None:
-        """The operator has marked this entry."""
+        """Record that the operator has rejected this entry with ``trio-raft reject``."""
         self._slots[index, term].is_rejected = True
 
     def note_captured(self, command: int, digest: str, captured: CapturedState) -> CapturedState | None:
@@ -199,7 +204,10 @@ class GroundTruth:
         return slot
 
     def add(self, node_id: str, entry: Entry, previous: Slot, *, may_be_new: bool) -> Slot | None:
-        """The slot of an entry after ``previous``.  None, and a violation, if it contradicts the history."""
+        """Find or create the record of ``entry``, which follows ``previous`` in a server's log.
+
+        Records a violation and returns None if the entry contradicts the history.
+        """
         slot = self._slots.get((entry.index, entry.term))
         if slot is None:
             if not may_be_new:
@@ -250,7 +258,7 @@ class GroundTruth:
         return slot
 
     def note_commit(self, slots: Sequence[Slot], *, term: int) -> None:
-        """The leader of ``term`` is the first server to commit these entries."""
+        """Record these entries as committed.  The leader of ``term`` is the first server to commit them."""
         for slot in slots:
             if slot.kind is EntryKind.CONFIGURATION and slot.configuration is not None and slot.previous is not None:
                 before = [*self._first_members(), *slot.previous.named]
@@ -263,24 +271,24 @@ class GroundTruth:
             self._last_committed.append(slots[-1].index)
 
     def was_member(self, identity: Identity) -> bool:
-        """Whether a committed configuration, or the first one, has named this server."""
+        """Whether this server was a member of the initial configuration, or of any committed one."""
         return identity in self.committed[-1].named or identity in self._first_members()
 
     @property
     def family(self) -> str:
-        """It seeds the random values of the entries."""
+        """The id derived from the cluster's founding members.  It seeds the random values that commands draw."""
         return Lineage.of(dict(self._first_members())).family
 
     def _first_members(self) -> list[Identity]:
         return [identity for _, settled in self.settled for identity in settled.incarnations.items()]
 
     def is_removed(self, identity: Identity) -> bool:
-        """Whether the last committed configuration does not name this server any more."""
+        """Whether this server was once a member, and is missing from the last committed configuration."""
         newest = self.committed[-1].configuration
         return newest is not None and self.was_member(identity) and not newest.names(*identity)
 
     def was_removed(self, identity: Identity) -> bool:
-        """Whether any committed configuration did not name this server any more.  It may have been added again."""
+        """Whether any committed configuration has removed this server.  It may have been added again since."""
         return self.is_removed(identity) or identity in self._removed
 
     def committed_before(self, term: int) -> Slot:
@@ -290,7 +298,7 @@ class GroundTruth:
 
 
 def identities(configuration: Configuration) -> list[Identity]:
-    """The members, each with its data directory."""
+    """The members of the configuration, each as (server id, id of its data directory)."""
     return [(member, configuration.incarnations.get(member, Incarnation(""))) for member in configuration.members]
 
 

@@ -12,11 +12,14 @@ from trio_raft._types.messages import AppendEntries, AppendEntriesReply
 from trio_raft.testing._checks.observed_server import LifeChecks
 
 ACKNOWLEDGEMENTS_KEPT = 4096
-"""Acknowledgements to remember until they are sent: more than a server can have waiting for its disk."""
+"""How many AppendEntries acknowledgements are remembered, so that each can be checked when it is sent.
+
+This is more than a server can have waiting for its disk.
+"""
 
 
 class LogChecks(LifeChecks):
-    """Leaders append, followers copy, and committed entries are never removed."""
+    """Checks that leaders only append, that followers only copy, and that committed entries are never removed."""
 
     def after_append(self, _: None, entry: Entry) -> None:
         state, last, won = self._state, self._life.slots[-1], self._truth.leaders.get(entry.term)
@@ -74,9 +77,10 @@ class LogChecks(LifeChecks):
             self._life.slots.append(slot)
 
     def _check_log_end(self, *, in_force: bool = True) -> None:
-        """The log in memory ends where the journal's does, uses its last configuration, and respects its size limit.
+        """Check that the log in memory ends where the journal's does, and respects its size limit.
 
-        ``in_force=False``: the last entry is a configuration that takes effect within the same step.
+        Also checks that the server uses the log's last configuration.  ``in_force=False`` skips that: the last entry is
+        a configuration that takes effect before the next await.
         """
         log, last = self._state.log, self._life.slots[-1]
         if (log.last_index, log.last_term) != (last.index, last.term):

@@ -1,4 +1,4 @@
-"""What is a majority: counted here, and not by the code that is tested.
+"""Counts majorities for the checks, independently of the code under test.
 
 A member is an id with one data directory.  What another directory of this id has stored or promised does not count
 (M6).

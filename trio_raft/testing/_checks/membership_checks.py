@@ -18,10 +18,10 @@ from trio_raft.testing._world.environment import SimulatedClock
 
 
 class MembershipChecks(LifeChecks):
-    """A leader changes the configuration in steps that are safe."""
+    """Checks that a leader changes the configuration only in safe steps, and that a majority confirms its reads."""
 
     _rounds: "_WatchedRounds"
-    """Those of its latest leadership."""
+    """The heartbeat rounds that confirm reads in the server's latest term as leader, wrapped with checks."""
 
     def around_append_configuration(
         self, original: Callable[[Leadership, Configuration], int]
@@ -61,7 +61,7 @@ class MembershipChecks(LifeChecks):
         life.check_configuration()
 
     def _check_caught_up(self, member: ServerId, before: Configuration, after: Configuration) -> None:
-        """A new voter has at least the entry that made it a learner.  Then its log names it, and it may vote."""
+        """Check that a new voter has stored the entry that made it a learner.  Only then may it vote."""
         observed, identity = self._life.servers.get(member), (member, after.incarnations[member])
         if observed is not None:
             observed.refresh()
@@ -74,14 +74,14 @@ class MembershipChecks(LifeChecks):
             )
 
     def _check_silent(self, member: ServerId, before: Configuration) -> None:
-        """A voter that returns with another data directory is readmitted when the old one has been silent for long."""
+        """Check that a voter is readmitted with a new data directory only after a long silence of the old one."""
         life, observed = self._life, self._life.servers[member]
         clock, patience = life.server.environment.clock, life.server.config.timeouts.election_timeout
         ended = observed.ended_at.get(before.incarnations.get(member, Incarnation("")), -math.inf)
-        # The leader may not have heard its last process, which was cut off or lived only for a moment.
+        # The leader may not have heard the member's last process, which was cut off or lived only for a moment.
         silent_since = min(ended, self._rounds.heard_at(member))
         was_disturbed = isinstance(clock, SimulatedClock) and clock.disturbed_at > clock.now() - patience
-        # The last contact may have been a little earlier: the leader dates it by its request.
+        # The last contact may have been a little earlier: the leader counts it from when it sent its request.
         if life.now() < silent_since + patience / 2 and not was_disturbed:
             life.fail(
                 "A returning member is readmitted after an election timeout of silence (O1)",
@@ -110,7 +110,7 @@ class MembershipChecks(LifeChecks):
             )
 
     def after_transition(self, *_: object) -> None:
-        """Watch the reads of a new leadership."""
+        """If the server has just become the leader, start checking how it confirms reads."""
         leadership = self._life.server.leadership
         if leadership is not None and not isinstance(leadership.reads, _WatchedRounds):
             self._rounds = _WatchedRounds(self._life, leadership.term, leadership.reads)
@@ -118,7 +118,7 @@ class MembershipChecks(LifeChecks):
 
 
 class _WatchedRounds(ReadRounds):
-    """The read rounds of a leadership: a confirmed one has the answers of a majority."""
+    """A leader's heartbeat rounds for reads, with a check that a majority has answered each confirmed round."""
 
     def __init__(self, life: ObservedLife, term: int, original: ReadRounds) -> None:
         super().__init__()
@@ -134,7 +134,7 @@ class _WatchedRounds(ReadRounds):
         super().acknowledge(server, round_number)
 
     def heard_at(self, server: ServerId) -> float:
-        """When its last answer arrived, or else when the leadership began."""
+        """When the last answer from ``server`` arrived, or else when the leadership began."""
         return self._heard_at.get(server, self._began)
 
     def confirmed(self, configuration: Configuration, own: ServerId) -> int:
@@ -156,7 +156,7 @@ class _WatchedRounds(ReadRounds):
 
 
 def unsafe_step(before: Configuration, after: Configuration) -> str:
-    """Why this configuration must not follow that one; empty if it may."""
+    """Why the configuration ``after`` must not follow ``before``; empty if the step is safe."""
     old, new = set(before.voters), set(after.voters)
     moved = [
         member
@@ -166,7 +166,7 @@ def unsafe_step(before: Configuration, after: Configuration) -> str:
     if moved:
         return f"{', '.join(moved)} has another data directory, and stays a voter"
     if before.old_voters:
-        # It may also stay joint, as when a member gets another address.  Then all quorums are the same.
+        # The configuration may also stay joint, as when a member gets another address.  Then all quorums are the same.
         is_safe = old == new and after.old_voters in ((), before.old_voters)
         return "" if is_safe else "a joint configuration is left in one way only"
     if after.old_voters and set(after.old_voters) != old:

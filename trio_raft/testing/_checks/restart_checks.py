@@ -1,6 +1,6 @@
 """Checks of a restart: the server agrees with its disk, and the disk with what was durable before (E1, S1, S6).
 
-House rule: only this module looks at a whole log, once in each life.
+House rule: only this module looks at a whole log, once at each start of a server.
 """
 
 from trio_raft._types.entry import LogIndex
@@ -10,7 +10,10 @@ from trio_raft.testing._checks.observed_server import ObservedLife
 
 
 def check_recovered(life: ObservedLife, before: DurableState | None) -> None:
-    """``before`` is what was last known to be durable; None at the first start, or if a fault replaced the disk."""
+    """Check that a server which has just started agrees with its disk, and that the disk has lost nothing durable.
+
+    ``before`` is what was last known to be durable; None at the first start, or if a fault replaced the disk.
+    """
     if before is not None:
         _check_disk(life, before)
     state, durable = life.server.state, life.durable
@@ -27,7 +30,7 @@ def check_recovered(life: ObservedLife, before: DurableState | None) -> None:
 
 
 def _check_log(life: ObservedLife) -> None:
-    """The log is what rule N1 makes of the snapshot and the log on disk."""
+    """Check that the recovered log matches the log on disk, or the snapshot if that replaces the log (N1)."""
     log, slots = life.server.state.log, life.slots
     if log.base_index > log.last_index or log.last_index != slots[-1].index:
         life.fail(
@@ -54,7 +57,7 @@ def _check_log(life: ObservedLife) -> None:
 
 
 def _check_snapshot(life: ObservedLife) -> None:
-    """The server found the newest intact snapshot, and only committed entries count as committed."""
+    """Check that the server found the newest intact snapshot, and counts only committed entries as committed."""
     server, durable = life.server, life.durable
     newest = server.snapshots.newest
     found = (newest.position.index, newest.position.term) if newest is not None else (0, 0)
@@ -81,7 +84,7 @@ def _check_snapshot(life: ObservedLife) -> None:
 
 
 def _check_disk(life: ObservedLife, before: DurableState) -> None:
-    """Everything that was durable still is, in the same order.  One more write may have reached the disk."""
+    """Check that all durable writes have survived the restart, in order.  One more write may have reached the disk."""
     now, was = life.durable, before
     gone = max(now.first_write - was.first_write, 0)
     if now.first_write < was.first_write or now.history[: len(was.history) - gone] != was.history[gone:]:

@@ -15,11 +15,11 @@ from trio_raft.testing._checks.value_comparison import Parts, compare
 
 
 class ResultType(NamedTuple):
-    """What a machine declares."""
+    """The type that a state machine declares for the results of its commands."""
 
     declared: object
     of_guest: object = None
-    """Of the program's own machine beside a store."""
+    """The result type of the application's own state machine, if that runs beside a store; otherwise None."""
 
     @classmethod
     def of(cls, machine: StateMachine[Any, Any]) -> "ResultType":
@@ -28,7 +28,7 @@ class ResultType(NamedTuple):
 
 
 class SeenResult(NamedTuple):
-    """A result or a refusal on one member."""
+    """The result or rejection that one member's state machine produced for a command."""
 
     member: str
     machine: type
@@ -45,19 +45,19 @@ def readable(result: object) -> object:
 
 
 def result_difference(here: SeenResult, first: SeenResult) -> str:
-    """The parts that differ, a few lines; empty if no difference is known."""
+    """Describe in a few lines how two results of one command differ; empty if no difference is known."""
     names = "here", f"on {first.member}"
     if here.result_type == first.result_type or "refused" in here.parts or "refused" in first.parts:
         return compare(here.parts, first.parts, names=names)
     if here.result_type.of_guest != first.result_type.of_guest:
-        return ""  # A store has encoded them, and bytes have no fields.
+        return ""  # A store has encoded both results, and bytes have no fields.
     one, other = _values(here.parts), _values(first.parts)
     shared = [place for place in one if place in other]
     return compare({place: one[place] for place in shared}, {place: other[place] for place in shared}, names=names)
 
 
 def _values(parts: Parts) -> Parts:
-    """Without the objects and collections that contain them.  Each of these comes just before its first part."""
+    """Keep only the leaves of a flattened value.  A container is recognised by coming just before its first item."""
     containers = {
         place for place, following in pairwise(parts) if following.startswith((f"{place}.", f"{place}[", f"{place}{{"))
     }

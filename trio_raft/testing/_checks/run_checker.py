@@ -3,8 +3,8 @@
 A node may fail only if an injected fault explains the error, or if the test expects it.  Any other failure cancels the
 test's block.
 
-House rule: a fault explains an error only where and while it can be the cause.  A disk error explains failures in the
-same life of the node.  A flipped bit explains only errors about the part of the file that contains it.
+House rule: a fault explains an error only where and while it can be the cause.  A disk error explains failures only
+until the node's next start.  A flipped bit explains only errors about the part of the file that contains it.
 """
 
 from collections.abc import Callable, Mapping
@@ -34,20 +34,20 @@ LAST_LINES = 8
 """How many lines of the trace a report shows.  ``replay`` and ``Cluster.trace`` show more."""
 
 LINE_LENGTH = 110
-"""Longer lines of the trace are cut in a report."""
+"""The most characters of a trace line that a failure report shows."""
 
 WHOLE_FILE = 1 << 62
-"""Larger than any file."""
+"""An offset beyond the end of any file, for a byte range that extends to the end."""
 
 SPARE_BYTES = 1024
 """Bytes that a header and the padding to a full sector can add to a part of a file."""
 
 Observer = Callable[[str, Life[Any], Server], object]
-"""Called with (member, life, server) before any task of the node runs."""
+"""A callback for each start of a node.  It gets the member's id, its ``Life`` and its server before any task runs."""
 
 
 class RunChecker:
-    """The checker of one run.  As a ``LifeObserver`` it is told of every life."""
+    """Passes each node's starts, stops and messages to the invariants, and records the run's first failure."""
 
     def __init__(
         self,
@@ -111,32 +111,32 @@ class RunChecker:
     # ------------------------------------------------------------------------------------ lives, messages
 
     def life_begins(self, member: SimulatedMember[Any], life: Life[Any]) -> None:
-        """See ``LifeObserver``."""
+        """Attach the checks to the member's state machine, before its node opens anything."""
         self.invariants.watch_machine(member.id, life.machine)
 
     def life_recovered(self, member: SimulatedMember[Any], life: Life[Any], server: Server) -> None:
-        """See ``LifeObserver``."""
+        """Attach the checks to a server that has just read its log, and call the ``observers``."""
         life.server = server
         self.invariants.observe(member.id, DurableLog(member.disk, DIRECTORY))(server)
         for observer in self.observers:
             observer(member.id, life, server)
 
     def life_started(self, member: SimulatedMember[Any], node: Node[Any]) -> None:
-        """See ``LifeObserver``."""
+        """Attach the remaining checks to a node that has just started."""
         self.invariants._watch_node(member.id, node)  # noqa: SLF001
 
     def life_failed(self, member: SimulatedMember[Any], error: BaseException) -> None:
-        """See ``LifeObserver``."""
+        """Fail the run because of a node's error, unless a fault or a removal explains it, or the test expects it."""
         self.trace.note(member.id, f"fails: {error_text(error)}")
         if not self._is_explained(member, error):
             self.fail(NodeFailed(self._seed, member.id, error))
 
     def life_ended(self, member: SimulatedMember[Any]) -> None:
-        """See ``LifeObserver``."""
+        """Tell the invariants that all tasks of the member's node have ended."""
         self.invariants.node_closed(member.id)
 
     def watch_send(self, sender: str, receiver: str, message: Message) -> None:
-        """A node is about to send a message."""
+        """Pass a message that a node is about to send to the invariants and the ``watchers``."""
         self.invariants.watch_send(sender, message, receiver)
         for watcher in self.watchers:
             watcher(sender, receiver, message)
@@ -159,9 +159,9 @@ class RunChecker:
     def _is_event_explained(self, node_id: str, event: Event) -> bool:
         """Whether an injected fault explains an event that reports a problem.
 
-        A damaged disk explains that a leader reports lost data, and a member that was made to send false messages, that
-        others report it.  Refused connections explain that a member takes a living leader for dead: they are refused by
-        ``MemoryNetwork.refuse``, or because the leader's node has just failed.
+        A damaged disk explains that a leader reports lost data.  A member that was made to send false messages explains
+        that others report a contradiction.  Refused connections explain that a member takes a living leader for dead:
+        they are refused by ``MemoryNetwork.refuse``, or because the leader's node has just failed.
         """
         if isinstance(event, LeaderGone):
             return self.refuses(node_id, event.leader)
@@ -199,9 +199,9 @@ def _shorten(line: str) -> str:
 
 
 def _refuses_nothing(source: str, target: str) -> bool:  # noqa: ARG001
-    """Used until a cluster sets its network."""
+    """The default for ``RunChecker.refuses`` until a cluster sets its network: no connection is refused."""
     return False
 
 
 def _nothing() -> None:
-    """Used until a cluster sets its callback."""
+    """Do nothing: the default for ``RunChecker.on_failure`` until a cluster sets its callback."""

@@ -1,4 +1,4 @@
-"""Describes the rows of SQLite databases as parts of a state (``value_comparison``).
+"""Describes the rows of SQLite databases as a flat dict of texts, which ``value_comparison`` can compare.
 
 House rule: nothing here changes a database, or ends a transaction.
 """
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _OWN_MODULE = re.compile(r"\busing\s+(fts[345]|rtree)", re.IGNORECASE)
 
 _SHADOW_TABLE = re.compile(r"_(config|content|data|docsize|idx|node|parent|rowid|segdir|segments|stat)$")
-"""The name of a table behind a virtual table of SQLite's own modules."""
+"""Matches the names of the shadow tables in which SQLite's FTS and R-Tree modules store a virtual table's data."""
 
 
 def rows_of(machine: object, paths: Iterable[Path]) -> Parts:
@@ -36,7 +36,7 @@ def rows_of(machine: object, paths: Iterable[Path]) -> Parts:
         with database.writer.db.trusted():
             return _rows(database.writer.db, with_rowids=True)
     for connection in connections_of(machine):
-        with suppress(module.Error):  # It may be closed, or belong to another thread.
+        with suppress(module.Error):  # The connection may be closed, or belong to another thread.
             found.update(_rows(connection))
     if not found:
         for file in sqlite_files(paths):
@@ -46,14 +46,14 @@ def rows_of(machine: object, paths: Iterable[Path]) -> Parts:
 
 
 def database_of(machine: object) -> "Database | None":
-    """That of a ``ReplicatedSQLite``, while it is open."""
+    """The open database of ``machine`` if that is a ``ReplicatedSQLite``; otherwise None."""
     if not isinstance(machine, ReplicatedSQLite):
         return None
     return machine._raft_database  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
 
 
 def lacks_tables(machine: object) -> bool:
-    """Whether it is a ``ReplicatedSQLite`` that is not open yet, or waits for its first migration."""
+    """Whether ``machine`` is a ``ReplicatedSQLite`` that is not open yet, or waits for its first migration."""
     if not isinstance(machine, ReplicatedSQLite):
         return False
     database = database_of(machine)
@@ -69,7 +69,7 @@ def connections_of(machine: object) -> "list[sqlite3.Connection]":
 
 
 def _rows(connection: "sqlite3.Connection", *, with_rowids: bool = False) -> Parts:
-    """Each value by its place, as SQLite has stored it.
+    """Describe each value in the database as SQLite has stored it, keyed by a path such as ``seats['a1'].owner``.
 
     ``with_rowids``: the order in which rows were inserted counts, as in the digest of a ``ReplicatedSQLite``.
     """
@@ -80,7 +80,7 @@ def _rows(connection: "sqlite3.Connection", *, with_rowids: bool = False) -> Par
             cursor.row_factory = None
             found: dict[str, str] = {}
             for table in _tables(cursor):
-                with suppress(connection.Error):  # It may need a module or a function that this connection lacks.
+                with suppress(connection.Error):  # The table may need a module or a function that is missing here.
                     found.update(_values(cursor, table, with_rowids=with_rowids))
             return found
     finally:
@@ -88,20 +88,23 @@ def _rows(connection: "sqlite3.Connection", *, with_rowids: bool = False) -> Par
 
 
 def _tables(cursor: "sqlite3.Cursor") -> Iterator[str]:
-    """Without statistics and the tables behind a virtual one, which depend on how the rows came there."""
+    """Yield the tables to compare.  Statistics and shadow tables are skipped: they depend on how rows were written."""
     tables = cursor.execute("select name, rootpage, sql from sqlite_master where type = 'table'").fetchall()
     virtual = {table: sql for table, page, sql in tables if not page}
     for table, page, _ in tables:
         owners = [owner for owner in virtual if table.startswith(f"{owner}_")]
         if page and not _SHADOW_TABLE.search(table):
             owners = [owner for owner in owners if not _OWN_MODULE.search(virtual[owner])]
-        # The second says whose file it is, in a ``ReplicatedSQLite``.
+        # In a ``ReplicatedSQLite``, the table ``_trio_raft`` says whose file this is.
         if not owners and not table.startswith("sqlite_stat") and table != "_trio_raft":
             yield table
 
 
 def _values(cursor: "sqlite3.Cursor", table: str, *, with_rowids: bool) -> Iterator[tuple[str, str]]:
-    """Places are like ``seats['a1'].owner``.  Rows without a primary key are sorted and counted."""
+    """Yield (path, repr) for each value in ``table``, with paths like ``seats['a1'].owner``.
+
+    Rows without a primary key are sorted and numbered.
+    """
     # Not the function pragma_table_info(): with it, SQLite 3.40 can crash after ``deserialize``.
     described = cursor.execute(f"pragma table_info({_quoted(table)})").fetchall()
     columns = [name for _, name, *_ in described]
@@ -122,7 +125,7 @@ def _values(cursor: "sqlite3.Cursor", table: str, *, with_rowids: bool) -> Itera
 
 
 def _has_hidden_rowid(cursor: "sqlite3.Cursor", table: str) -> bool:
-    """Whether it has a rowid that no column stands for."""
+    """Whether ``table`` has a rowid for which no column is an alias."""
     try:
         cursor.execute(f"select _rowid_ from {_quoted(table)} limit 0")
     except cursor.connection.OperationalError:

@@ -1,14 +1,15 @@
 """Compares two values, such as the states of two state machines, and names the parts that differ.
 
-``parts`` describes a value as a flat dict: one text for each number and each string in it, by its place, for example
-``accounts['ann'].balance``.  Two values are equal if their parts are equal.  So a comparison needs no ``__eq__``, works
-between two processes, and can show the parts that differ instead of two long texts.
+``parts`` describes a value as a flat dict: one text for each number and each string in it, keyed by its *place*, an
+access path such as ``accounts['ann'].balance``.  Two values are equal if their parts are equal.  So a comparison needs
+no ``__eq__``, works between two processes, and can show the parts that differ instead of two long texts.
 
 What a state machine may change without harm makes no difference here: the order of a set or a plain dict, a tuple in
-place of a list, another class of mapping, a blank entry of a ``defaultdict``, and the address of an object in memory.
+place of a list, another class of mapping, a ``defaultdict`` entry that only holds the default, and the address of an
+object in memory.
 
 Time and space grow with the number of objects (``object_graph``).  A small object is described at each of its places.
-Any other is described at its *home*, the first of its nearest places, and the other places name that one.
+Any other is described at its *home*, the first of its least nested places, and its other places refer to the home.
 
 House rule: nothing here changes the value, except ``reorder_sets``, and this changes only the order.
 """
@@ -30,33 +31,36 @@ from trio_raft.testing._checks.object_graph import (
 )
 
 Parts = Mapping[str, str]
-"""The description of each part of a value, by its place."""
+"""A flattened value: the text of each nested value, keyed by its access path, such as ``accounts['ann'].balance``."""
 
 MOST_PARTS = 2_000_000
-"""The rest of a larger value is not looked at."""
+"""The most nested values that are examined in one value; the rest are ignored."""
 
 LINES_SHOWN = 4
-"""How many differing parts a message names."""
+"""The most differences that an error message lists."""
 
 TEXT_SHOWN = 60
-"""How many characters of each part it shows."""
+"""The most characters of each differing value that an error message shows."""
 
 LEVELS_SHOWN = 12
-"""After each so many levels, the middle of a place is left out.  Otherwise a chain would need quadratic space."""
+"""The interval, in nesting levels, at which the middle of a long access path is left out.
+
+Otherwise the paths in a long chain of objects would need quadratic space.
+"""
 
 
 class _Home(NamedTuple):
     place: str
     prefix: str
-    """How the places of its parts begin."""
+    """The start of the access paths of the object's contents: its own path, abbreviated if deeply nested."""
 
 
 def parts(value: object, place: str = "", *, with_caches: bool = False) -> Parts:
-    """Describe every part of the value.  ``place`` is a name for the value itself."""
+    """Flatten ``value`` into the text of each nested value, keyed by access path.  ``place`` names the value itself."""
     if isinstance(value, PLAIN):
         return {place: plain_text(value)}
     found: dict[str, str] = {}
-    # The members of a set may have one name.  They have no order, so their texts are sorted.
+    # Several members of a set may get the same name.  They have no order, so their texts are sorted.
     further: dict[str, list[str]] = {}
     for name, text in _described(explore(value, most_objects=MOST_PARTS, with_caches=with_caches), place):
         if len(found) >= MOST_PARTS:
@@ -68,7 +72,7 @@ def parts(value: object, place: str = "", *, with_caches: bool = False) -> Parts
 
 
 def _described(root: Object, root_place: str) -> Iterator[tuple[str, str]]:
-    """Places and texts.  An object comes just before its parts."""
+    """Yield (access path, text) for ``root`` and everything in it.  An object comes just before its contents."""
     homes = _homes(root, root_place)
     done: set[Object] = set()
     waiting: list[tuple[str, Object | str]] = [(root_place, root)]
@@ -90,7 +94,7 @@ def _described(root: Object, root_place: str) -> Iterator[tuple[str, str]]:
 
 
 def _homes(root: Object, root_place: str) -> dict[Object, _Home]:
-    """Of the objects that are not small."""
+    """Choose the access path at which each large object is described in full: the first of its least nested ones."""
     homes: dict[Object, _Home] = {}
     level = {root: root_place} if root.size > SMALL else {}
     depth = 0
@@ -114,7 +118,7 @@ def _shortened(place: str, depth: int) -> str:
 
 
 def compare(one: Parts, other: Parts, *, names: tuple[str, str]) -> str:
-    """One line for each part that differs, but only a few lines; empty if all parts are equal.
+    """Describe the first few differences between two flattened values, one per line; empty if they are equal.
 
     ``names`` says where each value was seen, for example ("after a restore", "without").
     """
@@ -159,17 +163,20 @@ def reorder_sets(value: Any, *, room: int) -> None:
 
 @lru_cache
 def _fillers(count: int) -> list[object]:
-    """Always the same objects, so that the same steps give the same order again."""
+    """Dummy members with which to grow a set.  They are cached, so that the same steps give the same order again."""
     return [object() for _ in range(count)]
 
 
 def objects_in(value: object) -> list[Any]:
-    """The value and the objects in it, each once.  Plain values and the members of sets are left out."""
+    """List ``value`` and the objects nested in it, each once.  Scalars and the members of sets are left out."""
     return [each for each in values_in(value) if not isinstance(each, PLAIN)]
 
 
 def values_in(value: object) -> list[Any]:
-    """As ``objects_in``, but also the texts.  An object that cannot be looked into counts as empty."""
+    """List ``value`` and the objects and strings nested in it, except the members of sets.
+
+    An object that cannot be inspected counts as empty.
+    """
     found: dict[int, Any] = {}
     texts: list[Any] = []
     waiting = [value]

@@ -1,4 +1,4 @@
-"""``==`` for values with cycles, long chains and shared objects.  Python's recurses, and follows every path."""
+"""Equality for values with cycles, long chains and shared objects, where ``==`` would recurse along every path."""
 
 import dataclasses
 from collections import Counter, OrderedDict, deque
@@ -15,15 +15,16 @@ from trio_raft.testing._checks.object_graph import state_fields
 _SIMPLE = frozenset[type]({str, bytes, int, float, bool, type(None)})
 
 _Pairs = Iterable[tuple[Any, Any]] | None
-"""The parts that must be equal.  None if two values differ, whatever their parts."""
+"""The pairs of items that must be equal for two values to be equal; None if the values are known to differ."""
 
 _Pairing = Callable[[Any, Any], _Pairs]
 
 
 def are_equal(one: object, other: object) -> bool:
-    """Records without ``__eq__`` are equal if their attributes are.  Raises what a hand-written ``__eq__`` raises.
+    """Compare two values deeply, without recursion.  Raises what a hand-written ``__eq__`` raises.
 
-    A set or a dict differs from its copy if its keys are hashed by identity.
+    Dataclasses and the like without ``__eq__`` are equal if their attributes are.  A set or a dict differs from its
+    copy if its keys are hashed by identity.
     """
     waiting = [(one, other)]
     seen: dict[tuple[int, int], object] = {}
@@ -45,7 +46,7 @@ def are_equal(one: object, other: object) -> bool:
 
 @lru_cache(maxsize=1024)
 def _pairing_of(cls: Any, other: Any) -> _Pairing | None:
-    """None if ``==`` must decide."""
+    """The function that pairs up the contents of two values of these classes for comparison; None if ``==`` decides."""
     if cls is not other:
         pairings = {_of_collection(cls), _of_collection(other)}
         if pairings == {_of_mappings, _of_ordered_mappings}:
@@ -64,7 +65,10 @@ def _of_collection(cls: Any) -> _Pairing | None:
 
 
 def _compared_fields(cls: Any) -> list[str] | None:
-    """None unless attrs or dataclasses have written its ``__eq__``, which then only compares these."""
+    """The fields that the ``__eq__`` of ``cls`` compares, if attrs or dataclasses generated it.
+
+    None for any other ``__eq__``, or if an attrs field has its own comparison key.
+    """
     code = getattr(cls.__eq__, "__code__", None)
     if code is None or not (code.co_filename.startswith("<attrs gen") or code.co_qualname.startswith("__create_fn__")):
         return None

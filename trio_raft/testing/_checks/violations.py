@@ -26,13 +26,13 @@ class Violation:
     rule: str
     """Name of the invariant with the ids of its rules, for example ``Election Safety (E1, E2)``."""
     time: float
-    """In virtual seconds."""
+    """When the violation was found, in virtual seconds."""
     node_id: str
-    """The server; empty if no single server is concerned."""
+    """The server on which the violation was found; empty if no single server is concerned."""
     expected: str
     seen: str
     conclusive: bool = True
-    """False if the check itself failed."""
+    """Whether the violation says something about the cluster; False if the check itself raised an exception."""
     advice: str = ""
     """The probable mistake in the user's code."""
 
@@ -97,4 +97,4 @@ def _place(error: BaseException) -> str:
 
 
 def _nothing() -> None:
-    """Used until a simulation sets its own callback."""
+    """Do nothing: the default for ``ViolationRecorder.on_violation`` until a simulation sets its own callback."""

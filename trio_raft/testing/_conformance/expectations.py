@@ -1,4 +1,4 @@
-"""The error of the conformance tests."""
+"""The exception that the conformance tests raise, and a comparison that raises it."""
 
 
 class NotConforming(AssertionError):

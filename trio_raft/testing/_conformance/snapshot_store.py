@@ -39,7 +39,11 @@ CLUSTER = "conformance"
 
 
 class SnapshotStoreConformance:
-    """Derive a class with a name like ``TestMyStore``, with a fixture ``make_snapshot_store``; see the module."""
+    """A base class with pytest tests that check your own snapshot store against the contract of ``SnapshotStore``.
+
+    Derive a class with a name like ``TestMyStore``, and give it a fixture ``make_snapshot_store``.  The fixture returns
+    a function that makes a new, unopened store on the same storage in each call.
+    """
 
     largest_state = 3 << 20
     """The largest state that the tests use, in bytes."""
@@ -91,7 +95,7 @@ class SnapshotStoreConformance:
         expect("newest", found.newest and found.newest.meta, newest)
 
     def test_unfinished_is_not_found(self, make_snapshot_store: MakeSnapshotStore) -> None:
-        """An unfinished snapshot is not found.  It may be reported, and ``tidy`` removes it (S7)."""
+        """``open`` never selects an unfinished snapshot, though it may list it; ``tidy`` removes it (S7)."""
         store, _ = _open(make_snapshot_store)
         data = _bytes(store, _take(store, _meta(5, 1), [b"older"]))
         store.begin(_meta(9, 1)).write(bytes(2 << 20))
@@ -121,7 +125,7 @@ class SnapshotStoreConformance:
         expect("what is found", found, SnapshotsFound(taken))
 
     def test_bytes_travel(self, make_snapshot_store: MakeSnapshotStore) -> None:
-        """A receiver makes an identical snapshot from the bytes of a reader, in chunks of any size (N5)."""
+        """Copying a snapshot's bytes from ``read`` to ``receive``, in any chunks, gives an identical snapshot (N5)."""
         draws = divide(2, CLUSTER)
         store, _ = _open(make_snapshot_store)
         taken = _take(store, _meta(5, 1), [draws.randbytes(self.largest_state)])
@@ -137,7 +141,7 @@ class SnapshotStoreConformance:
         store.close()
 
     def test_received_state(self, make_snapshot_store: MakeSnapshotStore) -> None:
-        """A receiver that gives its state before ``finish`` gives all of it, and only that of the announced bytes."""
+        """``received_state`` returns the whole state or None, and never a state whose digest is wrong."""
         state = divide(3, CLUSTER).randbytes(self.largest_state)
         store, _ = _open(make_snapshot_store)
         taken = _take(store, _meta(5, 1), [state])
@@ -286,7 +290,7 @@ def _state(store: SnapshotStore, snapshot: StoredSnapshot) -> bytes:
 
 
 def _bytes(store: SnapshotStore, snapshot: StoredSnapshot) -> bytes:
-    """All bytes, as they are sent to a follower."""
+    """Read all bytes of a stored snapshot, in the form in which they are sent to a follower."""
     reader = store.read(snapshot)
     data = reader.read(0, 1000)
     while len(data) < snapshot.size:

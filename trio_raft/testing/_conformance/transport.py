@@ -37,19 +37,22 @@ TIMEOUT_SECONDS = 10.0
 """Time limit of one test."""
 
 LARGE_BYTES = 3 << 20
-"""More than the buffers of a connection can hold."""
+"""The size of a test payload that is too large for the buffers of a connection."""
 
 SILENT_PEERS = 12
-"""Enough for the test to fail if ``accept`` waits a second for each of them."""
+"""How many peers connect and stay silent: enough to fail the test if ``accept`` waits a second for each."""
 
 ResultT = TypeVar("ResultT")
 
 Ends = tuple[trio.abc.Stream, trio.abc.Stream]
-"""(the dialling end, the accepting end)."""
+"""The two streams of one connection: (the dialling end, the accepting end)."""
 
 
 class TransportConformance:
-    """Derive a class with a name like ``TestMyTransport``, and give it fixtures ``transport`` and ``address``."""
+    """A base class with pytest tests that check your own transport against the contract of ``Transport``.
+
+    Derive a class with a name like ``TestMyTransport``, and give it fixtures ``transport`` and ``address``.
+    """
 
     async def test_bytes_arrive_both_ways(self, transport: Transport, address: str) -> None:
         """Each end receives what the other one sends."""
@@ -108,7 +111,7 @@ class TransportConformance:
                 await trio.aclose_forcefully(accepted)
 
     async def test_proven_names(self, transport: Transport, address: str) -> None:
-        """Both ends know whom the other one's certificate names, or the transport has no certificates."""
+        """``proven_names`` returns the names in the peer's certificate at both ends, or None at both."""
         async with _connection(transport, address) as ends:
             names = [transport.proven_names(end) for end in ends]
         if names != [None, None] and not all(names):
@@ -156,7 +159,7 @@ class TransportConformance:
             await trio.aclose_forcefully(accepted)
 
     async def test_silent_connection(self, transport: Transport, address: str) -> None:
-        """A peer that stops while it connects, or says nothing then, keeps no other connection waiting."""
+        """A peer that hangs while connecting, or sends nothing afterwards, does not block other connections."""
         silence_matters = False
         async with _listening(transport, address) as listener, trio.open_nursery() as nursery:
             nursery.start_soon(trio.serve_listeners, _echo, [listener])
@@ -197,7 +200,7 @@ async def _listening(transport: Transport, address: str) -> AsyncIterator[trio.a
 
 @asynccontextmanager
 async def _connection(transport: Transport, address: str) -> AsyncIterator[Ends]:
-    """Make a connection, and limit the time of the block."""
+    """Yield both ends of a new connection.  Raises NotConforming if the block exceeds the test's time limit."""
     async with _listening(transport, address) as listener:
         dialled, accepted = await _connect(transport, address, listener)
         try:
@@ -239,15 +242,15 @@ async def _echo(accepted: trio.abc.Stream) -> None:
 
 
 class _StoppedPeer:
-    """Dials, but stops like a hanging process: at one of its waits, or when it is connected."""
+    """A peer that dials and then freezes like a hung process: at a chosen await in ``dial``, or once connected."""
 
     def __init__(self, steps: int) -> None:
         self.connected = False
-        """Did ``dial`` end before the stop?"""
+        """Whether the transport's ``dial`` ended before this peer froze."""
         self.stopped = trio.Event()
         self.goes_on = trio.Event()
         self._steps = steps
-        """The number of the wait after which it stops."""
+        """How many times the transport's ``dial`` may yield to the event loop before this peer freezes."""
 
     async def dial(self, transport: Transport, address: str) -> None:
         try:
@@ -262,13 +265,13 @@ class _StoppedPeer:
 
     async def _stand_still(self) -> None:
         self.stopped.set()
-        # The coroutine may be inside a scope that is cancelled; it must not notice the stop.
+        # Shielded: the frozen coroutine may be inside a cancelled scope, and must not notice that it was frozen.
         with trio.CancelScope(shield=True):
             await self.goes_on.wait()
 
     @types.coroutine
     def _run(self, coroutine: Coroutine[Any, Any, ResultT]) -> Generator[Any, Any, ResultT]:
-        """Await a coroutine, but leave it alone after one of its waits until ``goes_on``."""
+        """Await ``coroutine``, but freeze it after it has yielded ``_steps`` times, until ``goes_on`` is set."""
         result: Any = None
         step = 0
         while True:

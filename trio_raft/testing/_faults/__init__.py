@@ -1,4 +1,4 @@
-"""The faults of the random runs: which there are, when they start, and how each one works.
+"""The faults injected into random simulations: which there are, when they start, and how each one works.
 
 ``fault_plan`` lists the kinds of faults.  ``nemesis`` starts them at random times.  ``nodes``, ``links``, ``disks``,
 ``snapshots``, ``transfers``, ``members``, ``founders``, ``clocks``, ``machines``, ``strangers`` and ``clients`` hold

@@ -1,11 +1,11 @@
-"""Faults between the members and the clients of ``Cluster.open_client``."""
+"""Network faults between the members and the clients opened with ``Cluster.open_client``."""
 
 from trio_raft.testing._faults.links import LINK_HARMS
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 
 
 async def client_link(nemesis: Nemesis) -> None:
-    """Harm a link between a client and a member, or cut the client off from some members.
+    """Disrupt a link between a client and a member, or cut the client off from some members.
 
     The member is often the leader, because clients move there.
     """

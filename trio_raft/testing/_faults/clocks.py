@@ -1,16 +1,16 @@
-"""Faults that could end a lease early, because they disturb log time."""
+"""Faults that could end a lease early, because they disturb log time (the cluster's clock)."""
 
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 
 LONGEST_SECONDS = 2.5
-"""How long one of these faults lasts, at most."""
+"""The longest duration of the faults ``wandering_dates`` and ``pause_all``."""
 
 DATE_ERRORS = (-600.0, -20.0, -3.0, 3.0, 20.0, 600.0)
-"""Seconds by which a wandering date is ahead, at most."""
+"""The wall clock offsets from which ``wandering_dates`` draws, in seconds; positive means ahead."""
 
 
 async def wandering_dates(nemesis: Nemesis) -> None:
-    """The dates of some members, perhaps of all, go wrong in one step or in several, and are corrected."""
+    """Shift the wall clocks of some or all members, in one step or in several, and then correct them."""
     cluster, random = nemesis.cluster, nemesis.random
     victims = nemesis.sample(cluster.ids, random.randint(1, len(cluster.ids)))
     error, steps, seconds = random.choice(DATE_ERRORS), random.choice((1, 10)), random.uniform(0.1, LONGEST_SECONDS)
@@ -24,7 +24,7 @@ async def wandering_dates(nemesis: Nemesis) -> None:
 
 
 async def pause_all(nemesis: Nemesis) -> None:
-    """All processes are stopped together, as on one frozen host.  So the leader may still lead afterwards."""
+    """Suspend all processes together, as on one frozen host, so that the leader may still lead afterwards."""
     victims, seconds = nemesis.free(), nemesis.random.uniform(1.0, LONGEST_SECONDS)
     if victims:
         with nemesis.reserve(*victims):

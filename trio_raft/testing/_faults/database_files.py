@@ -1,4 +1,4 @@
-"""Faults of a database's files.  Afterwards they may be stale or torn, and must not be served (S8)."""
+"""Faults that leave a SQLite database's files stale or half written.  A node must not serve such files (S8)."""
 
 import os
 import sqlite3
@@ -29,12 +29,12 @@ from trio_raft.testing._world.member import Life
 from trio_raft.testing._world.stepped_thread import is_in_stepped_thread
 
 LONG_QUERIES = 3
-"""So many take all idle connections."""
+"""How many long-running queries it takes to occupy all idle read connections of a database."""
 
 
 @attrs.frozen
 class Victim:
-    """A member whose database is open."""
+    """The member that a fault is injected into, with its open database and the directory of its files."""
 
     id: str
     life: Life[Any]
@@ -55,14 +55,14 @@ class Victim:
 
 
 async def kill_at_checkpoint(nemesis: Nemesis, victim: Victim) -> None:
-    """All files stay, so the database is whole."""
+    """Kill a member during a WAL checkpoint, and restart it.  No file is lost, so the database stays intact."""
     if await _kill_in_checkpoint(nemesis, victim):
         nemesis.record("kill at checkpoint", victim.id)
         await nemesis.cluster.start(victim.id)
 
 
 async def lost_wal(nemesis: Nemesis, victim: Victim) -> None:
-    """The process is killed, and only the main file comes back."""
+    """Kill a member, delete its database's WAL, and restart it with only the main file."""
     moment = nemesis.random.choice((_kill_in_checkpoint, _kill_after_partial_checkpoint, None))
     if moment is None or not await moment(nemesis, victim):
         moment = None
@@ -74,7 +74,7 @@ async def lost_wal(nemesis: Nemesis, victim: Victim) -> None:
 
 
 async def old_file(nemesis: Nemesis, victim: Victim) -> None:
-    """After a kill, an older copy of the main file is put beside the newer WAL."""
+    """Kill a member, and restart it with an older copy of the main database file beside the newer WAL."""
     old = await _copy_and_wait(nemesis, victim)
     await nemesis.cluster.kill(victim.id)
     nemesis.record("old file", victim.id)
@@ -83,7 +83,7 @@ async def old_file(nemesis: Nemesis, victim: Victim) -> None:
 
 
 async def replaced_file(nemesis: Nemesis, victim: Victim) -> None:
-    """Somebody puts an older copy in its place or removes its WAL, and has not stopped the node."""
+    """Replace the database file with an older copy, or remove its WAL, while the node runs.  Then restart it."""
     old = await _copy_and_wait(nemesis, victim)
     node = victim.life.node
     if node is None or victim.life.ended.is_set():
@@ -131,7 +131,7 @@ _REPLACEMENTS: dict[str, Callable[[Victim, bytes], None]] = {
 
 
 async def _start_on_damaged_files(nemesis: Nemesis, victim: Victim) -> None:
-    """If the node refuses them, its operator moves them away, as the error says."""
+    """Start the node on damaged database files.  If it refuses them, remove them as its error advises, and retry."""
     with expecting(nemesis, victim.id, ConfigurationError, StorageError):
         await nemesis.cluster.start(victim.id)
     if nemesis.member(victim.id).life is None:
@@ -145,7 +145,7 @@ async def _start_on_damaged_files(nemesis: Nemesis, victim: Victim) -> None:
 
 
 async def _copy_and_wait(nemesis: Nemesis, victim: Victim) -> bytes:
-    """The main file as it is now.  Returns some time after a checkpoint, if one comes."""
+    """Copy the main database file, wait until a little after a checkpoint (or a timeout), and return the copy."""
     old = victim.main.read_bytes()
     nemesis.write_now()
     await nemesis.wait_until(lambda: victim.main.read_bytes() != old, within=PATIENCE_SECONDS)
@@ -154,12 +154,19 @@ async def _copy_and_wait(nemesis: Nemesis, victim: Victim) -> bytes:
 
 
 async def _kill_after_partial_checkpoint(nemesis: Nemesis, victim: Victim) -> bool:
-    """A checkpoint leaves out each page that has changed since a reader began.  False, and no kill, if none came."""
+    """Kill the member after a checkpoint that an open read transaction has kept incomplete.
+
+    A checkpoint leaves out each page that has changed since a reader began.  Returns False, without killing, if no
+    checkpoint came in time.
+    """
     before = victim.main.read_bytes()
     address = f"{victim.main.as_uri()}?mode=ro"
 
     def has_checkpoint_run() -> bool:
-        """If not, the reader begins anew.  One that is far behind would keep all pages back."""
+        """Whether a checkpoint has changed the main file.
+
+        If not, restarts the read transaction, because a reader that is far behind would hold back all pages.
+        """
         if victim.main.read_bytes() != before:
             return True
         for statement in ("rollback", "begin", "select count(*) from sqlite_master"):
@@ -176,7 +183,7 @@ async def _kill_after_partial_checkpoint(nemesis: Nemesis, victim: Victim) -> bo
 
 
 async def _kill_in_checkpoint(nemesis: Nemesis, victim: Victim) -> bool:
-    """False, and no kill, if none came."""
+    """Kill the member in the middle of a WAL checkpoint.  Returns False, without killing, if none came in time."""
     left: list[Image] = []
 
     def hang_after_checkpoint(run: Callable[..., Any], sql: str, *parameters: object) -> Any:
@@ -197,7 +204,7 @@ async def _kill_in_checkpoint(nemesis: Nemesis, victim: Victim) -> bool:
             await nemesis.wait_until(lambda: thread.is_hanging, within=PATIENCE_SECONDS)
         if not left:
             return False
-        keep_open(nemesis, victim.id)  # Closing would wait for the locks that the thread has.
+        keep_open(nemesis, victim.id)  # Closing would wait for the locks that the hanging thread holds.
         await nemesis.cluster.kill(victim.id)
         disk = nemesis.member(victim.id).disk
         disk.power_cut_before(0)
@@ -209,7 +216,10 @@ async def _kill_in_checkpoint(nemesis: Nemesis, victim: Victim) -> bool:
 
 
 def _cut_short(nemesis: Nemesis, victim: Victim, before: Image) -> Image | None:
-    """The files in the middle of the checkpoint that has just run, if one has.  It writes pages in their order."""
+    """The database files as a crash in the middle of the last checkpoint would have left them.
+
+    A checkpoint writes pages in ascending order.  Returns None if no page has changed since ``before``.
+    """
     after = victim.directory.image()
     main, wal = (path.relative_to(victim.directory.path) for path in (victim.main, victim.wal))
     old, new = before[main] or b"", after[main] or b""

@@ -1,6 +1,6 @@
-"""The faults of a ``ReplicatedSQLite``.  They do nothing to other machines.
+"""Faults injected into a ``ReplicatedSQLite``.  They do nothing to other state machines.
 
-Their modules are imported only when one strikes, because Python may be built without ``sqlite3``.
+Their modules are imported only when such a fault is injected, because Python may be built without ``sqlite3``.
 """
 
 from typing import Any

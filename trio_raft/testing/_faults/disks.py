@@ -13,13 +13,13 @@ from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis, on_member
 from trio_raft.testing._world.determinism import Latency
 
 QUIET_SECONDS = 0.5
-"""A follower is cut off for so long before its disk is copied, so that no message to it is under way."""
+"""How long a follower is cut off, at least, before its disk is copied, so that no message to it is in flight."""
 
 CATCH_UP_SECONDS = 0.5
-"""After a member has crashed, the others get this long to write what it had acknowledged."""
+"""How long the other members get, after a member's crash, to write the entries that it had acknowledged."""
 
 _RESTART_WITH_IT, _RESTART_BEFORE = "with it", "before"
-"""Whether the error is there when the node starts, or appears after the start."""
+"""When a node is restarted for a disk error: with the error already present, or just before it appears."""
 
 
 async def disk_error(nemesis: Nemesis) -> None:
@@ -43,8 +43,11 @@ async def directory_error(nemesis: Nemesis) -> None:
 async def _fail_disk(
     nemesis: Nemesis, fault: str, operation: str, *, part: float | None = None, restart: str = ""
 ) -> None:
-    """``part``: share of the write that succeeds.  ``restart``: restart the node for the error, because it uses its
-    directory mostly at a start and soon after it."""
+    """Make ``operation`` fail on a random member's disk for a while; then repair the disk, and start the member.
+
+    ``part`` is the fraction of a failing write that still reaches the file.  ``restart`` says whether and when to
+    restart the node for the error, because a node uses its directory mostly at a start and soon after it.
+    """
     victim = nemesis.choose_member()
     if victim is None:
         return
@@ -114,7 +117,10 @@ async def slow_disk(nemesis: Nemesis) -> None:
 
 @on_member
 async def old_copy(nemesis: Nemesis, victim: str) -> None:
-    """A follower that was cut off gets an older state of its disk back.  It has promised nothing since then."""
+    """Cut a follower off from the network, copy its disk, and later restart it on that copy.
+
+    The restart is skipped if the follower has written to its log since the copy, so that it breaks no promise.
+    """
     links = nemesis.links_of(victim)
     if not links:
         return
@@ -134,7 +140,7 @@ async def old_copy(nemesis: Nemesis, victim: str) -> None:
 
 
 def _journal_state(nemesis: Nemesis, victim: str) -> tuple[int, int] | None:
-    """(life, position of the journal) of a follower whose journal is idle; otherwise None."""
+    """A follower's (number of starts, journal position); None if it is down, leads, or has unsynced writes."""
     member = nemesis.member(victim)
     server = member.life.server if member.life else None
     if server is None or server.state.role is Role.LEADER:
@@ -151,7 +157,7 @@ async def restored_disk(nemesis: Nemesis) -> None:
     leader notices it or not; in the end the follower must take part again.
     """
     if len(nemesis.cluster.ids) < 3 or nemesis.leader() is None:
-        return  # An election would change its vote.
+        return  # An election would change the follower's vote.
     victim = choose_disk_to_damage(nemesis)
     if victim is None or not is_bootstrapped_without(nemesis, victim):
         return
@@ -171,7 +177,7 @@ async def restored_disk(nemesis: Nemesis) -> None:
 
 
 def _durable_vote(nemesis: Nemesis, victim: str) -> tuple[int, str | None] | None:
-    """The term and the vote on its disk; None before its first start."""
+    """The term and the vote stored on the disk of ``victim``; None before that member's first start."""
     states = nemesis.cluster.invariants.observed(victim).durable_states
     if not states:
         return None
@@ -180,7 +186,7 @@ def _durable_vote(nemesis: Nemesis, victim: str) -> tuple[int, str | None] | Non
 
 
 def _others_hold_its_log(nemesis: Nemesis, victim: str) -> bool:
-    """Whether everything in its log is also on the undamaged disks of others that are a majority of all members."""
+    """Whether the victim's whole log is also on the undamaged disks of other members that form a quorum."""
     invariants, members = nemesis.cluster.invariants, nemesis.cluster.members
     last = invariants.observed(victim).durable_states[-1].slots[-1]
     holders: list[str] = []
@@ -220,7 +226,10 @@ async def wiped_disk(nemesis: Nemesis) -> None:
 
 
 def choose_disk_to_damage(nemesis: Nemesis) -> str | None:
-    """A free member, if one more member may lose its disk."""
+    """Choose a member whose disk may be damaged, and that no other fault is using.
+
+    Returns None if there is none, if the plan allows no more damaged disks, or if no intact majority would be left.
+    """
     cluster = nemesis.cluster
     cluster.note_returned()
     damaged = [member for member in cluster.members.values() if member.disk_damage]
@@ -229,7 +238,7 @@ def choose_disk_to_damage(nemesis: Nemesis) -> str | None:
 
 
 def is_bootstrapped_without(nemesis: Nemesis, victim: str) -> bool:
-    """Whether a majority has completed the first configuration, without counting this member."""
+    """Whether a majority, not counting ``victim``, has finished bootstrapping the cluster."""
     settled = [server for server in nemesis.cluster.servers() if server.standing.ready and server.node_id != victim]
     return nemesis.is_majority(server.node_id for server in settled)
 

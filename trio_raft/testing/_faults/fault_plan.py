@@ -88,10 +88,13 @@ OF_STORAGE: Final = (
     *("overlapping start", "abandoned command"),
     *("host error", "kill at checkpoint", "lost wal", "old file", "replaced file"),
 )
-"""Further kinds, which no plan draws.  The first two need a machine with its own storage, the others a database."""
+"""The faults of a state machine's own storage, which random plans never choose by themselves.
+
+The first two need a state machine with its own storage, the others a database.
+"""
 
 EXAMPLE_WITH_HYPHENS: Final = "old-copy"
-"""Example of a name in the form that needs no quotes on a command line."""
+"""A fault name with a hyphen for its space, shown as an example of the form that needs no shell quotes."""
 WEIGHTS: Final = {
     "crash": 5,
     "crash many": 3,
@@ -123,19 +126,22 @@ WEIGHTS: Final = {
     "old file": 4,
     "replaced file": 7,
 }
-"""How much more often than others these faults are chosen, because more can follow from them."""
+"""The weights with which faults are drawn; the default is 1.  Faults with more possible consequences weigh more."""
 
 IN_TURNS: Final = ("wandering dates", "pause all", "firewall", "lagging leader", "kill at expiry")
-"""Short faults for runs with locks.  Among all others they would be too rare, so they take turns beside them."""
+"""Short faults for runs that test locks, injected in rotation by a separate task.
+
+They would be too rare if they were drawn at random among all other faults.
+"""
 
 STRIKES: Final = (
     *("at configuration", "at configuration commit", "at election", "at vote", "at install"),
     "lost commit index",
 )
-"""Faults that strike at an event of the protocol, or at a start.  They follow one another beside all others, too."""
+"""Faults timed to a protocol event or a node's start.  A separate task injects them, one after another."""
 
 AT_THE_END: Final = "dead minority"
-"""The fault that comes once, when all others end."""
+"""The fault that is injected only once, when all other faults of a run end."""
 
 DISK_LOSSES: Final = ("bit flip", "wiped disk", "snapshot flip", "restored disk", "missed readmission")
 """Faults that damage a disk.  After them, the member may refuse to take part until others have repaired it, or for the
@@ -144,7 +150,7 @@ rest of the run."""
 
 @attrs.frozen(kw_only=True)
 class FaultPlan:
-    """The faults of one run."""
+    """Which faults one simulation run injects, and how often."""
 
     seed: int
     settings: ClusterSettings
@@ -153,7 +159,7 @@ class FaultPlan:
     fault_pause: float
     """Average time between two faults, in virtual seconds."""
     most_faults: int
-    """How many faults may be active at the same time, beside one of ``IN_TURNS`` and one of ``STRIKES``."""
+    """How many faults may be active at once.  One each from ``IN_TURNS`` and ``STRIKES`` may run in addition."""
     damaged_disks: int
     """How many members may lose their disk for good, or have it damaged."""
 

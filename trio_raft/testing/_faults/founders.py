@@ -1,7 +1,7 @@
-"""All founders of a grown cluster lose their disks, and start again with their first settings.
+"""A fault in which all founders (initial members) of a grown cluster restart with empty disks and first settings.
 
-House rule: they may talk to each other only after the cluster has reached one of them.  Otherwise no protocol could
-keep them from beginning a second cluster.
+House rule: the founders may talk to each other only after the cluster has reached one of them.  Otherwise no protocol
+could keep them from beginning a second cluster.
 """
 
 import math
@@ -16,11 +16,11 @@ from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 from trio_raft.testing._world.member import WIPED
 
 STEP_SECONDS = 5.0
-"""How long each step of the fault may take."""
+"""The timeout of each step of the fault ``wiped_founders``."""
 
 
 async def wiped_founders(nemesis: Nemesis) -> None:
-    """Two new servers and one founder become the voters.  Then all founders are wiped.  At most once in a run."""
+    """Make two new servers and one initial member the voters, then wipe all initial members.  At most once a run."""
     cluster, founders = nemesis.cluster, nemesis.plan.settings.ids
     members = [nemesis.member(founder) for founder in founders]
     kept = nemesis.random.choice(founders)
@@ -44,7 +44,7 @@ async def wiped_founders(nemesis: Nemesis) -> None:
 
 
 async def _outgrow(nemesis: Nemesis, kept: str) -> bool:
-    """Returns whether this founder and the two newest servers have become the voters."""
+    """Try to make the initial member ``kept`` and the two newest servers the only voters; return True on success."""
     cluster = nemesis.cluster
     await nemesis.wait_until(lambda: cluster.leader() is not None, within=STEP_SECONDS)
     while len(cluster.ids) < nemesis.plan.settings.size + 2:

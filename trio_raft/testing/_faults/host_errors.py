@@ -1,4 +1,7 @@
-"""An error of one host, at any statement of a database's commands.  The node may stop, but must skip nothing (S8)."""
+"""A fault that fails one SQL statement on one member with a local error, such as an I/O error or a MemoryError.
+
+The node may stop, but must not skip any command (S8).
+"""
 
 import sqlite3
 from collections.abc import Callable
@@ -20,7 +23,7 @@ IN_COMMAND, IN_EXPIRE, IN_MIGRATION, IN_PROBE = "in a command", "in expire", "in
 BETWEEN, AT_COMMIT = "between commands", "at a commit"
 
 MOST_SKIPPED = {IN_COMMAND: 8, IN_EXPIRE: 1, IN_PROBE: 3, BETWEEN: 12, AT_COMMIT: 2, IN_MIGRATION: 2}
-"""For each place, how many of its statements may pass before the error."""
+"""For each phase in which the error can be injected, the most SQL statements that succeed there first."""
 
 USUAL_PLACES = (IN_COMMAND, IN_COMMAND, IN_EXPIRE, IN_PROBE, IN_PROBE, BETWEEN, AT_COMMIT)
 
@@ -28,11 +31,11 @@ NO_MODULE, NO_MEMORY, IO_ERROR, ROLLBACK = "ImportError", "MemoryError", "an I/O
 KINDS = (NO_MODULE, NO_MEMORY, IO_ERROR, ROLLBACK)
 
 MIGRATION_SHARE = 0.3
-"""How often the error waits for a migration, if one is to come."""
+"""The probability that the error is injected into a migration, if a migration is pending."""
 
 
 async def host_error(nemesis: Nemesis, victim: str, life: Life[Any]) -> None:
-    """The error also waits through the restarts of a deploy."""
+    """Fail one SQL statement of ``victim`` with a local error.  The fault stays armed across a deploy's restarts."""
     cluster = nemesis.cluster
     if life.server is None:
         return
@@ -58,7 +61,10 @@ async def host_error(nemesis: Nemesis, victim: str, life: Life[Any]) -> None:
 
 
 async def _wait_until_reported(nemesis: Nemesis, victim: str, life: Life[Any]) -> None:
-    """A node that stops does so when the call has returned."""
+    """Wait until the injected error has stopped the node, or note in the trace that the node goes on.
+
+    A node stops only after the failed call has returned.
+    """
     with nemesis.cluster.clock.move_on_after(PATIENCE_SECONDS):
         await life.ended.wait()
     if life.server is not None and life.server.closed:
@@ -69,7 +75,7 @@ async def _wait_until_reported(nemesis: Nemesis, victim: str, life: Life[Any]) -
 
 @attrs.define(eq=False)
 class _Trap:
-    """Makes one statement fail."""
+    """Intercepts a member's SQL statements, and makes one of them fail."""
 
     _nemesis: Nemesis
     _victim: str
@@ -89,7 +95,7 @@ class _Trap:
         if self._is_due(AT_COMMIT if sql == "commit" else _method_of(life, db) or BETWEEN):
             kind = self._nemesis.random.choice((NO_MEMORY, IO_ERROR, ROLLBACK))
             if kind == NO_MEMORY and self._nemesis.random.random() < 0.5:
-                run(sql, *parameters)  # Python may lack the memory for its result.
+                run(sql, *parameters)  # The statement may succeed, and Python then lack the memory for its result.
             self._strike(life, db, kind)
         return run(sql, *parameters)
 
@@ -97,13 +103,16 @@ class _Trap:
         sql = begin(sql)
         place = _method_of(life, db) or IN_PROBE
         if db.in_transaction and self._is_due(place):
-            # After a command's ImportError, the batch is still committed.  After a probe's error, it may go on.
+            # The batch is still committed after a command's ImportError, and may go on after an error in next_expiry.
             hardest = ROLLBACK if place == IN_PROBE else NO_MODULE
             self._strike(life, db, self._nemesis.random.choice((*KINDS, hardest, hardest, hardest)))
         return sql
 
     def _is_due(self, place: str) -> bool:
-        """The statements of the checks do not count."""
+        """Count an SQL statement, and return whether it is the one to fail.
+
+        The statements of the simulator's own checks do not count.
+        """
         is_of_node = (
             self._nemesis.member(self._victim).workers._running is Worker.MACHINE  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
             and not self._nemesis.cluster.invariants._is_reading_machines  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
@@ -129,7 +138,10 @@ class _Trap:
 
 
 def _method_of(life: Life[Any], db: WriteConnection) -> str:
-    """Empty outside a method, and in a probe."""
+    """Name what the database is running: a command, ``expire`` or a migration.
+
+    Returns "" at any other time, such as during ``next_expiry``.
+    """
     entry = life.machine._raft_entry  # noqa: SLF001
     if db.is_in_method and db.is_migrating:
         return IN_MIGRATION

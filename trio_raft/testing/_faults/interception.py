@@ -1,4 +1,4 @@
-"""What the faults of a machine's own storage share: they intercept calls of the machine, or of its connection."""
+"""Helpers for faults in a state machine's own storage, which intercept calls of the machine or its connection."""
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -11,14 +11,17 @@ from trio_raft.testing._world.member import Life
 from trio_raft.testing._world.stepped_thread import SteppedThread
 
 PATIENCE_SECONDS = 2.0
-"""How long such a fault waits for its moment."""
+"""How long a storage fault waits for the event that it needs, such as a checkpoint."""
 
 CANCELLED_SHARE = 0.6
-"""How often a node is cancelled, and not closed in order."""
+"""The probability that ``close_node`` cancels a node instead of closing it cleanly."""
 
 
 def on_storage(harm: Callable[[Nemesis, str, Life[Any]], Awaitable[None]]) -> FaultFunction:
-    """As ``on_member``, for a running node whose machine has its own storage.  A deploy waits for the fault."""
+    """Make a fault that calls ``harm`` on a random member, if that member is up and its machine has its own storage.
+
+    As with ``on_member``, other faults leave the member alone meanwhile.  A deploy waits for the fault, too.
+    """
 
     @on_member
     async def fault(nemesis: Nemesis, victim: str) -> None:
@@ -37,7 +40,7 @@ def on_storage(harm: Callable[[Nemesis, str, Life[Any]], Awaitable[None]]) -> Fa
 
 @contextmanager
 def intercepted(owner: object, method: str, wrapper: Callable[..., Any]) -> Iterator[None]:
-    """During the block, the wrapper gets each call of this object's method, with the method as its first argument."""
+    """During the block, redirect each call of a method of ``owner`` to ``wrapper(original_method, *arguments)``."""
     own = vars(owner)  # The class may define __setattr__.
     earlier = own.get(method)
     own[method] = partial(wrapper, getattr(owner, method))
@@ -51,11 +54,11 @@ def intercepted(owner: object, method: str, wrapper: Callable[..., Any]) -> Iter
 
 @contextmanager
 def stepped_thread(nemesis: Nemesis, victim: str, life: Life[Any]) -> Iterator[SteppedThread]:
-    """During the block, calls of this life's machine can hang."""
+    """During the block, run the victim's state machine calls in a thread that a fault can make hang."""
     workers = nemesis.member(victim).workers
     thread = SteppedThread()
     if database := database_of(life.machine):
-        database.writer.db.thread = None  # The checks go on reading it from the event loop.
+        database.writer.db.thread = None  # The invariant checks still read the database from the event loop.
     workers._machine_thread = thread  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     try:
         yield thread
@@ -66,7 +69,7 @@ def stepped_thread(nemesis: Nemesis, victim: str, life: Life[Any]) -> Iterator[S
 
 @contextmanager
 def expecting(nemesis: Nemesis, victim: str, *kinds: type[BaseException]) -> Iterator[None]:
-    """During the block, this member's node may fail with such an error."""
+    """During the block, let the victim's node fail with one of the exceptions ``kinds`` without failing the run."""
     expected = nemesis.cluster.checker.expected
     before = expected.get(victim, ())
     expected[victim] = before + kinds
@@ -77,12 +80,12 @@ def expecting(nemesis: Nemesis, victim: str, *kinds: type[BaseException]) -> Ite
 
 
 def keep_open(nemesis: Nemesis, victim: str) -> None:
-    """The cluster leaves the connections of this member's last machine to the caller."""
+    """Keep the cluster from closing the connections of the victim's latest state machine; the caller closes them."""
     nemesis.cluster._last_machines.pop(victim, None)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
 
 
 async def close_node(nemesis: Nemesis, life: Life[Any]) -> None:
-    """Its program ends the node.  The process lives on."""
+    """Cancel a node or close it cleanly, at random, and wait until it has ended.  Its process keeps running."""
     if life.node is None or nemesis.random.random() < CANCELLED_SHARE:
         life.end()
     else:

@@ -7,7 +7,7 @@ from trio_raft.testing._faults.nemesis import LEADER_SHARE, FaultFunction, Nemes
 from trio_raft.testing._world.determinism import Latency
 
 LOST_AGAIN = 0.1
-"""New connections are lost again within so many seconds."""
+"""The longest delay, in seconds, before ``lost_connections`` resets the new connections too."""
 
 
 async def isolate(nemesis: Nemesis) -> None:
@@ -37,7 +37,7 @@ async def halves(nemesis: Nemesis) -> None:
 
 
 async def bridge(nemesis: Nemesis) -> None:
-    """Partition the cluster into two groups that both reach one more member."""
+    """Partition the cluster into two groups, and one member in the middle that can still reach both."""
     shuffled = nemesis.sample(nemesis.cluster.ids)
     middle = len(shuffled) // 2
     await _separate(nemesis, "bridge", shuffled[:middle], shuffled[middle + 1 :])
@@ -175,7 +175,7 @@ async def middlebox(nemesis: Nemesis, source: str, target: str) -> None:
 
 
 async def name_server(nemesis: Nemesis) -> None:
-    """The lookups of some members fail, at once or after a while, or take long."""
+    """Make the DNS lookups of some members slow, or make them fail, at once or after a delay."""
     members = nemesis.sample(nemesis.cluster.ids, nemesis.random.randint(1, len(nemesis.cluster.ids)))
     seconds = nemesis.random.choice((0.0, 0.3, 2.0, 10.0))
     answers, rest = seconds > 0 and nemesis.random.random() < 0.5, nemesis.draw_duration()
@@ -189,7 +189,7 @@ async def name_server(nemesis: Nemesis) -> None:
 
 
 LINK_HARMS = (half_open, reset, torn_frame, clog, slow_link, narrow_link, middlebox)
-"""What can happen to one link, whichever hosts it connects."""
+"""The faults that act on a single link, between any two hosts."""
 
 LINK_FAULTS: dict[str, FaultFunction] = {
     "firewall": firewall,

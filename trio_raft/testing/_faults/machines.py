@@ -15,7 +15,7 @@ from trio_raft.testing._world.determinism import Latency
 NODE_ENDED = (trio.ClosedResourceError, IncarnationRefused)
 
 PATIENCE_SECONDS = 3.0
-"""How long ``kill_at_expiry`` waits for its moment."""
+"""The timeout of each wait in ``kill_at_expiry``: for a suitable expiry, and for the snapshot after the restart."""
 
 
 async def lagging_leader(nemesis: Nemesis) -> None:
@@ -34,7 +34,10 @@ async def lagging_leader(nemesis: Nemesis) -> None:
 
 @on_member
 async def kill_at_expiry(nemesis: Nemesis, victim: str) -> None:
-    """A process is killed when a part of its state has expired, and the last command before was rejected."""
+    """Kill and restart a member just after a part of its state has expired, following a rejected command.
+
+    If no such moment comes within ``PATIENCE_SECONDS``, the member is killed anyway.
+    """
     node, committed = nemesis.cluster.nodes[victim], nemesis.cluster.invariants.truth.committed
     expiry = math.inf
 
@@ -58,7 +61,7 @@ async def kill_at_expiry(nemesis: Nemesis, victim: str) -> None:
 
 
 async def _snapshot_during_replay(nemesis: Nemesis, member: str) -> None:
-    """Right after a start, a stored state is ahead of what the node has applied."""
+    """Take a snapshot just after a start, while the machine's stored state is ahead of what the node has applied."""
     node = nemesis.cluster.nodes[member]
     if node is not None and nemesis.plan.settings.snapshots.threshold_entries:
         with nemesis.cluster.clock.move_on_after(PATIENCE_SECONDS), suppress(SnapshotUnavailable, *NODE_ENDED):

@@ -1,9 +1,9 @@
 """Membership changes while other faults happen.
 
-A change is no fault for Raft, but it takes several steps, and any of them may be interrupted.  These functions ask the
-leader as an administrator would: again after an error, and not for ever.
+A change is not a fault for Raft, but it takes several steps, and any of them may be interrupted.  These functions ask
+the leader as an administrator would: they retry after an error, but not for ever.
 
-House rule: no change may bring voters of whom a majority has lost its disk.
+House rule: no change may lead to a set of voters without a majority of intact disks.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -32,22 +32,22 @@ MOST_SERVERS = 7
 """How many servers may run at the same time, at most."""
 
 CHANGE_SECONDS = (0.5, 3.0, 10.0)
-"""An administrator gives up after one of these times.  The change may still happen."""
+"""The timeouts from which one is drawn for each membership change.  The change may still happen afterwards."""
 
 PAUSE_SECONDS = 0.02
-"""Pause before the next attempt.  So short that a new leader is asked before it has committed anything."""
+"""The delay before a membership change is retried; so short that a new leader is asked before it commits anything."""
 
 NOT_DONE = (
     *(NotLeader, NoLeader, ConfigurationChangeInProgress, IncarnationRefused, StorageFull),
     trio.ClosedResourceError,
 )
-"""Errors after which the administrator asks again."""
+"""The errors after which a membership change is retried."""
 
 AGAIN_SHARE = 0.5
-"""How often a new server gets the id of one that was removed."""
+"""The probability that a new server reuses the id of a removed server."""
 
 Change = Callable[[Node[Any], Configuration], Awaitable[None]]
-"""Asks this leader, which has this configuration."""
+"""A function that requests a membership change, given the leader's node and its current configuration."""
 
 
 async def add_voter(nemesis: Nemesis) -> None:
@@ -85,7 +85,7 @@ async def remove_member(nemesis: Nemesis) -> None:
 
 
 async def replace_member(nemesis: Nemesis) -> None:
-    """A new server takes the place of a member: of one that lost its disk, if there is any."""
+    """Replace a voter with a new server, preferring a voter whose disk is lost or damaged."""
     cluster = nemesis.cluster
     old = nemesis.random.choice(cluster.configuration.voters)
     old = next((voter for voter in cluster.configuration.voters if cluster.members[voter].disk_damage), old)
@@ -121,7 +121,7 @@ async def change_members(nemesis: Nemesis) -> None:
 
 
 async def abandoned_change(nemesis: Nemesis) -> None:
-    """A leader is cut off as it appends a change, which the next leader removes from its log."""
+    """Cut the leader off just as it appends a membership change, so that the next leader overwrites that entry."""
     leader = nemesis.leader()
     if leader not in nemesis.free() or len(nemesis.cluster.configuration.voters) < 3:
         return
@@ -137,7 +137,7 @@ async def abandoned_change(nemesis: Nemesis) -> None:
 
 
 async def missed_readmission(nemesis: Nemesis) -> None:
-    """A member loses its disk.  The leader is cut off when it has told only that member of its readmission."""
+    """Wipe a member's disk, and cut the leader off when only that member has heard that it was readmitted."""
     cluster, leader = nemesis.cluster, nemesis.leader()
     if leader not in nemesis.free() or (server := nemesis.server(leader)) is None:
         return
@@ -213,7 +213,10 @@ async def removal_after_crash(nemesis: Nemesis) -> None:
 
 
 async def reused_address(nemesis: Nemesis) -> None:
-    """A voter crashes, and its successor gets its address.  In the end the successor moves, and the old one starts."""
+    """Crash a voter, and replace it with a new server at the same address.
+
+    In the end the new server moves to an address of its own, and the old one starts again.
+    """
     cluster, old = nemesis.cluster, nemesis.choose_member()
     if old is None or old not in cluster.configuration.voters or len(_running(nemesis)) >= MOST_SERVERS:
         return
@@ -269,7 +272,10 @@ async def _start_server(nemesis: Nemesis) -> str | None:
 
 
 async def _request_if_safe(nemesis: Nemesis, voters: Sequence[str], request: Callable[[], Awaitable[None]]) -> None:
-    """Request a change to these voters, if a majority of them have their disks.  Meanwhile no fault takes those."""
+    """Call ``request`` to change the membership, but only if a majority of the new ``voters`` have intact disks.
+
+    During the request, other faults must leave these voters a majority of intact disks.
+    """
     nemesis.cluster.note_returned()
     intact = [voter for voter in voters if not nemesis.member(voter).disk_damage]
     if 2 * len(intact) <= len(voters):
@@ -283,7 +289,7 @@ async def _request_if_safe(nemesis: Nemesis, voters: Sequence[str], request: Cal
 
 
 async def _change(nemesis: Nemesis, what: str, change: Change) -> None:
-    """Ask the leader until the change is complete, or until the administrator gives up."""
+    """Request a membership change from the leader, retrying until it is done or refused, or a random timeout ends."""
     ended = trio.Event()
 
     async def ask_again_and_again() -> None:
@@ -300,7 +306,7 @@ async def _change(nemesis: Nemesis, what: str, change: Change) -> None:
 
 
 async def _ask_once(nemesis: Nemesis, what: str, change: Change) -> bool:
-    """Returns whether the leader has carried out or refused the change."""
+    """Request a membership change once.  Returns True if the leader made or refused it, and False to retry."""
     leader = nemesis.leader()
     life = nemesis.member(leader).life if leader is not None else None
     if leader is None or life is None or life.node is None or life.server is None:

@@ -1,4 +1,4 @@
-"""Starts the faults of a run at random times.  (The name comes from Jepsen.)
+"""The nemesis, which injects faults into a simulation run at random times.  (The name comes from Jepsen.)
 
 The nemesis waits for a random time, chooses one kind of fault, and runs its function in a task of its own.  The
 function injects the fault, waits, and undoes it.  Several faults may be active at once.  A fault reserves the members
@@ -32,23 +32,23 @@ from trio_raft.testing._world.member import WIPED, SimulatedMember
 ValueT = TypeVar("ValueT")
 
 DURATIONS = (0.02, 0.2, 1.0, 3.0, 8.0)
-"""A fault lasts about one of these times, in virtual seconds."""
+"""The typical durations from which a fault's duration is drawn, in virtual seconds."""
 
 LEADER_SHARE = 0.5
-"""How often the leader is chosen when any member would do."""
+"""The probability that a fault targets the leader when any member would do."""
 
 LEADER_SECONDS = 3.0
 """How long a fault of ``IN_TURNS`` or ``STRIKES`` waits for a leader that can serve."""
 
 POLL_SECONDS = 0.02
-"""Virtual seconds between two looks at the members."""
+"""The interval at which a waiting fault polls the members' state, in virtual seconds."""
 
 FaultFunction = Callable[["Nemesis"], Awaitable[None]]
-"""Injects one fault and undoes it.  Does nothing if the fault is not possible now."""
+"""A function that injects one fault and undoes it.  It does nothing if the fault is not possible now."""
 
 
 def on_member(harm: Callable[["Nemesis", str], Awaitable[None]]) -> FaultFunction:
-    """The fault that chooses a free member and harms it.  The member stays reserved until the function returns."""
+    """Make a fault that calls ``harm`` on a random member, and keeps other faults away from that member meanwhile."""
 
     async def fault(nemesis: "Nemesis") -> None:
         victim = nemesis.choose_member()
@@ -60,7 +60,7 @@ def on_member(harm: Callable[["Nemesis", str], Awaitable[None]]) -> FaultFunctio
 
 
 def on_link(harm: Callable[["Nemesis", str, str], Awaitable[None]]) -> FaultFunction:
-    """The fault that chooses a link and harms it.  The function gets the source and the target."""
+    """Make a fault that chooses a random link, and calls ``harm`` with the link's source and target."""
 
     async def fault(nemesis: "Nemesis") -> None:
         link = nemesis.choose_link()
@@ -72,7 +72,7 @@ def on_link(harm: Callable[["Nemesis", str, str], Awaitable[None]]) -> FaultFunc
 
 @attrs.define(eq=False, repr=False, slots=False)
 class Nemesis:
-    """The nemesis of one run, and the building blocks for faults."""
+    """Injects random faults into one simulation run, and offers the helper methods that fault functions use."""
 
     cluster: Cluster[Any]
     plan: FaultPlan
@@ -108,7 +108,7 @@ class Nemesis:
                 if self._stopped.is_set():
                     break
                 if self._active < plan.most_faults:
-                    # Count it here and not in the task, so that two faults cannot take the last free place together.
+                    # Count the fault here and not in its task, so that two faults cannot both take the last free slot.
                     self._active += 1
                     nursery.start_soon(self._strike, self._draw_fault(faults))
             if AT_THE_END in plan.faults:
@@ -139,7 +139,7 @@ class Nemesis:
         return self._stopped.is_set()
 
     def use_typical_latencies(self) -> None:
-        """Remove slow cases from links and disks, so that from now on nothing explains an election."""
+        """Fix the latencies of links and disks at their typical values, so that no delay can justify an election."""
         settings = self.plan.settings
         calm = attrs.evolve(settings, link=Latency(settings.link.typical), disk=Latency(settings.disk.typical))
         self.cluster.settings = calm
@@ -155,12 +155,12 @@ class Nemesis:
     # ------------------------------------------------------------------------------------ time
 
     async def wait(self, seconds: float) -> None:
-        """Wait for so many virtual seconds, or until ``stop`` is called."""
+        """Sleep for ``seconds`` of virtual time, or until ``stop`` is called."""
         with self.cluster.clock.move_on_after(seconds):
             await self._stopped.wait()
 
     async def wait_until(self, condition: Callable[[], bool], *, within: float) -> bool:
-        """Wait until this is true.  Returns False after ``within`` virtual seconds, or if ``stop`` is called."""
+        """Poll until ``condition()`` is true.  Returns False after ``within`` virtual seconds, or after ``stop``."""
         for _ in range(int(within / POLL_SECONDS) + 1):
             if self.stopped or condition():
                 break
@@ -182,7 +182,7 @@ class Nemesis:
     def reserve(self, *members: str) -> Iterator[None]:
         """Keep other faults away from these members during the block.
 
-        One with a damaged disk stays reserved, except if the disk was wiped: that one returns to the cluster.
+        A member with a damaged disk stays reserved afterwards, unless the disk was wiped: a wiped member rejoins.
         """
         self._reserved.update(dict.fromkeys(members))
         try:
@@ -197,7 +197,7 @@ class Nemesis:
         return member in self._reserved
 
     def free(self) -> list[str]:
-        """Servers that no fault has reserved, and that were not removed."""
+        """The ids of the servers that no fault has reserved for itself, and that were not removed from the cluster."""
         return [
             member
             for member in self.cluster.ids
@@ -205,18 +205,18 @@ class Nemesis:
         ]
 
     def is_majority(self, members: Iterable[str]) -> bool:
-        """Whether these are a majority of the voters, by the newest committed configuration."""
+        """Whether ``members`` include a majority of the voters in the newest committed configuration."""
         voters = voter_sets(self.cluster.configuration)
         found = set(members)
         return all(2 * len(found.intersection(each)) > len(each) for each in voters)
 
     def leader(self) -> str | None:
-        """The server that believes to be the leader; if there are several, the one with the highest term."""
+        """The id of the server that believes it is the leader, or None.  Of several, the one with the highest term."""
         leaders = [server for server in self.cluster.servers() if server.state.role is Role.LEADER]
         return max(leaders, key=lambda server: server.state.current_term).node_id if leaders else None
 
     def choose_member(self) -> str | None:
-        """A free member, often the leader; None if there is none."""
+        """Choose a random member that no fault has reserved, often the leader; None if there is none."""
         free, leader = self.free(), self.leader()
         if leader in free and self.random.random() < LEADER_SHARE:
             return leader
@@ -250,7 +250,7 @@ class Nemesis:
         return [(member, other) for other in others] + [(other, member) for other in others]
 
     async def cut_links(self, links: Iterable[tuple[str, str]], seconds: float) -> None:
-        """Cut these links for so many seconds."""
+        """Cut these network links, and restore them after ``seconds``."""
         with self.cutting(links):
             await self.wait(seconds)
 

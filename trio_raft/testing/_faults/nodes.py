@@ -1,4 +1,4 @@
-"""Faults of machines, processes and clocks."""
+"""Faults of hosts, processes and clocks."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -21,34 +21,34 @@ from trio_raft.testing._world.determinism import Latency, divide
 ReplyT = TypeVar("ReplyT", bound=Message)
 
 MID_WRITE_SHARE = 0.8
-"""How often a crash waits for a busy disk.  At a random time nearly all disks are idle."""
+"""The probability that a crash is delayed until the disk is writing.  At a random time nearly all disks are idle."""
 
 AGAIN_SHARE = 0.7
-"""How often a crash is followed by another crash of the same members."""
+"""The probability that a crash is followed by another crash of the same members."""
 
 FEW_WRITES = (1, 1, 1, 2, 3)
-"""The next crash comes after one of these numbers of writes."""
+"""The choices for how many writes a restarted member makes before it is crashed again."""
 
 UNSYNCED_SECTORS = (1, 4, 8)
-"""A crash waits until one of these numbers of sectors is unsynced."""
+"""The choices for how many disk sectors must be unsynced before a crash is injected."""
 
 MOST_SLOW_CALLS = 8
-"""A crash comes at the latest after so many slow disk calls."""
+"""The longest that a crash waits for a suitable write, measured in slowed disk calls."""
 
 DATES_AHEAD = (-1e9, -5.0, 5.0, 3600.0, 1e9)
-"""Seconds by which a wrong date is ahead."""
+"""The wall clock offsets from which ``wrong_date`` draws, in seconds; positive means ahead."""
 
 POLLS_PER_CALL = 6
-"""How often the state of a disk is checked during a slow call."""
+"""How many times a pending crash polls the victim's disk during one slowed disk call."""
 
 MOST_TIMEOUTS = 6
-"""``former_leader`` waits for each step at most so many heartbeat timeouts."""
+"""The longest wait for each step of the fault ``former_leader``, in heartbeat timeouts."""
 
 LONGEST_ANSWER = 1.0
 """Virtual seconds that ``ask_as`` waits for an answer."""
 
 SLOW_CALL_SHARE = 0.2
-"""A slow call takes this share of ``disk_stall_timeout``, so that the node does not report a stall."""
+"""The duration of a slowed disk call, as a fraction of ``disk_stall_timeout``: too short to count as a stall."""
 
 
 async def crash(nemesis: Nemesis) -> None:
@@ -63,7 +63,7 @@ async def crash_many(nemesis: Nemesis) -> None:
 
 
 async def kill(nemesis: Nemesis) -> None:
-    """The process of one member is killed; its machine runs on."""
+    """The process of one member is killed; its host keeps running."""
     await _take_down(nemesis, "kill", 1, nemesis.cluster.kill)
 
 
@@ -92,7 +92,7 @@ async def _take_down(nemesis: Nemesis, fault: str, count: int, down: Callable[..
 
 
 async def _wait_for_long_write(nemesis: Nemesis, victims: list[str]) -> None:
-    """Usually wait until one of these disks is in the middle of a long write, which a crash can tear.
+    """In most calls, wait until a victim's disk is in the middle of a long write, which a crash can tear.
 
     Clients that all write during one slow call make the next write long.
     """
@@ -102,7 +102,7 @@ async def _wait_for_long_write(nemesis: Nemesis, victims: list[str]) -> None:
 
     def is_writing(calls: float) -> bool:
         unsynced = max(len(nemesis.member(victim).disk.unsynced()) for victim in victims)
-        # Demand less the longer it takes.
+        # The longer the wait, the fewer unsynced sectors are required.
         if unsynced >= max(1.0, wanted * (1 - calls / MOST_SLOW_CALLS)):
             return True
         if calls.is_integer():
@@ -124,7 +124,10 @@ async def _wait_for_first_writes(nemesis: Nemesis, victims: list[str]) -> None:
 
 
 async def _slow_disks(nemesis: Nemesis, victims: list[str], *, until: Callable[[float], bool]) -> None:
-    """Make every call of these disks slow until ``until(number of calls so far)`` returns True."""
+    """Slow down the victims' disks, and wait a limited time for the predicate ``until`` to return True.
+
+    ``until`` gets the elapsed time, as a multiple of the duration of one slow disk call.
+    """
     longest = SLOW_CALL_SHARE * nemesis.plan.settings.timeouts.disk_stall_timeout
     for victim in victims:
         nemesis.cluster.workers[victim].latency = Latency(longest)
@@ -136,7 +139,7 @@ async def _slow_disks(nemesis: Nemesis, victims: list[str], *, until: Callable[[
 
 @on_member
 async def pause(nemesis: Nemesis, victim: str) -> None:
-    """The process of one member is stopped, and continues later."""
+    """Suspend the process of one member, and resume it later."""
     rest = nemesis.draw_duration()
     nemesis.record("pause", f"{victim} for {rest:.2f} s")
     nemesis.cluster.pause(victim)
@@ -147,7 +150,7 @@ async def pause(nemesis: Nemesis, victim: str) -> None:
 
 @on_member
 async def paused_write(nemesis: Nemesis, victim: str) -> None:
-    """Stop a process while its slow disk writes.
+    """Suspend a process while its slow disk writes.
 
     When the process continues, the end of the write, expired timers and old messages all come at once.
     """
@@ -170,7 +173,7 @@ async def paused_write(nemesis: Nemesis, victim: str) -> None:
 
 
 async def former_leader(nemesis: Nemesis) -> None:
-    """Another member replaces the leader.  Then the former leader is elected again, with all that it remembers."""
+    """Have another member replace the leader, and then have the former leader re-elected without a restart."""
     former, free = nemesis.leader(), nemesis.free()
     others = [member for member in free if member != former]
     server = None if former is None else nemesis.server(former)
@@ -180,7 +183,7 @@ async def former_leader(nemesis: Nemesis) -> None:
     with nemesis.reserve(former, *others):
         nemesis.record("former leader", former)
         async with trio.open_nursery() as nursery:
-            # What it appends now is never committed, so its log diverges.
+            # What the isolated leader appends now is never committed, so its log diverges.
             nursery.start_soon(nemesis.cut_links, nemesis.links_of(former), patience)
             nemesis.write_now()
             await nemesis.wait_until(lambda: nemesis.leader() not in (None, former), within=patience)
@@ -198,7 +201,7 @@ async def former_leader(nemesis: Nemesis) -> None:
 
 
 async def _pause_until_deposed(nemesis: Nemesis, leader: str, server: Server, *, patience: float) -> None:
-    """Pause the leader until the others have replaced it.  When it continues, it finds replies from before."""
+    """Suspend the leader until the others have replaced it.  When it resumes, it receives outdated replies."""
     timeouts = nemesis.plan.settings.timeouts
     await nemesis.wait(nemesis.random.random() * timeouts.heartbeat_timeout)
     for member in nemesis.cluster.ids:
@@ -242,7 +245,7 @@ async def clock_jump(nemesis: Nemesis) -> None:
 
 
 async def wrong_date(nemesis: Nemesis) -> None:
-    """The date and time of one member are set ahead or back, and later again.  It is the same one in the whole run."""
+    """Set a member's wall clock ahead or back, and later change it again.  A run always picks the same member."""
     victim = divide(nemesis.plan.seed, "wrong date").choice(nemesis.plan.settings.ids)
     for seconds in (nemesis.random.choice(DATES_AHEAD), nemesis.random.choice((0.0, *DATES_AHEAD))):
         nemesis.record("wrong date", f"{victim} is {seconds} s ahead")
@@ -276,7 +279,7 @@ async def second_process(nemesis: Nemesis) -> None:
 
 @asynccontextmanager
 async def connected_as(nemesis: Nemesis, server: Server, handshake: Handshake, other: str) -> AsyncIterator[Channel]:
-    """A control connection to another member in the name of this server.
+    """Open a control connection to the member ``other``, posing as ``server``.
 
     Raises ChannelBroken and ProtocolError.
     """

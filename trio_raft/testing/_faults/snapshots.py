@@ -19,31 +19,31 @@ from trio_raft.testing._world.determinism import Latency
 from trio_raft.testing._world.member import DIRECTORY
 
 Phase = Callable[[Nemesis, str, Server], bool]
-"""Whether a member is in this phase of its work on a snapshot."""
+"""A predicate that tells whether a member is in a given phase of snapshot work, such as writing or receiving."""
 
 BLOCKED_TOGETHER = (
     (Worker.SNAPSHOT, Worker.TRANSFER, Worker.RESTORE),
     *((Worker.SNAPSHOT,), (Worker.TRANSFER,), (Worker.RESTORE,), (Worker.RESTORE,)),
 )
-"""``slow_snapshots`` blocks one of these groups of workers."""
+"""The groups of disk workers from which ``slow_snapshots`` draws one to block."""
 
 SEARCH_SECONDS = 4.0
-"""How long a fault waits for the right moment, in virtual seconds."""
+"""How long a fault waits for a member to reach the wanted phase of snapshot work, in virtual seconds."""
 
 CUT_OFF_SHARE = 0.5
-"""How often a member that falls behind is cut off instead of stopped."""
+"""The probability that ``left_behind`` cuts its victim off from the network instead of stopping it."""
 
 BEHIND_SECONDS = 10.0
-"""A member falls behind for at most so many virtual seconds."""
+"""The longest time for which a member is held back so that it falls behind, in virtual seconds."""
 
 MOST_DIVERGING = 300
-"""Entries, at most, that a leader appends while it is cut off."""
+"""The most filler entries that a cut-off leader is made to append, so that its log diverges."""
 
 _CHANGES_NOTHING = in_session(CommandId(LogIndex(1), Term(1), 0), b"")
-"""Closes a session that nobody has opened."""
+"""A filler command that has no effect: it closes a session that nobody has opened."""
 
 SLOW_CALL_SHARE = 0.3
-"""A slow call takes at most this share of ``disk_stall_timeout``, so that the node does not report a stall."""
+"""The longest slowed disk call, as a fraction of ``disk_stall_timeout``: too short to count as a stall."""
 
 AGAIN_SHARE = 0.5
 
@@ -57,13 +57,13 @@ async def left_behind(nemesis: Nemesis, victim: str) -> None:
     nemesis.record("left behind", victim)
     committed = server.state.commit_index
     if nemesis.random.random() < CUT_OFF_SHARE:
-        # If it is the leader, it appends commands that are never committed, so its log diverges.
+        # If the victim is the leader, it appends commands that are never committed, so its log diverges.
         async with trio.open_nursery() as nursery:
             nursery.start_soon(nemesis.cut_links, nemesis.links_of(victim), BEHIND_SECONDS)
             nemesis.write_now()
             await nemesis.wait(POLL_SECONDS)
             if server.leadership is not None:
-                # Perhaps so many that the next snapshot ends in the middle of them.
+                # There may be enough diverging entries for the next snapshot to end in the middle of them.
                 for _ in range(nemesis.random.randrange(MOST_DIVERGING)):
                     server.proposals.submit_if_possible(_CHANGES_NOTHING, EntryKind.SESSION_COMMAND)
             await _wait_until_compacted(nemesis, committed, but=victim)
@@ -103,7 +103,7 @@ async def overtaken(nemesis: Nemesis) -> None:
     workers = nemesis.cluster.workers[victim]
     with nemesis.reserve(victim):
         nemesis.record("overtaken", victim)
-        # So slow that the beginning of the install is noticed.
+        # Slow the disk enough for polling to notice the beginning of the install.
         workers.latency = Latency(3 * POLL_SECONDS)
         workers.stall(BEHIND_SECONDS, Worker.JOURNAL)
         for member in nemesis.cluster.ids:
@@ -114,7 +114,7 @@ async def overtaken(nemesis: Nemesis) -> None:
         nemesis.write_now()
         await nemesis.wait_until(lambda: server.state.log.last_index > durable, within=BEHIND_SECONDS)
         async with trio.open_nursery() as nursery:
-            # A leader keeps its log for a follower that it hears.
+            # Cut the link, because a leader keeps log entries for a follower that it still hears from.
             nursery.start_soon(nemesis.cut_links, [(leader, victim), (victim, leader)], BEHIND_SECONDS)
             is_compacted = await nemesis.wait_until(lambda: first.state.log.base_index > durable, within=BEHIND_SECONDS)
             nursery.cancel_scope.cancel()
@@ -128,7 +128,10 @@ async def overtaken(nemesis: Nemesis) -> None:
 
 
 async def _replace_sender(nemesis: Nemesis, leader: str, victim: str, server: Server) -> None:
-    """Cut the leader off, and delay the install until another leader has told the victim that all is committed."""
+    """Cut the leader off while ``victim`` installs its snapshot, and stall that install.
+
+    The stall ends when another leader has told the victim that all entries in the snapshot are committed.
+    """
     workers, received = nemesis.cluster.workers[victim], server.snapshots.receiving
     workers.mend()
     if received is None:
@@ -167,7 +170,7 @@ async def snapshot_crash(nemesis: Nemesis) -> None:
 
 
 async def _find_member(nemesis: Nemesis, phase: Phase) -> str | None:
-    """Find a member in this phase.  Until then all disks are slow, so that the phase lasts longer."""
+    """Wait for a member in this phase of snapshot work, slowing the disks to prolong it.  None after a timeout."""
     latency = Latency(SLOW_CALL_SHARE * nemesis.random.random() * nemesis.plan.settings.timeouts.disk_stall_timeout)
     slowed = [nemesis.cluster.workers[member] for member in nemesis.free()]
     for workers in slowed:
@@ -204,7 +207,10 @@ def _installs(_: Nemesis, __: str, server: Server) -> bool:
 
 
 async def _wait_for_install(nemesis: Nemesis, victim: str) -> bool:
-    """Block the member's journal until the snapshot is there, but its marker is not durable yet."""
+    """Stall the victim's log writes, and wait until it has stored a snapshot that its log does not yet durably record.
+
+    Returns whether that moment came.
+    """
     workers = nemesis.cluster.workers[victim]
     workers.stall(SEARCH_SECONDS, Worker.JOURNAL)
     for _ in range(int(SEARCH_SECONDS / POLL_SECONDS)):

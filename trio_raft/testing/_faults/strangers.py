@@ -1,9 +1,9 @@
-"""Peers that do not belong to the cluster, members with the certificate of another one, and members that are wrong.
+"""Faults by bad peers: non-members (*strangers*), peers with another member's certificate, and members that lie.
 
 None of them may have any effect.  In the simulation, as with TLS, each end of a connection proves who it is: by the
 name of its host, or by that in ``MemoryNetwork.certificates``.
 
-House rule: a wrong member says only what the receiver can know to be false.  Raft does not survive members that cheat.
+House rule: a lying member says only what the receiver can know to be false.  Raft does not survive members that cheat.
 """
 
 from collections.abc import Callable, Mapping
@@ -35,16 +35,16 @@ from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 from trio_raft.testing._faults.nodes import LONGEST_ANSWER, connected_as
 
 MOST_STRANGERS = 5
-"""Strangers that connect to one member at the same time."""
+"""The most non-members that connect to one member at the same time."""
 
 PATIENCE = 0.5
-"""Virtual seconds, at most, in which a stranger keeps a connection."""
+"""The longest time for which a non-member keeps a connection open, in virtual seconds."""
 
 ABSURD_TERMS = (Term((1 << 62) + 1), Term((1 << 63) - 1))
 
 
 async def strangers(nemesis: Nemesis) -> None:
-    """Programs that are no members connect to one member, again and again, and send all kinds of bytes."""
+    """Programs that are not members connect to one member, again and again, and send all kinds of bytes."""
     victim, rest = nemesis.random.choice(nemesis.cluster.ids), nemesis.draw_duration()
     several = nemesis.random.randint(1, MOST_STRANGERS)
     nemesis.record("strangers", f"{several} connect to {victim} for {rest:.2f} s")
@@ -63,7 +63,7 @@ async def strangers(nemesis: Nemesis) -> None:
 
 
 async def _babble(nemesis: Nemesis, victim: str) -> None:
-    """Say nothing, or something that is no handshake."""
+    """Connect to ``victim``, and send either nothing or bytes that are not a valid handshake."""
     words = nemesis.random.choice((b"", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x02\x00\x01", b"\xabRft" + bytes(50)))
     stream = await nemesis.cluster.network.dial("stranger", f"{victim}:1")
     try:
@@ -74,7 +74,7 @@ async def _babble(nemesis: Nemesis, victim: str) -> None:
 
 
 async def _introduce_itself(nemesis: Nemesis, victim: str) -> None:
-    """Shake hands as a server of which the cluster has never heard, and send more at once."""
+    """Send ``victim`` the handshake of an unknown server, with a further frame, and check that it is refused."""
     server = nemesis.server(victim)
     if server is None or not server.standing.bootstrap.done:
         return  # In its first start, a server does not know the cluster.
@@ -116,7 +116,7 @@ WORDS = (_babble, _introduce_itself)
 
 
 async def wrong_certificate(nemesis: Nemesis) -> None:
-    """A program with the valid certificate of one member says that it is another one."""
+    """Connect with the valid certificate of one member while claiming to be another; this must be refused."""
     if len(nemesis.cluster.ids) < 3:
         return
     owner, claimed, victim = nemesis.sample(nemesis.cluster.ids, 3)
@@ -140,7 +140,7 @@ async def wrong_certificate(nemesis: Nemesis) -> None:
 
 
 async def false_claim(nemesis: Nemesis) -> None:
-    """A member sends a message that the receiver can know to be false.  Only its connection may end."""
+    """Have a member send a message that the receiver can tell is false.  At worst, that connection may be closed."""
     if len(nemesis.cluster.ids) < 2:
         return
     liar, victim = nemesis.sample(nemesis.cluster.ids, 2)
@@ -150,7 +150,7 @@ async def false_claim(nemesis: Nemesis) -> None:
     make, reply_type = nemesis.random.choice(list(CLAIMS.items()))
     with suppress(ChannelBroken, ProtocolError):
         async with connected_as(nemesis, server, server.handshake, victim) as channel:
-            # Only now: while they connected, the victim may have started again, and know less.
+            # Look the victim up only now: during the connect it may have restarted, and know less.
             target = nemesis.server(victim)
             request = None if target is None else make(nemesis, server, target)
             if request is not None:
@@ -175,7 +175,7 @@ def _absurd_notice(nemesis: Nemesis, liar: Server, _: Server) -> Message:
 
 
 def _second_leader(_: Nemesis, liar: Server, target: Server) -> Message | None:
-    """A heartbeat for a term of which the receiver knows another leader."""
+    """Make a heartbeat from ``liar`` for a term in which ``target`` knows another leader; None if it knows none."""
     is_known = target.state.leader not in (None, liar.node_id)
     return Heartbeat(target.state.current_term, liar.node_id, 0) if is_known else None
 
@@ -186,7 +186,7 @@ CLAIMS: Mapping[Callable[[Nemesis, Server, Server], Message | None], type[Messag
     _absurd_notice: LossNoticeReply,
     _second_leader: HeartbeatReply,
 }
-"""Makes a false message → the type of the reply that a correct message would get."""
+"""Maps each function that makes a false message to the type of reply that a correct message would get."""
 
 
 STRANGER_FAULTS: dict[str, FaultFunction] = {

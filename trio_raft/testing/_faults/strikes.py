@@ -1,7 +1,7 @@
-"""Faults that strike a server at an event of the protocol, and deaths that last.
+"""Faults that strike a server at an event of the protocol, and crashes after which a server stays down (*deaths*).
 
-At a random time a server is almost never in the middle of an election or a change.  A *strike* waits for such an event,
-and combines three choices:
+At a random time a server is almost never in the middle of an election or a membership change.  A *strike* waits for
+such an event, and combines three choices:
 
 * the **event**, which names the fault.  Its victim is the first server that sends a message after it, and the strike
   comes before that message has arrived;
@@ -32,42 +32,47 @@ from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis, on_member
 from trio_raft.testing._faults.snapshots import left_behind
 
 ELECTION_TIMEOUTS = 5
-"""A strike waits so many election timeouts for an election."""
+"""How long a fault in this module waits for an election, in election timeouts."""
 
 LATE_TIMEOUTS = 2
-"""And so many for its event after the cause has ended."""
+"""How long a fault still waits for its protocol event after the action meant to cause it, in election timeouts."""
 
 MOST_STRIKES = 3
-"""Strikes in a row."""
+"""The most successive leaders that one fault cuts off or crashes."""
 
 SUCCESSOR_SHARE = 0.9
-"""How often a strike at a leader is followed by one at its successor."""
+"""The probability that, after a leader was cut off or crashed, the next elected leader is hit too."""
 
 VOTERS_SHARE = 0.85
-"""How often a strike at a configuration waits for one that changes the voters."""
+"""The probability that a fault timed to a configuration entry waits for an entry that changes the voters."""
 
 FOR_GOOD_SHARE = 0.2
-"""How often a dead server stays dead, although the others have shown that they serve without it."""
+"""The probability that a dead server stays down even after the others have shown that they serve without it."""
 
 CUT_OFF, POWER_CUT, DEATH = "cut-off", "power cut", "death"
 
 BLOWS = (*[CUT_OFF] * 3, *[POWER_CUT] * 6, DEATH)
-"""For a follower, and for a leader whose successor is struck too."""
+"""The weighted choices of how to take down a follower, or a leader whose successor will be taken down too."""
 
 LAST_BLOWS = (CUT_OFF, POWER_CUT, *[DEATH] * 8)
-"""For the last leader in a row.  It knows most, so the others miss it most."""
+"""The weighted choices of how to take down the last of a series of leaders.
+
+Mostly it stays down: it knows most, so the others miss it most.
+"""
 
 CHANGES = (*[add_voter] * 4, *[replace_member] * 2, change_members, remove_member, demote_voter)
-"""What causes a new configuration.  Most have a learner that becomes a voter."""
+"""The weighted choices of membership change that cause a new configuration.  Most promote a learner to voter."""
 
 Sign = Callable[[Server, Message, Configuration], bool]
-"""Whether the event has happened on a server that sends this message.  Also gets the configuration that was the
-committed one when the wait began."""
+"""A predicate that tells whether a protocol event has just happened on a server.
+
+It gets the server, the message that it is sending, and the configuration that was committed when the wait began.
+"""
 
 
 @attrs.frozen
 class ProtocolEvent:
-    """A moment of the protocol."""
+    """An event of the protocol, such as a granted vote, at which a fault is injected."""
 
     fault: str
     sign: Sign
@@ -147,7 +152,7 @@ def _patience(nemesis: Nemesis) -> float:
 
 
 async def strike_at(event: ProtocolEvent, cause: FaultFunction, nemesis: Nemesis) -> None:
-    """Run ``cause``, strike at the event, and then perhaps at the next elections."""
+    """Run ``cause``, and take down the first server on which ``event`` happens; then perhaps the next leaders too."""
     caused, last_struck = trio.Event(), trio.Event()
 
     async def run_cause() -> None:
@@ -178,7 +183,10 @@ async def strike_at(event: ProtocolEvent, cause: FaultFunction, nemesis: Nemesis
 
 
 async def _wait_for(nemesis: Nemesis, event: ProtocolEvent, wait: Callable[[], Awaitable[None]]) -> str | None:
-    """The first free server on which the event happens, in the same virtual moment.  None if ``wait`` ends first."""
+    """Wait until ``event`` happens on a server that no other fault is using, and return that server's id.
+
+    Returns in the same virtual instant as the event.  Returns None if ``wait()`` ends first.
+    """
     cluster, before = nemesis.cluster, nemesis.cluster.configuration
     found: list[str] = []
 
@@ -206,7 +214,10 @@ async def _strike(
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Reports ``started`` when the blow has fallen.  Undoes it some time after ``last_struck``."""
+    """Cut off or crash ``victim``, as ``blow`` says, and then report ``started``.
+
+    Unless the victim stays dead, it is brought back some time after ``last_struck`` is set.
+    """
     cluster, server = nemesis.cluster, nemesis.server(victim)
     if server is None or victim not in nemesis.free():
         task_status.started()
@@ -221,7 +232,7 @@ async def _strike(
             if blow != CUT_OFF:
                 await cluster.crash(victim)
                 for other in deaf:
-                    cluster.network.reset(victim, other)  # What it had sent is lost with its buffers.
+                    cluster.network.reset(victim, other)  # What the victim had sent is lost with its buffers.
             with nemesis.cutting(nemesis.links_of(victim) if blow == CUT_OFF else ()):
                 task_status.started()
                 await last_struck.wait()
@@ -237,7 +248,7 @@ async def _strike(
 
 
 def _draw_hearing(nemesis: Nemesis, victim: Server) -> list[str]:
-    """Nobody, the learners, or any of the others."""
+    """Draw the members that still hear ``victim`` until it is taken down: none, the learners, or a random subset."""
     configuration = victim.state.configuration
     others: list[str] = [member for member in configuration.members if member != victim.node_id]
     learners = [member for member in others if member in configuration.learners]
@@ -246,7 +257,7 @@ def _draw_hearing(nemesis: Nemesis, victim: Server) -> list[str]:
 
 
 def _draw_delay(nemesis: Nemesis, *, is_heard: bool) -> float:
-    """The time until the blow: usually enough to connect, to find where two logs agree, and to store an entry."""
+    """Draw the delay before a victim is taken down: usually enough to connect, match logs, and store an entry."""
     settings = nemesis.plan.settings
     enough = 5 * settings.disk.typical + (20 * settings.link.typical if is_heard else 0.0)
     return enough * nemesis.random.choice((nemesis.random.random(), 1.0, 1.0, 1.0))
@@ -260,7 +271,10 @@ def _can_spare(nemesis: Nemesis, victims: Sequence[str]) -> bool:
 
 
 async def _stay_dead(nemesis: Nemesis, victim: str) -> None:
-    """Leaves the victim in ``nemesis.dead`` if the faults end first."""
+    """Keep ``victim`` down until the others have committed without it, or sometimes for good.
+
+    Returns early if the cluster can no longer spare it.  If the faults end first, it stays in ``nemesis.dead``.
+    """
     truth, for_good = nemesis.cluster.invariants.truth, nemesis.random.random() < FOR_GOOD_SHARE
     nemesis.note(f"{victim} is dead {'for good' if for_good else 'until the others serve without it'}")
     nemesis.dead.append(victim)
@@ -295,7 +309,7 @@ async def dead_minority(nemesis: Nemesis) -> None:
 
 @on_member
 async def lost_commit_index(nemesis: Nemesis, victim: str) -> None:
-    """A member restarts without its saved commit index, now and in later lives.  A custom log store may drop it."""
+    """Restart a member, dropping its saved commit index now and at later starts.  A custom log store may drop it."""
     _drop_commit_index(nemesis, victim)
     await nemesis.cluster.restart(victim)
 

@@ -1,4 +1,4 @@
-"""Faults in which a new node starts on a machine's own storage, while the old one still uses it (S8)."""
+"""Faults in which a new node opens a state machine's own storage while the old node still uses it (S8)."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
@@ -33,7 +33,7 @@ _PLACES_IN_DATABASE = (AFTER_STATEMENT, AFTER_STATEMENT, IN_APPLY, IN_NODE_CLOSE
 
 @on_storage
 async def overlapping_start(nemesis: Nemesis, victim: str, life: Life[Any]) -> None:
-    """A new process begins to open the node.  The old one still applies commands, and then closes."""
+    """Start a second process for a member while its old one still applies commands; then close the old node."""
 
     async def serve_and_close() -> None:
         nemesis.write_now()
@@ -47,10 +47,10 @@ async def overlapping_start(nemesis: Nemesis, victim: str, life: Life[Any]) -> N
 
 @on_storage
 async def abandoned_command(nemesis: Nemesis, victim: str, life: Life[Any]) -> None:
-    """Closing gives up on the machine's thread.  The same program opens a node again, and the thread goes on."""
+    """Close a node while its state machine's thread hangs, reopen it in the same process, and resume the thread."""
     machine, cluster = life.machine, nemesis.cluster
     database = database_of(machine)
-    # Connections of the program's own may refuse any other thread.
+    # Connections that the user's program has opened itself may refuse calls from any other thread.
     if not machine.runs_in_thread or (database is None and connections_of(machine)):
         return
     where = nemesis.random.choice(_PLACES if database is None else _PLACES_IN_DATABASE)
@@ -77,7 +77,7 @@ async def abandoned_command(nemesis: Nemesis, victim: str, life: Life[Any]) -> N
 def _hanging(
     nemesis: Nemesis, victim: str, life: Life[Any], thread: SteppedThread, where: str
 ) -> AbstractContextManager[None]:
-    """During the block, the thread hangs once at this place."""
+    """A context manager in which the state machine's thread hangs once, at the point named by ``where``."""
     skipped = 0 if where == IN_NODE_CLOSED else nemesis.random.randrange(4)
     calls = 0
 
@@ -101,7 +101,7 @@ def _hanging(
 
 
 async def _start_early(nemesis: Nemesis, victim: str, end_predecessor: Callable[[], Awaitable[None]]) -> None:
-    """Try to start a successor.  The predecessor ends during that start, or after its refusal."""
+    """Try to start a new node for ``victim``, calling ``end_predecessor`` during that start or after its refusal."""
     calls = nemesis.random.randint(1, MOST_CALLS)
     start = nemesis.cluster._start_successor  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     if not await start(nemesis.member(victim), calls, end_predecessor):

@@ -1,7 +1,7 @@
-"""Leadership transfers.  They are no faults, but operations that must work while faults happen.
+"""Leadership transfers.  They are not faults, but operations that must work while faults happen.
 
-Each strike draws one of several forms.  Some of them bring about rare situations: a successor that asks for votes when
-the old leader has long gone on, or a voter that has missed a whole leadership.
+Each transfer draws one of several scenarios.  Some of them bring about rare situations: a successor that asks for votes
+when the old leader has long gone on, or a voter that has missed a whole leadership.
 """
 
 from collections.abc import Awaitable, Callable
@@ -20,7 +20,10 @@ from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 from trio_raft.testing._faults.nodes import ask_as
 
 LONGEST_CALL = 4.0
-"""Election timeouts that one call may take: one for the transfer, two to learn of the new leader, and one to spare."""
+"""The time limit of one call that transfers the leadership, in election timeouts.
+
+One timeout is for the transfer, two are for learning of the new leader, and one is to spare.
+"""
 
 POSSIBLE_ERRORS = (TransferFailed, NotLeader, NoLeader, IncarnationRefused, trio.ClosedResourceError)
 """The errors with which a transfer may end."""
@@ -36,7 +39,7 @@ class _Servers:
 
 
 async def transfer(nemesis: Nemesis) -> None:
-    """One of the forms below, while clients write."""
+    """Run a randomly chosen scenario of leadership transfer while clients write."""
     leader = nemesis.leader()
     others = nemesis.sample([member for member in nemesis.cluster.ids if member != leader])
     if leader is not None and others:
@@ -46,7 +49,7 @@ async def transfer(nemesis: Nemesis) -> None:
 
 
 async def _hand_over(nemesis: Nemesis, servers: _Servers) -> None:
-    """The leader hands over to a member that is drawn."""
+    """Transfer the leadership to ``servers.successor``, a randomly chosen member."""
     nemesis.record("transfer", f"{servers.leader} hands over to {servers.successor}")
     await _transfer_leadership(nemesis, servers.leader, servers.successor)
 
@@ -89,7 +92,7 @@ async def _cut_off_successor(nemesis: Nemesis, servers: _Servers) -> None:
 
 
 async def _wait_for_candidate(nemesis: Nemesis, member: str, *, within: float) -> bool:
-    """Return in the very step in which this member becomes a candidate.  False if it does not in time."""
+    """Wait until ``member`` becomes a candidate, and return True at that instant; False after ``within`` seconds."""
     node = nemesis.cluster.nodes[member]
     if node is not None:
         with nemesis.cluster.clock.move_on_after(within), suppress(*POSSIBLE_ERRORS):
@@ -99,7 +102,7 @@ async def _wait_for_candidate(nemesis: Nemesis, member: str, *, within: float) -
 
 
 async def _deliver_late_order(nemesis: Nemesis, servers: _Servers) -> None:
-    """An order to take over, from a leadership that has ended since, was held up by the network."""
+    """Deliver a ``TimeoutNow`` from a former leader's old term, as if the network had delayed it."""
     former, other = nemesis.server(servers.successor), nemesis.server(servers.third or servers.leader)
     if former is None or other is None or not 0 < former.state.last_led_term < other.state.current_term:
         return
@@ -130,7 +133,7 @@ async def _transfer_leadership(nemesis: Nemesis, leader: str, to: str | None) ->
 
 
 async def _call(nemesis: Nemesis, member_id: str, call: Callable[[Node[Any]], Awaitable[None]]) -> None:
-    """Call this member's node, if it runs.  Whatever else happens, the call must end in time."""
+    """Run ``call`` on this member's node, if it is running, and check that the call ends within its time limit."""
     member, node = nemesis.member(member_id), nemesis.cluster.nodes[member_id]
     if node is None or member.paused:
         return

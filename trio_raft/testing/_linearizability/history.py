@@ -33,7 +33,7 @@ UNKNOWN: Final = Unknown.UNKNOWN
 
 
 LONGEST_VALUE = 120
-"""Longer descriptions of actions and results are shortened."""
+"""The length in characters beyond which the description of an action or a result is shortened."""
 
 
 @attrs.frozen
@@ -46,9 +46,9 @@ class Operation:
     action: Hashable
     """The operation in terms of the model, for example ``Write(3)``."""
     invoked: int
-    """Event number of the start."""
+    """The sequence number of the call's start, among all starts and ends in the history."""
     returned: int | None = None
-    """Event number of the answer; None without an answer."""
+    """The sequence number of the call's end, among all starts and ends in the history; None without an answer."""
     result: Any = UNKNOWN
     invoked_at: float = 0.0
     """Time of the start, in seconds on the history's clock."""
@@ -70,7 +70,7 @@ class History:
         self._now = now
         self._events = 0
         self._operations: dict[int, Operation] = {}
-        """By the event number of the start, so they are in order."""
+        """The operations, keyed by the event number of their start, and so in the order in which they began."""
 
     def begin(self, client: str, key: Hashable, action: Hashable) -> "Call":
         """Record the start of an operation.
@@ -110,13 +110,13 @@ class History:
     # ------------------------------------------------------------------------------------ called by Call
 
     def end(self, number: int, result: object) -> None:
-        """Record the result of the operation with this start event."""
+        """Record the result of the operation whose start has the event number ``number``."""
         operation = self._open(number)
         returned, time = self._next_event()
         self._operations[number] = attrs.evolve(operation, returned=returned, returned_at=time, result=result)
 
     def forget(self, number: int) -> None:
-        """Remove the operation with this start event, because it had no effect."""
+        """Remove the operation whose start has the event number ``number``, because it had no effect."""
         self._open(number)
         del self._operations[number]
 

@@ -98,7 +98,10 @@ class CompareAndSwap:
 
 
 class Register(Model[tuple[Hashable], Read | Write | CompareAndSwap]):
-    """One value; at first ``initial``.  Actions: ``Read``, ``Write`` and ``CompareAndSwap``."""
+    """The model of a single value, which starts as ``initial``.
+
+    Actions: ``Read``, ``Write`` and ``CompareAndSwap``.
+    """
 
     def __init__(self, initial: Hashable = None) -> None:
         self._initial = initial

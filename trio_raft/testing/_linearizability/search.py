@@ -6,9 +6,10 @@ that may come next, ask the model for the state after it, and continue from ther
 ("Testing for linearizability", 2017): remember the configurations that were reached, and check each key separately.
 The problem is NP-complete, so the search has a budget; if the budget is used up, the result is "unknown".
 
-A *configuration* consists of the set of operations that were chosen so far, and the state after them.  Operations with
-a known result are numbered in the order in which they began.  Nearly all of them below some number have been chosen,
-and few above it.  So the set is stored as this number, ``low``, and a small bitset of the operations from there on.
+A *configuration*, or search state, consists of the set of operations that were chosen (linearized) so far, and the
+state after them.  Operations with a known result are numbered in the order in which they began.  Nearly all of them
+below some number have been chosen, and few above it.  So the set is stored as this number, ``low``, and a small bitset
+of the operations from there on.
 
 Operations without a known result make such searches slow, because each may take effect at any later time, or never.
 Five rules, correct for every model, keep the search small:
@@ -65,7 +66,7 @@ class Verdict:
 
     outcome: Literal["linearizable", "not_linearizable", "unknown"]
     steps: int
-    """Number of configurations reached, for all keys."""
+    """The number of search states that the check visited, over all keys."""
     explanation: str
     """Where the history fails, or what to do about an unknown result."""
     key: Hashable = None
@@ -139,17 +140,17 @@ def check_linearizable(
 
 @attrs.define(eq=False)
 class _Configuration:
-    """A configuration of the search.  Immutable."""
+    """An immutable search state: the operations that are linearized so far, and the model's state after them."""
 
     low: int
-    """All known operations below this number are chosen."""
+    """The position of the first completed operation that is not linearized yet; all earlier ones are."""
     ahead: int
-    """Bitset of the chosen known operations, starting at ``low``.  Its bit 0 is never set."""
+    """A bitset of the linearized operations with a known result, from position ``low`` on.  Bit 0 is never set."""
     used: int
-    """Bitset of the chosen unknown operations."""
+    """A bitset of the linearized operations whose result is unknown."""
     state: Any
     operation: Operation | None
-    """The operation that was chosen last."""
+    """The operation that was linearized last; None at the start of the search."""
     previous: "_Configuration | None"
     is_doomed: bool = False
 
@@ -158,7 +159,7 @@ class _Configuration:
         return self.low + self.ahead.bit_count() - _UNKNOWN_COSTS * self.used.bit_count()
 
     def path(self) -> tuple[Operation, ...]:
-        """All chosen operations, in order."""
+        """All operations that are linearized so far, in order."""
         backward: list[Operation] = []
         place: _Configuration | None = self
         while place is not None and place.operation is not None:
@@ -168,14 +169,13 @@ class _Configuration:
 
 
 class _Search:
-    """The search for one key."""
+    """The search for a valid order of the operations on one key."""
 
     def __init__(self, operations: list[Operation], model: Model[Any, Any]) -> None:
         in_order = sorted(operations, key=lambda operation: operation.invoked)
         self.steps = 0
         self.furthest = _Configuration(0, 0, 0, model.initial(), None, None)
-        """The configuration that got furthest in time: the first return among its remaining operations is the latest.
-        """
+        """The search state that got furthest in time, measured by the earliest return of its remaining operations."""
         self._furthest_return = -math.inf
         self._model = model
         self._known = [operation for operation in in_order if operation.returned is not None]
@@ -188,9 +188,12 @@ class _Search:
         self._only_read = [model.only_read(operation.action, operation.result) for operation in self._known]
         self._readers = readers_by_state(model, known=self._known, unknown=self._unknown)
         self._reached: dict[tuple[int, int, Any], list[int]] = {}
-        """Chosen known operations and state → the sets of unknown operations with which this was reached."""
+        """The visited search states: for each (low, ahead, state), the sets of unanswered operations that led there."""
         self._heap: list[tuple[bool, int, int, bool, _Configuration]] = []
-        """The best score comes first, then the newest; doomed ones last.  Second flag: try unknown operations now."""
+        """The search states to explore: best score first, then newest; those that cannot succeed come last.
+
+        The second bool says whether the operations with an unknown result are to be tried now.
+        """
         self._serial = itertools.count()
 
     def run(
@@ -218,7 +221,7 @@ class _Search:
     # ------------------------------------------------------------------------------------ choosing operations
 
     def _candidates(self, here: _Configuration) -> tuple[list[int], float]:
-        """The known operations that may come next, and the earliest return among the remaining ones.
+        """The completed operations that may come next, and the earliest return among the remaining ones.
 
         An operation that began after this return must come after the operation that returned.
         """
@@ -283,7 +286,11 @@ class _Search:
         return _Configuration(here.low, here.ahead, here.used | 1 << number, state, operation, here, is_doomed)
 
     def _is_doomed(self, here: _Configuration, state: Any, ahead: int) -> bool:
-        """Whether a follower of ``here`` is doomed.  Its bitset ``ahead`` still starts at ``here.low``."""
+        """Whether this step or an earlier one overwrites a value that is written only once and must still be read.
+
+        The step leads from ``here`` to ``state``.  ``ahead`` is the bitset of linearized operations after this step,
+        and still starts at ``here.low``.
+        """
         if here.is_doomed or not self._readers or state == here.state:
             return here.is_doomed
         readers = reversed(self._readers.get(here.state, []))
@@ -299,7 +306,11 @@ class _Search:
     # ------------------------------------------------------------------------------------ remembered configurations
 
     def _push(self, place: _Configuration) -> None:
-        """Keep a configuration, unless it cannot succeed or a better one was reached before."""
+        """Queue the search state ``place`` to be explored.
+
+        It is dropped if it cannot lead to the next model state that a result shows, or if a better search state was
+        reached before.
+        """
         if self._out_of_reach(place) is not None:  # rule 5
             return
         others = self._reached.setdefault((place.low, place.ahead, place.state), [])
@@ -313,7 +324,7 @@ class _Search:
         heapq.heappush(self._heap, (place.is_doomed, -score, -next(self._serial), known_are_done, place))
 
     def _out_of_reach(self, place: _Configuration) -> Operation | None:
-        """The next operation that observed a state, if this state cannot be reached any more; otherwise None."""
+        """The next operation whose result shows the whole state, if ``place`` cannot lead to that state; else None."""
         number = self._next_observed[place.low]
         while number < len(self._known) and place.ahead >> (number - place.low) & 1:
             number = self._next_observed[number + 1]
@@ -344,7 +355,7 @@ class _Search:
 
 
 def _twins(unknown: list[Operation]) -> list[int]:
-    """For each operation: the bit of the previous operation with the same action, or 0."""
+    """For each operation, a bit mask with the position of the previous operation with the same action; 0 if none."""
     latest: dict[Hashable, int] = {}
     twins: list[int] = []
     for number, operation in enumerate(unknown):
@@ -354,7 +365,10 @@ def _twins(unknown: list[Operation]) -> list[int]:
 
 
 def _next_places(observed: list[Any]) -> list[int]:
-    """For each position, and the end: the first position from there on with an observed state."""
+    """For each position in ``observed``, the first position from there on whose item is not None.
+
+    ``len(observed)`` stands for none, and has an entry of its own at the end.
+    """
     places = [len(observed)]
     for number in reversed(range(len(observed))):
         places.append(places[-1] if observed[number] is None else number)

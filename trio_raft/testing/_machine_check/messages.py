@@ -26,19 +26,19 @@ class MachineCheckFailed(AssertionError):
 
 @attrs.frozen
 class Messages:
-    """Of one check."""
+    """Builds the ``MachineCheckFailed`` errors of one ``check_machine`` call."""
 
     name: str
-    """Of the machine's class."""
+    """The name of the state machine's class."""
     version: int
-    """The one that it announces."""
+    """The state version that the machine's code announces to the cluster."""
     commands: Sequence[object]
 
     def of_mistake(self, call: MachineCall, problem: str, *details: str) -> MachineCheckFailed:
         return self._failure(call, [self._head(call, problem), *details])
 
     def of_stops(self, stops: Sequence[Stop]) -> MachineCheckFailed:
-        """Its cause is the first one's exception."""
+        """Build one error that lists the failures in ``stops``, with the first failure's exception as its cause."""
         shown = stops[:MOST_STOPS]
         lines = [line for stop in shown for line in (self._head(stop.call, stop.problem), stop.place)]
         if len(stops) > len(shown):

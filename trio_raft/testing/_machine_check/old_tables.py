@@ -8,6 +8,8 @@ the check applies such a command again, to copies of the state before it:
     the old rows, with the new columns   old        the columns are the cure, and no guard was in the way
     after the migration                  old        no guard was in the way, but new rows may be the cure
 
+A *guard* is a command's own check of the state version.
+
 House rule: the earlier class may fail in the same way.  So unless the columns are the cure, this only warns.
 """
 
@@ -27,7 +29,7 @@ from trio_raft.testing._machine_check.stops import SHOWN
 from trio_raft.testing._machine_check.timelines import Step
 
 NO_SUCH_KEY = "IndexError: No item with that key"
-"""Of ``sqlite3.Row``.  No value in a row can cause it."""
+"""The error that ``sqlite3.Row`` raises for an unknown column name.  No value in a row can cause it."""
 
 
 class Suspicion(NamedTuple):
@@ -36,11 +38,14 @@ class Suspicion(NamedTuple):
 
 
 def suspicion_of(replicas: Replicas, index: int, command: object, outcome: ApplyOutcome) -> Suspicion | None:
-    """For the database's command at this index, which had this outcome.  Raises Interrupted."""
+    """Return a ``Suspicion`` if a command may have failed because the last migration had not run yet, or else None.
+
+    ``outcome`` is what the command did at ``index``.  Raises Interrupted.
+    """
     timeline = replicas.timeline
     if index >= timeline.switch_index:
         return None
-    # The rule of a node has judged the errors of SQLite itself.
+    # Skip SQLite's own errors: the check that a node makes has already judged them.
     problems = [error_text(each) for each in _errors_in(outcome) if not hasattr(each, "sqlite_errorcode")]
     if not problems:
         return None
@@ -78,7 +83,10 @@ def _failure_of(outcome: ApplyOutcome) -> list[str]:
 
 
 def _origins_of(outcome: ApplyOutcome) -> list[object]:
-    """The type and the instructions of each exception.  Its text may quote a row, and so change with the columns."""
+    """The type and the traceback positions of each exception behind a rejection.
+
+    The text is left out, because it may quote a row, and so change with the columns.
+    """
     return [(type(each), list(_instructions_of(each))) for each in _errors_in(outcome)]
 
 
@@ -128,7 +136,7 @@ def _copy_columns(source: Connection, target: Connection) -> set[str]:
 
 
 def _defaults_in(db: Connection, table: str) -> dict[str, str]:
-    """Of each column, as an SQL literal."""
+    """Map each column of ``table`` to its default value, as an SQL literal."""
     with suppress(sqlite3.OperationalError):  # A view may have lost its table.
         columns = db.run("select name, dflt_value from pragma_table_xinfo(?)", [table])
         return {name: _literal(db, default or "null") for name, default in columns}
@@ -136,7 +144,7 @@ def _defaults_in(db: Connection, table: str) -> dict[str, str]:
 
 
 def _literal(db: Connection, expression: str) -> str:
-    """``alter table`` takes no other default."""
+    """Evaluate an SQL expression to a literal, the only default that ``alter table`` takes; ``null`` on an error."""
     with suppress(sqlite3.Error):
         return str(db.run(f"select quote({expression})")[0][0])
     return "null"

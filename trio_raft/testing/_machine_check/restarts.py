@@ -1,7 +1,7 @@
 """The part of ``check_machine`` that crashes and restarts a machine with its own storage.
 
 A new machine opens a copy of the files, and gets the entries after its ``applied_index``.  Then it must be equal to the
-machine that went on.  This is tried after each command, expiry and restore, and wherever they change a file.
+machine that did not crash.  This is tried after each command, expiry and restore, and wherever they change a file.
 
 House rule: a machine may store its state as rarely as it likes, if the index that it stores belongs to that state.
 """
@@ -49,30 +49,33 @@ BEFORE_REJECTED = (
 HALF_WRITTEN = "Write in a transaction, or write a new file and rename it; and expect the files of an earlier run."
 
 Entry = Callable[[Replica], object]
-"""Applies one entry of the log."""
+"""A function that applies one log entry to a replica."""
 
 
 class RestartMistake(Exception):
-    """The arguments are the lines of the message."""
+    """A mistake in a state machine that a restart or a thread reveals.  The arguments are the message's lines."""
 
 
 class Restarts:
-    """Follows the commands of a check.  Its methods raise RestartMistake and Stopped."""
+    """Checks after each command that a restarted machine equals one that never restarted.
+
+    Its methods raise RestartMistake and Stopped.
+    """
 
     def __init__(self, replicas: Replicas) -> None:
         self._replicas = replicas
         self._log: list[Entry] = []
         self._steady = replicas.open({})
-        """Never restarts."""
+        """The reference replica, which never restarts."""
         self._restarted = replicas.open({})
-        """Has restarted after the last command."""
+        """A replica that was restarted after the last command."""
         self._before: Image = {}
-        """The files before the last command."""
+        """A copy of the machine's files from before the last command."""
         self._commits_at_once = True
-        """No accepted command has left a transaction open."""
+        """True as long as no accepted command has left a transaction open."""
 
     def check_step(self, index: int, step: Step) -> None:
-        """Apply the next command or the switch, with restarts."""
+        """Apply the next command or version switch, and check that a restart during or after it changes nothing."""
         steady = self._steady
         self._log.append(methodcaller("apply", index, step))
         expires = next_expiry_of(steady.machine) <= FIRST_TIME + index
@@ -91,7 +94,7 @@ class Restarts:
             self._check_expiry()
 
     def check_restore(self, pieces: Pieces) -> None:
-        """Restore the snapshot of the last command into the state before it, with restarts."""
+        """Restore the newest snapshot over the previous state, and check restarts during and after the restore."""
         replica = self._open(self._before)
         with replica.directory.watched() as crashes:
             replica.restore(pieces, len(self._log))
@@ -108,14 +111,17 @@ class Restarts:
                 raise RestartMistake("it is rejected, but leaves uncommitted changes", difference, BEFORE_REJECTED)
 
     def _check_index_moves(self, method: str) -> None:
-        """A replay alone does not show this if the commands happen to be idempotent."""
+        """Check that ``applied_index`` has changed if the last step changed the stored state.
+
+        A replay alone does not reveal this mistake if the commands happen to be idempotent.
+        """
         before, after = self._open(self._before), self._open(self._steady.directory.image())
         if before.started_at == after.started_at and (difference := before.difference(after, ("before", "after"))):
             problem = f"it changes the stored state, but applied_index() stays {after.started_at}"
             raise RestartMistake(problem, difference, NO_INDEX[method], TOGETHER)
 
     def _check_expiry(self) -> None:
-        """Suppose that no command comes until the next expiry, however far away that is."""
+        """Skip ahead to the next expiry, however far away, and check restarts during and after ``expire``."""
         time = max(next_expiry_of(self._steady.machine), FIRST_TIME + len(self._log))
         if time < math.inf:
             replica = self._restart(self._steady, self._steady.directory.image(), self._log)
@@ -128,7 +134,7 @@ class Restarts:
             self._check_crashes(crashes, replica, log, "expire()")
 
     def _check_restart(self, steady: StoredReplica, log: Sequence[Entry], method: str) -> StoredReplica:
-        """Restart after the method has returned."""
+        """Check that a restart after ``method`` has returned gives the state of ``steady``; return the new replica."""
         image = steady.directory.image()
         restarted = self._restart(steady, image, log)
         difference = restarted.difference(steady, NAMES)
@@ -140,7 +146,7 @@ class Restarts:
         raise RestartMistake(problem, difference, NO_INDEX[method], TOGETHER)
 
     def _check_crashes(self, crashes: list[Image], steady: StoredReplica, log: Sequence[Entry], method: str) -> None:
-        """Restart at the moments between the method's writes."""
+        """Check that a restart after a crash between any two writes of ``method`` gives the state of ``steady``."""
         last = steady.directory.image()
         for image in crashes[1:]:
             if image != last and (difference := self._restart(steady, image, log).difference(steady, NAMES)):
@@ -172,7 +178,7 @@ class Restarts:
 
 
 def check_threads(replicas: Replicas, steps: Sequence[Step]) -> None:
-    """Make the calls that a node makes in another thread than ``__init__``.  Raises RestartMistake."""
+    """Check that the methods which a node calls in a worker thread work there.  Raises RestartMistake."""
     replica = replicas.construct({})
     if replica.machine.runs_in_thread:
         work = partial(_apply_and_close, replica, steps)
@@ -183,7 +189,7 @@ def check_threads(replicas: Replicas, steps: Sequence[Step]) -> None:
         work = partial(_restore, replica, replica.read_snapshot(), len(steps))
     else:
         return
-    with replica.here.entered():  # A thread that is left behind would not put back the state of ``random``.
+    with replica.here.entered():  # An abandoned thread would not restore the state of ``random``.
         replicas.watchdog.in_thread(work)
 
 
@@ -212,4 +218,4 @@ def _in_wrong_thread(method: str, error: Exception) -> RestartMistake:
 
 
 def _nothing(_replica: Replica) -> None:
-    """An entry that a snapshot has replaced."""
+    """Do nothing: a placeholder for a log entry that a snapshot has replaced."""

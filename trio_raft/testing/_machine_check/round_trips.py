@@ -20,7 +20,7 @@ def command_change(codec: CommandCodec[Any], command: object, data: bytes) -> st
 
 
 def results_travel(kind: Any) -> bool:
-    """Whether this declared type says that results are meant to leave the node."""
+    """Whether the declared result type ``kind`` is specific and encodable, and so meant to be sent to clients."""
     try:
         codec = CommandCodec[Any](kind)
     except TypeError:

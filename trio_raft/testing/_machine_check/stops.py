@@ -1,4 +1,4 @@
-"""What would stop a node or fail a hook: an exception, or a call that does not return.  Says where, and why."""
+"""Describes *stops*: exceptions and hung calls that would stop a node or fail a hook, with their source lines."""
 
 import linecache
 import os
@@ -17,10 +17,10 @@ from trio_raft.testing._machine_check.timelines import Step, Timeline
 from trio_raft.testing._world.surroundings import OWN_LIBRARIES
 
 SHOWN = 300
-"""Longer texts of exceptions are cut."""
+"""The most characters of an exception's text that a report shows."""
 
 MOST_CAUSES = 5
-"""So many exceptions of a chain are searched for a line of the program."""
+"""The most exceptions of a chain that are searched for a source line of the user's program."""
 
 APPLY = "apply()"
 SWITCH = "switch_version()"
@@ -59,31 +59,31 @@ HANGS = (
 
 @attrs.define
 class MachineCall:
-    """What the machine is called for."""
+    """Identifies a call of the state machine: the log entry being applied, and the method that runs."""
 
     timeline: Timeline
     index: int
     step: Step
     method: str = APPLY
-    """The one that runs now, such as ``expire()``."""
+    """The name of the method that is running, such as ``expire()``."""
     when: str = ""
-    """Such as `` before it``, for a method that is not the step's own."""
+    """For messages: when a hook ran relative to the command, such as `` before it``.  Empty for the command itself."""
 
 
 @attrs.frozen
 class Stop:
-    """One finding."""
+    """An exception or a hung call of the state machine that would stop a node or fail a hook."""
 
     call: MachineCall
     problem: str
     place: str
-    """Lines of the program; empty if none is known."""
+    """The source lines of the user's program at which the call failed or hung; empty if none is known."""
     advice: str
     error: BaseException | None = None
 
 
 class Stopped(Exception):
-    """Ends the comparisons, which need a machine that goes on."""
+    """Raised when a call would stop a node.  Ends the comparison of runs, which needs a working machine."""
 
     def __init__(self, stop: Stop) -> None:
         super().__init__(stop.problem)
@@ -101,12 +101,15 @@ def stop_for_hang(call: MachineCall, frames: Iterable[tuple[FrameType, int]], se
 
 
 def shown(error: BaseException) -> str:
-    """Its text may be of any size, and have characters that no terminal takes."""
+    """Format an exception as one short, printable line: its text may have any length and any characters."""
     return one_line(error_text(error), longest=SHOWN)
 
 
 def is_over_budget(error: BaseException) -> bool:
-    """Is it the rejection of a command that has used up a database's steps?  Its own handler's interrupt is not."""
+    """Whether ``error`` rejects a command for exceeding a database's ``max_command_steps``.
+
+    An interrupt by the program's own handler does not count.
+    """
     cause = error.__cause__ if isinstance(error, MethodFailed) else None
     return getattr(cause, "sqlite_errorname", "") == "SQLITE_INTERRUPT" and "max_command_steps" in str(cause)
 
@@ -126,7 +129,10 @@ def _advice(call: MachineCall, error: BaseException, machine: object) -> str:
 
 
 def place_of(error: BaseException | None) -> str:
-    """A database wraps the exception of its method in another one."""
+    """The source lines of the user's program that raised ``error``; empty if none is found.
+
+    Chained exceptions are searched too, because a database wraps the exception of its method in another one.
+    """
     for _ in range(MOST_CAUSES):
         if error is None:
             break
@@ -137,7 +143,7 @@ def place_of(error: BaseException | None) -> str:
 
 
 def _place(frames: Iterable[tuple[FrameType, int]]) -> str:
-    """The outermost line of the program, and the innermost, which may be in a library that it uses."""
+    """Format the user's outermost and innermost source lines in ``frames``; the latter may be in a library."""
     own = [each for each in frames if is_of_program(each[0])]
     return "\n".join(dict.fromkeys(_line(frame, number) for frame, number in own[:1] + own[-1:]))
 

@@ -9,11 +9,14 @@ from trio_raft.testing._machine_check.stops import APPLY, SWITCH, Stop
 from trio_raft.testing._machine_check.timelines import Step
 
 MOST_STOPS = 10
-"""So many are reported.  Each costs a run of the commands."""
+"""The most node-stopping failures that one check reports.  Finding each costs a run of the commands."""
 
 
 def find_further_stops(replicas: Replicas, stops: list[Stop]) -> None:
-    """Append those of one timeline, until there are more than a report shows.  Raises Interrupted."""
+    """Rerun the log, and append each further failure that would stop a node to ``stops``.
+
+    Ends once there are more than a report shows.  Raises Interrupted.
+    """
     expires = True
     while len(stops) <= MOST_STOPS:
         left_out = {each.call.step for each in stops if each.call.method == APPLY}
@@ -28,7 +31,7 @@ def find_further_stops(replicas: Replicas, stops: list[Stop]) -> None:
             stops.append(stop)
         if stop.call.method == SWITCH or not expires:
             return
-        expires = False  # It would fail again at each command.
+        expires = False  # The expiry hook would fail again at each command.
 
 
 def _first_stop(replicas: Replicas, left_out: set[Step], *, expires: bool) -> Stop | None:

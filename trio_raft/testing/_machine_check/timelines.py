@@ -5,7 +5,8 @@
     half of the commands, the switch, the others       an upgrade
     all commands, then the switch                      an upgrade, with everything to migrate
 
-A machine without ``switch_version`` does not see a switch.  It gets all commands in its version, and all in version 1.
+The *switch* is the entry at which the new version takes effect.  A machine without ``switch_version`` does not see it.
+Such a machine gets all commands in its version, and all in version 1.
 
 A ``ReplicatedSQLite`` has no tables in version 1.  So its upgrades begin with a switch to the version before its last
 migration.  There it gets only the commands that a new cluster accepts: the migration may add what refuses the others.
@@ -26,12 +27,12 @@ from trio_raft.testing._checks.state_comparison import defines_switch
 
 
 class Step(NamedTuple):
-    """One entry of a log."""
+    """One entry of a checked log: a command, or a switch of the state version."""
 
     number: int
-    """That of its command, counted from 1.  For the switch, that of the command before it, or 0."""
+    """The command's number, counted from 1.  For a version switch, the number of the command before it, or 0."""
     data: bytes | None
-    """The encoded command; None for the switch."""
+    """The encoded command; None for a version switch."""
 
     @property
     def method(self) -> str:
@@ -40,14 +41,14 @@ class Step(NamedTuple):
 
 @attrs.frozen
 class Timeline:
-    """A log, whose first step has index 1."""
+    """A log of commands and version switches that ``check_machine`` applies.  Its first step has index 1."""
 
     steps: Sequence[Step] = ()
     version: int = FIRST_VERSION
     switch_index: int = 0
-    """``version`` is in force from this index on."""
+    """The log index from which ``version`` is in force."""
     earlier_version: int = FIRST_VERSION
-    """In force before that.  If it is not the first version, the first step switches to it."""
+    """The state version before ``switch_index``.  Unless it is the first version, the first step switches to it."""
 
     def version_at(self, index: int) -> int:
         if index >= self.switch_index:
@@ -56,18 +57,21 @@ class Timeline:
 
 
 class Trial(NamedTuple):
-    """What the steps of a timeline do in a new machine."""
+    """The result of applying a log to a new machine: the steps that were rejected, and the first that failed."""
 
     refused: list[Step]
     failing: Step | None
-    """The first one that raises another exception.  The trial ends there."""
+    """The first step that raised an exception other than a rejection, or None.  No later step was applied."""
 
 
 TryOut = Callable[[Timeline], Trial]
 
 
 def timelines(machine: AnyMachine, encoded: Sequence[bytes], try_out: TryOut) -> list[Timeline]:
-    """That of a new cluster comes first.  Raises ConfigurationError for a wrong ``state_version``."""
+    """Build the logs with which to check ``machine``: first a new cluster's, then those with an earlier version.
+
+    Raises ConfigurationError for a wrong ``state_version``.
+    """
     steps = [Step(number, data) for number, data in enumerate(encoded, start=1)]
     version = host_of(machine).code().announced
     if version == FIRST_VERSION:
@@ -96,7 +100,7 @@ def _timelines_of_database(steps: list[Step], version: int, try_out: TryOut) -> 
     trial = try_out(new_cluster)
     old = [first_switch, *(step for step in steps if step not in trial.refused and step != trial.failing)]
     while failing := try_out(Timeline(old, earlier, 1)).failing:
-        if failing == first_switch:  # No cluster may ever have had this version.
+        if failing == first_switch:  # Perhaps no cluster has ever had the earlier version.
             return [new_cluster]
         old.remove(failing)
     found = [new_cluster]

@@ -1,4 +1,4 @@
-"""Mistakes about who may connect, and what is believed."""
+"""Deliberate bugs in the checks of who may connect, and of the terms that peers claim."""
 
 from trio_raft._rules.state import RaftState
 from trio_raft._transport.handshake import Handshake

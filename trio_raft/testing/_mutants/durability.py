@@ -1,4 +1,4 @@
-"""Mistakes about durability: syncs, torn writes, and promises that rest on memory."""
+"""Deliberate bugs in durability: syncs, torn writes, and acknowledgements of data that is only in memory."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -100,7 +100,7 @@ def ignore_sync_errors(original: Any, self: SimDisk, descriptor: int, data: memo
 
 
 class _FilesWithFault:
-    """File operations that pass everything on; the subclasses handle syncs in a wrong way."""
+    """A proxy that forwards all file operations to ``files``; its subclasses mishandle directory syncs."""
 
     def __init__(self, files: Any) -> None:
         self._files = files

@@ -1,4 +1,4 @@
-"""Mistakes about terms, votes and elections."""
+"""Deliberate bugs in terms, votes and elections."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -1,4 +1,4 @@
-"""Mistakes about calls that a member passes on to the leader."""
+"""Deliberate bugs in the calls that a member forwards to the leader."""
 
 from typing import Any, cast
 

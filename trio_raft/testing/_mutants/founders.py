@@ -1,4 +1,4 @@
-"""Mistakes about the first start."""
+"""Deliberate bugs in the bootstrap of a new cluster."""
 
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft.testing._mutants.mutant import replaces

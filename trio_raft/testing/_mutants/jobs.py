@@ -1,4 +1,4 @@
-"""Mistakes about jobs that run only on the leader."""
+"""Deliberate bugs in the jobs that run only on the leader."""
 
 from trio_raft._server import leader_jobs
 from trio_raft._server.leader_jobs import LeadershipScope

@@ -1,4 +1,4 @@
-"""Mistakes about leases: how long a leader may be sure that no other server leads."""
+"""Deliberate bugs in leader leases: how long a leader may be sure that no other server leads."""
 
 import math
 

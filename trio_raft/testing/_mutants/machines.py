@@ -1,4 +1,4 @@
-"""Mistakes about state machines with ``check``, ``expire`` or their own storage."""
+"""Deliberate bugs in how a node handles state machines with ``check``, ``expire`` or their own storage."""
 
 from trio_raft._calls.session_table import NO_RESULT, Sessions
 from trio_raft._rules.state import RaftState

@@ -1,4 +1,4 @@
-"""Mistakes about membership changes."""
+"""Deliberate bugs in membership changes."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -44,7 +44,7 @@ def keep_address(configuration: Configuration, _server: ServerId, _address: str)
 def change_before_own_commit() -> list[Patch]:
     """a new leader changes the members before it has committed an entry of its own term
 
-    The error in the dissertation's single-server changes that was found in 2015.
+    This is the error that was found in 2015 in the single-server changes of the Raft dissertation.
     """
 
     def check_may_change(original: Any, state: RaftState, *, no_op_index: LogIndex) -> None:  # noqa: ARG001
@@ -119,7 +119,7 @@ def let_wiped_members_vote() -> list[Patch]:
     """a member that lost its disk votes before it is readmitted, and its vote counts for the old one"""
 
     def decide(original: Any, state: RaftState, request: RequestVote, **facts: bool) -> Any:
-        """A server with an empty disk answers votes, and the candidate takes any data directory for the right one."""
+        """Decide on a vote request as if this server were ready to vote, even with an empty disk."""
         return original(state, request, **facts | {"ready": True})
 
     return [replaced(Handshake, "_incarnation_objection", returning(None)), wrapped(request_vote, "decide", decide)]
@@ -174,7 +174,7 @@ def never_tell_of_removal() -> list[Patch]:
     """a removed server is never told, and goes on"""
 
     async def tell_nobody(*_: object) -> None:
-        """The leader just stops sending."""
+        """Skip telling a server that it was removed, so that the leader just stops sending to it."""
 
     return [
         replaced(Standing, "note_removed", returning(None)),

@@ -1,4 +1,4 @@
-"""The type of a mutant, and the three decorators that make one from a function.
+"""The type of a mutant (a deliberate bug), and the three decorators that make one from a function.
 
 * ``@replaces``: the function takes the place of a function of the package.
 * ``@wraps``: likewise, but it gets the original as its first argument.
@@ -23,7 +23,7 @@ from trio_raft._values.annotations import signature_of
 from trio_raft.testing._world.errors import NO_NODE_FAILS
 
 Patch = AbstractContextManager[None]
-"""Changes the package during a block."""
+"""A context manager that monkeypatches ``trio_raft`` during its block."""
 
 Decorator = Callable[[Callable[..., Any]], "Mutant"]
 
@@ -34,13 +34,13 @@ class Mutant:
 
     name: str
     rule: str
-    """The id of the rule that it breaks."""
+    """The id of the invariant that the mutant breaks, such as ``R6``."""
     description: str
     """The mistake in one sentence.  Empty under ``python -OO``, which drops docstrings."""
     applied: Callable[[], Patch]
     """Makes a context manager that patches the package during a block."""
     also_caught_by: Mapping[str, str] = attrs.field(factory=dict[str, str])
-    """Other checks that may find it: the id of a rule, or the beginning of a check's name → the reason."""
+    """Maps other checks that may catch the mutant (a rule's id, or the start of a check's name) to the reason."""
 
     def is_caught_by(self, check: str) -> bool:
         """Whether this check is expected to find the mutant."""
@@ -54,26 +54,29 @@ def node_fails_with(what: str) -> str:
 
 
 def rules_of(check: str) -> list[str]:
-    """The ids of the rules in the name of a check."""
+    """Extract the ids of invariants, such as ``R6``, from the name of a check."""
     return re.findall(r"\b[A-Z]\d+\b", check)
 
 
 def replaces(
     name: str, rule: str, target: object, attribute: str, *, also_caught_by: Mapping[str, str] | None = None
 ) -> Decorator:
-    """The decorated function takes the place of a function, a method, or the getter of a property."""
+    """Make a mutant in which the decorated function replaces a function, method or property getter of ``target``."""
     return _decorator(name, rule, also_caught_by, partial(replaced, target, attribute))
 
 
 def wraps(
     name: str, rule: str, target: object, attribute: str, *, also_caught_by: Mapping[str, str] | None = None
 ) -> Decorator:
-    """The decorated function takes the place of a function or method, and gets that as its first argument."""
+    """Make a mutant in which the decorated function replaces a function or method of ``target``.
+
+    The decorated function gets the original as its first argument.
+    """
     return _decorator(name, rule, also_caught_by, partial(wrapped, target, attribute))
 
 
 def patches(name: str, rule: str, *, also_caught_by: Mapping[str, str] | None = None) -> Decorator:
-    """The decorated function returns patches, such as ``replaced`` and ``wrapped``, which apply together."""
+    """Make a mutant from a function that returns patches, such as ``replaced`` and ``wrapped``, to apply together."""
     return _decorator(name, rule, also_caught_by, _together)
 
 

@@ -1,4 +1,4 @@
-"""Mistakes about linearizable reads and about the identity of members."""
+"""Deliberate bugs in linearizable reads, and in the checks of members' identities."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -47,7 +47,7 @@ def keep_acknowledged_rounds(original: Any, self: Server, term: Term) -> None:
 
 
 def with_voters(state: RaftState, *voters: ServerId) -> RaftState:
-    """A copy in whose configuration only these vote."""
+    """A copy of ``state`` whose configuration has only these voters."""
     return attrs.evolve(state, configuration=Configuration(tuple(sorted(voters))))
 
 

@@ -1,4 +1,4 @@
-"""Mistakes about replication, match indexes and commits."""
+"""Deliberate bugs in replication, match indexes and commits."""
 
 from collections.abc import Mapping
 from typing import Any

@@ -1,4 +1,4 @@
-"""Mistakes about client sessions and log time."""
+"""Deliberate bugs in client sessions and in log time (the cluster's clock)."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Mistakes about taking, sending and installing snapshots, and about compaction."""
+"""Deliberate bugs in taking, sending and installing snapshots, and in compaction."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -165,7 +165,7 @@ def mix_transfers() -> list[Patch]:
     """a transfer continues with the bytes of another snapshot, and nothing is verified at the end"""
 
     async def take(original: Any, self: SnapshotInstaller, request: InstallSnapshot, key: Any) -> InstallSnapshotReply:
-        """The received bytes are taken for the beginning of any other snapshot that is offered next."""
+        """Treat the bytes received so far as the beginning of whichever snapshot is offered next."""
         if self._receiver is not None:
             self._key = key
         reply: InstallSnapshotReply = await original(self, request, key)

@@ -1,4 +1,4 @@
-"""Mistakes about published messages: ``python -m tests.subscriptions.faults --mutant NAME``.
+"""Deliberate bugs in published messages.  Run one with ``python -m tests.subscriptions.faults --mutant NAME``.
 
 They are not in ``MUTANTS``, because the simulator's own runs have no subscribers.
 """

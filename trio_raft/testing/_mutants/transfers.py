@@ -1,4 +1,4 @@
-"""Mistakes about leadership transfers."""
+"""Deliberate bugs in leadership transfers."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""In place of a client, and of the member that serves it.
+"""A connection to a ``MemoryStore``, which stands in for a real client and for the member that serves it.
 
 House rule: calls, results and errors are encoded and decoded as on the wire, within the default limits.  So a test
 finds what cannot be sent, and shares no object with the machine.
@@ -38,13 +38,13 @@ LIMITS = Limits()
 
 
 async def _in_place(_worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-    """This store has no heartbeats that a large result could delay."""
+    """Call ``function`` directly, not in a thread: this store has no heartbeats that a large result could delay."""
     await trio.lowlevel.checkpoint()
     return function(*args)
 
 
 class Connection(Client[Any]):
-    """What one ``connect_store`` gets."""
+    """The in-memory client behind one ``connect_store`` call, while a ``MemoryStore`` is open."""
 
     holding: HeldLeases
     process: Process
@@ -58,14 +58,17 @@ class Connection(Client[Any]):
             server.require_machine(machine)
         self.is_closed = False
         self.mirror_waits: dict[trio.CancelScope, float] = {}
-        """A scope around each query that a mirror cancels to confirm that it is current, and when it will."""
+        """The waiting queries of mirrors (local copies of keys), as a map from cancel scope to deadline.
+
+        At that deadline the mirror cancels its query, in order to confirm that it is still current.
+        """
 
     @property
     def why_not_connected(self) -> str:
         return self._server.why_no_leader
 
     def _renews_early_by(self, due_in: float) -> float:  # noqa: ARG002
-        return 0.0  # Its clients are no crowd.
+        return 0.0  # Renewing early only serves to batch the renewals of many clients.
 
     @contextmanager
     def _on_restore(self, callback: Callable[[], None]) -> Iterator[None]:  # noqa: ARG002
@@ -73,7 +76,7 @@ class Connection(Client[Any]):
 
     @contextmanager
     def _open_query(self, question: object) -> Iterator[None]:  # noqa: ARG002
-        yield None  # This store has no beats, whose timer would slow ``advance``.
+        yield None  # No query is kept open: the timer of its periodic confirmations would slow ``advance``.
 
     async def propose(self, command: Any, **_: Any) -> Any:
         codec, limit = self._codecs.commands, LIMITS.max_command_bytes
@@ -118,7 +121,11 @@ class Connection(Client[Any]):
                     self.mirror_waits.pop(scope, None)
 
     async def _wait_for_leader(self, *, has_waited: bool) -> None:
-        """In an outage, an application's new call fails at once: the test that makes it cannot advance the time."""
+        """During a simulated outage, wait for its end, or raise NoLeader.
+
+        Only background tasks, and queries that were already waiting, wait.  An application's new call fails at once,
+        because the test that makes it cannot advance the time.
+        """
         calls, server = self.holding.calls, self._server
         is_background = trio.lowlevel.current_task().parent_nursery is calls.nursery
         if server.outages and (has_waited or is_background):

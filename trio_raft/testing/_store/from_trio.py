@@ -1,6 +1,6 @@
-"""The bridge for an application on Trio, whose own clock is not that of the ``MemoryStore``.
+"""Carries a Trio application's calls to the thread of the ``MemoryStore``, which has a clock of its own.
 
-It has the methods of asyncio's ``Portal``, so the ``Store`` of ``trio_raft.aio`` can carry the calls.
+``TrioPortal`` has the methods of asyncio's ``Portal``, so the ``Store`` of ``trio_raft.aio`` can carry the calls.
 
 House rule: the application's Trio run blocks while the store's thread works.  Otherwise ``autojump_clock`` would take
 the wait for idleness, and jump to the test's next deadline.
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 def run_now(bridge: Bridge, function: Callable[[], Awaitable[T]]) -> T:
-    """Await a quick function in the store's thread, and block meanwhile, even an event loop."""
+    """Run a quick async function in the store's thread, blocking the caller's thread even if it has an event loop."""
     ended = threading.Event()
     bridge.submit([call := BridgedCall(function, (), lambda _: ended.set())])
     ended.wait()
@@ -39,10 +39,10 @@ def run_now(bridge: Bridge, function: Callable[[], Awaitable[T]]) -> T:
 
 
 class TrioPortal:
-    """Calls from the tasks of one Trio run to the store's thread."""
+    """Carries calls from the tasks of one Trio run to the store's thread."""
 
     abort: Callable[[BaseException], object]
-    """Ends the block of the store with an error.  Call it in the store's thread."""
+    """Ends the application's ``connect_store`` block with an error.  Call it in the store's thread."""
 
     def __init__(self, host: Host) -> None:
         self._token = trio.lowlevel.current_trio_token()
@@ -50,7 +50,11 @@ class TrioPortal:
         self._bridge = Guest(host, lambda: self.on_loop(self._ended.set), self._ping)
 
     async def call(self, function: Callable[..., Awaitable[T]], /, *arguments: object, leaves: bool = False) -> T:
-        """Cancelled: the call has ended.  A result is not lost.  ``leaves``: it ends a block, so it must begin."""
+        """Await ``function(*arguments)`` in the store's thread, and return its result.
+
+        If cancelled, waits until the call has ended, and still returns a result that it produced.  ``leaves`` marks a
+        call that exits a context manager, and so must begin even if cancelled.
+        """
         if not leaves:
             await trio.lowlevel.checkpoint_if_cancelled()
         ended = trio.Event()
@@ -106,7 +110,7 @@ class TrioPortal:
 
         async def leave_cancelled(cancelled: trio.Cancelled) -> None:
             block.cancel()
-            await block.leave(cancelled)  # A queue counts an attempt if a deadline has caused it.
+            await block.leave(cancelled)  # A queue counts an attempt if a deadline caused the cancellation.
 
         value = await self.call(block.enter)
         try:
@@ -139,7 +143,7 @@ class TrioPortal:
 
 
 class _Calls:
-    """The ``Calls`` of a store in the host's thread."""
+    """A proxy for a store's internal ``Calls`` object that runs each method in the thread of the ``MemoryStore``."""
 
     def __init__(self, call: Callable[..., Awaitable[Any]], store: Store) -> None:
         self._call, self._inner = call, store._calls  # noqa: SLF001
@@ -150,7 +154,10 @@ class _Calls:
 
 
 class _Store(aio.Store):
-    """It passes for the ``Store`` of Trio, as a mock does, so that ``RawStore`` takes it."""
+    """The store that a Trio application gets from a ``MemoryStore``.
+
+    Like a mock, it poses as an instance of the Trio ``Store`` class, so that ``RawStore`` accepts it.
+    """
 
     @property  # type: ignore[misc]
     def __class__(self) -> type[Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
@@ -173,7 +180,7 @@ def _for_trio(blocks: AsyncBlocks[T]) -> AsyncBlocks[T]:
 
 @asynccontextmanager
 async def connect(host: Host, open_one: Callable[[], AbstractAsyncContextManager[Store]]) -> AsyncIterator[Store]:
-    """A store that has the calls of ``open_one()``, which runs in the host's thread."""
+    """Enter ``open_one()`` in the thread ``host``, and yield a proxy of its store for the calling Trio run."""
     portal = TrioPortal(host)
     try:
         async with portal.enter(open_one) as store:
@@ -184,9 +191,10 @@ async def connect(host: Host, open_one: Callable[[], AbstractAsyncContextManager
 
 
 async def wait_for_host(host: Host, event: trio.Event, seconds: float = 0) -> None:
-    """Meanwhile, ``autojump_clock`` jumps only for the sleeps of functions.
+    """Wait for ``event``, which the store's thread triggers, and limit the test's ``autojump_clock`` meanwhile.
 
-    It jumps by so many seconds in all, or by the grace period of a block that is ending.
+    That clock jumps only while functions of workers or singletons run, for their sleeps.  In all it jumps by at most
+    ``seconds``, or by the grace period of a stopping worker or singleton if that is longer.
     """
     clock = trio.lowlevel.current_clock()
     began = trio.current_time()
@@ -194,7 +202,8 @@ async def wait_for_host(host: Host, event: trio.Event, seconds: float = 0) -> No
 
     async def keep_clock(clock: trio.testing.MockClock) -> None:
         while True:
-            # Before the wait, in which a cancel arrives that has extended a grace period.
+            # Read the grace periods before the wait below, so that a cancellation that has extended one is delivered
+            # before the jump.
             graces = host.settling.graces
             longest = max([seconds, *(grace.sleep_seconds for grace in graces)])
             await trio.testing.wait_all_tasks_blocked(TICK)  # Trio does not jump while a task waits here.
@@ -204,14 +213,14 @@ async def wait_for_host(host: Host, event: trio.Event, seconds: float = 0) -> No
                 clock.jump(max(jump, 0))
                 continue
             for grace in graces:
-                grace.awaited_until = 0  # This clock has said that it is over.
+                grace.awaited_until = 0  # On the test's clock, the grace period is over.
 
     if not isinstance(clock, trio.testing.MockClock) or clock.autojump_threshold == math.inf:
         await event.wait()
         return
     async with trio.open_nursery() as nursery:
         nursery.start_soon(keep_clock, clock)
-        with suppress(trio.Cancelled):  # Raised below, so that it is in no group.
+        with suppress(trio.Cancelled):  # Cancelled is raised below, so that it is in no exception group.
             await event.wait()
         nursery.cancel_scope.cancel()
         nursery.cancel_scope.shield = True

@@ -1,4 +1,4 @@
-"""The thread in which the server and all connections run, and its clock.
+"""The thread in which the state machine and all connections of a ``MemoryStore`` run, and its mock clock.
 
 House rule: the clock moves in ``advance``, and while the end of a block waits for a timer.  Otherwise it stands still.
 """
@@ -29,11 +29,11 @@ from trio_raft.testing._store.settling import TICK, Ping, Settling
 from trio_raft.testing._store.skipping import ROUNDING, hold_mirrors, next_event, shutdowns, skip
 
 MOST_TURNS = 50
-"""Of an asyncio loop that always has a ready task, before it answers a ping."""
+"""The most iterations that the store waits for an application's asyncio loop to run out of ready tasks."""
 
 
 class Host(Bridge):
-    """The thread.  Call its async methods as a ``BridgedCall``."""
+    """The thread that runs a ``MemoryStore`` on a mock clock.  Call its async methods through a ``BridgedCall``."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -42,7 +42,7 @@ class Host(Bridge):
         self._clock = trio.testing.MockClock()
         self._moving = trio.Lock()
         self._timeouts = weakref.WeakKeyDictionary[trio.CancelScope, float]()
-        """The tick at which each expires."""
+        """Maps cancel scopes with a real-time timeout to the value of ``settling.ticks`` at which they expire."""
         super().__init__()
 
     def _run_trio(self) -> None:
@@ -59,12 +59,12 @@ class Host(Bridge):
     async def connect(
         self, timeouts: Timeouts | None, machine: type[Any] | None, fail_fast: bool, namespace: str | None
     ) -> AsyncIterator[Store]:
-        """In place of ``connect_store``."""
+        """Open a connection to the in-memory store; this replaces ``connect_store`` during a test."""
         connection, server = Connection(self.server, timeouts or Timeouts(), machine), self.server
         try:
             async with use_store(connection, timeouts=timeouts, fail_fast=fail_fast, namespace=namespace) as store:
                 connection.holding, connection.process = store._holding, store._process  # noqa: SLF001
-                connection.holding.listen_after = 0  # This clock stands still.
+                connection.holding.listen_after = 0  # A delay would never pass, because the store's clock stands still.
                 server.connections.append(connection)
                 vars(store).update(singleton=partial(self._watched, store.singleton))
                 vars(store).update(worker=partial(self._watched, store.worker))
@@ -98,15 +98,20 @@ class Host(Bridge):
 
     @property
     def date(self) -> datetime:
-        """Any thread may read it."""
+        """The current time on the store's clock, in UTC.  Any thread may read it."""
         return datetime.fromtimestamp(self.server.began + self._clock.current_time(), UTC)
 
     async def advance(self, goal: float | datetime, *first: Callable[[], object]) -> datetime:
-        """Let the application settle, call each of ``first``, and go through the events up to the goal."""
+        """Move the store's clock forward, running each timer and expiry on the way, and return the new time.
+
+        ``goal`` is a number of seconds, or the time to reach.  Before the clock moves, waits until the application is
+        idle, and calls each of ``first``.
+        """
         async with self._moving:
             self.settling.begin()
             for shutdown in shutdowns(self.server):
-                shutdown.resume()  # The test goes on, so no further block ends with the last one.
+                # The test goes on, so no enclosing block is ending, and its workers may take jobs again.
+                shutdown.resume()
             await self.settling.settle()
             for action in first:
                 action()
@@ -135,7 +140,10 @@ class Host(Bridge):
         await self.settling.settle()
 
     async def _let_blocks_end(self) -> None:
-        """The end of a block may wait for a grace period, or in an outage.  Its test cannot advance the time then."""
+        """Advance the clock for as long as the application is exiting one of the store's context managers.
+
+        Such an exit may wait for a grace period, or in an outage, and its test cannot advance the time meanwhile.
+        """
         async with self._moving:
             self.settling.begin()
             while self._is_leaving():
@@ -163,7 +171,7 @@ class Host(Bridge):
 
     @contextmanager
     def _real_timeout(self, seconds: float) -> Iterator[None]:
-        """The ``timeout`` of a blocking call is in real time, as ``asyncio.timeout`` is.
+        """Enforce the ``timeout`` of a blocking call in real time, as ``asyncio.timeout`` does.
 
         A call that begins in an outage gets at once the error that it would get if the outage lasted.
         """
@@ -187,7 +195,7 @@ class Host(Bridge):
 
 
 class Guest(Bridge):
-    """The bridge of one connection.  Its tasks run in the host's thread, and its own thread only waits for them."""
+    """Carries one connection's calls to the store's thread, where they run.  Its own thread only waits for them."""
 
     def __init__(self, host: Host, note_end: Callable[[], object] = bool, ping: Ping | None = None) -> None:
         self.host, self.ping = host, ping or _ping_of_asyncio()
@@ -213,7 +221,7 @@ class Guest(Bridge):
 
 
 def _ping_of_asyncio() -> Ping | None:
-    """For the event loop of this thread."""
+    """Make a function that has this thread's asyncio loop call back once it is idle; None if no loop runs."""
     try:
         loop = asyncio.get_running_loop()
     except RuntimeError:

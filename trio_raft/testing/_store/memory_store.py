@@ -1,4 +1,4 @@
-"""What a test calls."""
+"""``MemoryStore``, the in-memory store with which applications are tested."""
 
 import asyncio
 import inspect
@@ -34,17 +34,18 @@ from trio_raft.testing._store.skipping import renew_all, tell_holder
 T = TypeVar("T")
 
 RECOVERY_SECONDS = 1.0
-"""After an outage, mirrors, singletons and workers resume within this time."""
+"""How far the clock advances after a simulated outage, so that mirrors, singletons and workers resume."""
 
 
 class MemoryStore(sync.Store):
     """An empty store in memory, for tests.  The pytest fixture ``raft_store`` is one.
 
-    During its ``with`` block, every ``connect_store`` of this process reaches it, in each style and whatever its
-    addresses.  Each connection stands for one process.  It has the calls of ``trio_raft.sync.Store`` itself.
+    During its ``with`` block, every ``connect_store`` of this process reaches it, from Trio, asyncio or blocking code,
+    and whatever its addresses.  Each connection stands for one process.  The object itself has the methods of
+    ``trio_raft.sync.Store``.
 
-    The store's clock stands still, except in ``advance``, and while the end of a block waits for it.  The application's
-    own sleeps and timeouts stay on its own clock.
+    The store's clock stands still, except in ``advance``, and while leaving a ``with`` block waits for a timer.  The
+    application's own sleeps and timeouts stay on its own clock.
 
     ``machine``: a new state machine of your own, as for ``open_store``.  Without it, the first connection that names a
     class gets a new machine of that class.
@@ -62,7 +63,7 @@ class MemoryStore(sync.Store):
     def __init__(self, *, machine: StateMachine[Any, Any] | None = None) -> None:
         self._machine, self._prefix = machine, ""
         super().__init__(partial(on_trio.connect_store))
-        self._store.close()  # Without its block, it would reach a real store.
+        self._store.close()  # Outside the ``with`` block, this connection would reach a real store.
         self._host: Host | None = None
         self._coroutines: list[Coroutine[Any, Any, datetime]] = []
 
@@ -115,13 +116,14 @@ class MemoryStore(sync.Store):
             raise host.server.failure
 
     def advance(self, duration: Duration | datetime = 0) -> Any:
-        """Let the store's time pass, and return its new time in UTC.  Holders keep their leases, except in an outage.
+        """Move the store's clock forward, and return its new time in UTC.
 
-        With an aware ``datetime``, it goes to that moment.  Before the first write, that may also be in the past.
+        Holders keep their leases, except in an outage.  With an aware ``datetime``, the clock goes to that moment.
+        Before the first write, that may also be in the past.
 
-        When it returns, what was due has happened, and the functions of singletons and workers have ended.  It waits
-        about a second of real time for each, or five for one with a ``time_limit``, and then lets it run on.
-        ``advance(0)`` only waits.
+        When the call returns, what was due has happened, and the functions of singletons and workers have ended.  It
+        waits about a second of real time for each function, or five for one with a ``time_limit``, and then lets the
+        function run on.  ``advance(0)`` only waits.
         """
         if isinstance(duration, datetime):
             if duration.utcoffset() is None or duration.timestamp() <= 0:
@@ -143,7 +145,7 @@ class MemoryStore(sync.Store):
         return self._run(0, partial(self._end_lease, what))
 
     def outage(self) -> "_Outage":
-        """The cluster has no leader during a block.  Call ``advance`` in it to make the outage last.
+        """Simulate a cluster without a leader during a ``with`` block.  Call ``advance`` in it to make time pass.
 
         The application's new calls raise at once what they would raise if the outage lasted: NoLeader, which is also a
         TimeoutError if their ``timeout`` would pass first.  The end of the block advances by one second, in which
@@ -213,7 +215,10 @@ class MemoryStore(sync.Store):
         return Blocks(lambda: _Block(make()))
 
     def _run(self, goal: float | datetime, *first: Callable[[], object]) -> Any:
-        """``Host.advance``.  Blocking an event loop would keep its functions from running, so there it is awaited."""
+        """Run ``Host.advance`` in the store's thread: blocking, or as a coroutine if the caller has an event loop.
+
+        Blocking that loop would keep the functions of its workers and singletons from running.
+        """
         host = self._opened()
         advance = partial(host.advance, goal, *first)
         if not _has_event_loop():
@@ -225,7 +230,7 @@ class MemoryStore(sync.Store):
 
 
 class _Block(Generic[T]):
-    """A block of the fixture itself, which a Trio test may enter."""
+    """Wraps a blocking context manager of ``MemoryStore``, so that a Trio test may enter it too."""
 
     def __init__(self, inner: AbstractContextManager[T]) -> None:
         self._inner = inner
@@ -238,14 +243,14 @@ class _Block(Generic[T]):
 
 
 class _Watch(sync.Watch[ValueT]):
-    """Likewise."""
+    """A blocking watch of ``MemoryStore`` over which a Trio test may iterate too."""
 
     def __next__(self) -> Batch[ValueT]:
         return _outside_trio(super().__next__)
 
 
 class _Outage:
-    """For ``with``, and in a thread with an event loop for ``async with``."""
+    """The context manager of ``MemoryStore.outage``.  In a thread with an event loop, it needs ``async with``."""
 
     def __init__(self, begin: Callable[[], Any], end: Callable[[], Any]) -> None:
         self._begin, self._end = begin, end
@@ -304,7 +309,10 @@ async def _wait(host: Host, call: BridgedCall, wait: Callable[[], Awaitable[obje
 
 
 def _outside_trio(function: Callable[[], T]) -> T:
-    """``trio_raft.sync`` refuses to block Trio.  These calls are quick, and a test needs them there, too."""
+    """Call ``function`` and wait for it; inside a Trio run, call it in another thread.
+
+    ``trio_raft.sync`` refuses to block Trio, but the calls of a ``MemoryStore`` are quick, and Trio tests need them.
+    """
     if not trio.lowlevel.in_trio_run():
         return function()
     with ThreadPoolExecutor(1) as executor:

@@ -1,4 +1,4 @@
-"""In place of the cluster: one state machine, which applies each command at once unless there is an outage.
+"""The fake cluster of a ``MemoryStore``: one state machine, which applies each command at once except in an outage.
 
 There is no node, because its heartbeats would make an hour take 36,000 steps.
 """
@@ -28,7 +28,7 @@ from trio_raft.store._machine.leases import Leases
 
 
 class Connected(Protocol):
-    """What is needed of a connection to skip time."""
+    """The attributes of a connection that the store needs in order to fast-forward its clock."""
 
     holding: HeldLeases
     process: Process
@@ -36,7 +36,7 @@ class Connected(Protocol):
 
 
 class Server:
-    """The machine, its log time, and the queries that wait."""
+    """Stands in for a whole cluster: holds the store's state machine, its clock, and the waiting queries."""
 
     def __init__(self) -> None:
         self.machine = StoreMachine()
@@ -45,18 +45,21 @@ class Server:
         self.leases: Leases = self.machine._state.leases  # noqa: SLF001
         self.connections: list[Connected] = []
         self.outages = 0
-        """Those that last now."""
+        """The number of simulated outages in progress."""
         self.outage = Outage(TrioClock(), 0.0, lambda: self.why_no_leader)
-        """Each is known at once, as one is that has lasted."""
+        """The outage detector of all connections.  It reports an outage at once, without a real client's delay."""
         self.outage_began = 0.0
-        """On Trio's clock."""
+        """When the latest outage began, on Trio's clock."""
         self.failure: StateMachineError | None = None
-        """What would have stopped every member.  It begins an outage that never ends."""
+        """The state machine's error that would have stopped every member, if any.  It begins an endless outage."""
         self.began: float = unix_time()
-        """The log time at 0 on Trio's clock."""
+        """The store's Unix time at the moment when Trio's clock showed 0."""
         self._index, self._term = 0, 1
         self._version = FIRST_VERSION
-        """As in a new cluster, that of the own machine is in force before its first command."""
+        """The state version with which commands are applied.
+
+        As in a new cluster, the version of the application's own machine is in force before its first command.
+        """
         self._expire, self._not_before = expire_of(self._whole), -math.inf
         self._waiting: dict[trio.Event, tuple[Hashable, ...]] = {}
         listeners[id(self.machine)] = self._notify
@@ -67,7 +70,10 @@ class Server:
         self._whole.node_closed()
 
     def add_machine(self, own: StateMachine[Any, Any]) -> None:
-        """The store may have state and waiters by now, so its own calls go on to use the first machine."""
+        """Add the application's own state machine beside the store.
+
+        The store may have state and waiting queries by now, so its own calls go on using the original ``machine``.
+        """
         whole = StoreMachine(own)
         self._version = host_of(whole).code().announced
         self._whole = whole
@@ -76,7 +82,7 @@ class Server:
         listeners[id(own)] = self._notify
 
     def require_machine(self, kind: type[StateMachine[Any, Any]]) -> None:
-        """The first connection that names a class adds a machine of it."""
+        """Ensure that the application's state machine is of class ``kind``, and make one if there is none yet."""
         if self._whole is self.machine:
             try:
                 signature_of(kind).bind()
@@ -94,13 +100,16 @@ class Server:
         return "the test plays an outage" if self.outages else ""
 
     def seconds_until(self, time: float) -> float:
-        """Until this log time.  Before the first command, nothing has seen the clock, so it is set instead."""
+        """The seconds until the store's clock shows ``time``.
+
+        Before the first command nothing has seen the clock, so it is set to ``time``, and the result is 0.
+        """
         if not self._index:
             self.began = time - trio.current_time()
         return time - self._log_time()
 
     def apply(self, command: Any) -> Any:
-        """Raises Rejected, StateMachineError, and whatever ``check`` raises."""
+        """Check and apply a command.  Raises Rejected, StateMachineError, and whatever ``check`` raises."""
         machine = self._machine_for(command)
         machine.check(command)
         self._index += 1
@@ -123,7 +132,7 @@ class Server:
         return self._machine_for(question).query(question)
 
     def next_expiry(self) -> float:
-        """On Trio's clock.  Without a leader, nothing expires."""
+        """When the next expiry is due, on Trio's clock; infinite in an outage, as nothing expires without a leader."""
         try:
             return math.inf if self.outages else max(self._whole.next_expiry(), self._not_before) - self.began
         except Exception as error:
@@ -145,7 +154,7 @@ class Server:
 
     @contextmanager
     def _applying(self) -> Iterator[None]:
-        """As in a node's apply task.  Only there may a replicated class change."""
+        """Mark the block as applying a log entry, as a node does.  Only then may a replicated class change."""
         token = applying.set(self._notify)
         try:
             yield
@@ -157,7 +166,10 @@ class Server:
         self.count_outage(1)
 
     def count_outage(self, change: int) -> None:
-        """An outage begins, or ends with an election."""
+        """Begin (``change=1``) or end (``change=-1``) a simulated outage.
+
+        The end of the last one begins a new term.
+        """
         if not self.outages:
             self.outage_began = trio.current_time()
         self.outages += change

@@ -1,7 +1,8 @@
-"""Waiting until the application has done what it can do now.
+"""Waits until the application under test has *settled*: it has done all that it can do before time advances.
 
-Nothing tells a function that is slow from one that waits for ever, so each wait has a bound.  The bounds count ticks,
-not seconds: a machine that stalls makes no ticks.
+A *function* here is a user's function that a worker or singleton runs.  A slow one cannot be told from one that waits
+for ever, so each wait has a bound.  The bounds count *ticks* (short real sleeps), not seconds, so that they do not run
+out while the computer stalls.
 """
 
 import time
@@ -21,42 +22,52 @@ from trio_raft.store._background.function import UserFunction
 from trio_raft.store._background.shutdown import LAST_SECONDS
 
 TICK = 0.005
-"""Real seconds, at least."""
+"""The minimum length, in real seconds, of a tick: the unit in which waits for the application are bounded."""
 
 PATIENCE, LATER_PATIENCE = 200, 20
-"""Ticks.  A function gets the first when it begins and when it is told to stop, and the second in each later call of
-the test, which may have released it.  One that is meant to run for ever begins with the second."""
+"""How many ticks the store waits for a worker's or singleton's function to end.
+
+``PATIENCE`` applies when the function begins and when it is told to stop.  ``LATER_PATIENCE`` applies in each later
+call of the test, which may have unblocked it, and when a function that is meant to run for ever begins.
+"""
 
 LIMITED_FACTOR = 5
-"""A function with a ``time_limit`` begins with so many times the patience: being run over would fail it."""
+"""The factor by which the store waits longer for a newly started function that has a ``time_limit``.
+
+Advancing the clock while such a function still runs would make it fail.
+"""
 
 LOOP_PATIENCE, MOST_TICKS = 600, 6000
-"""Ticks for which an event loop may be blocked, and for which functions may keep following each other."""
+"""Bounds, in ticks of ``TICK`` seconds, on the wait for the application to become idle.
+
+``LOOP_PATIENCE`` bounds the wait for a blocked event loop.  ``MOST_TICKS`` bounds a whole call of ``settle``, in which
+user functions may keep starting one after another.
+"""
 
 LONGEST_GRACE = 30.0
-"""Seconds.  At the end of its block, a function gets its grace period in real time, up to this."""
+"""The longest grace period, in real seconds, that a running function gets when its worker or singleton stops."""
 
 MOST_ROUNDS = 1000
-"""Turns of the store and the application in which no function ends."""
+"""The most rounds that ``settle`` waits for an application that keeps calling the store, if no user function ends."""
 
 Ping = Callable[[Callable[[], None]], bool]
-"""Lets an event loop call a function when its ready tasks have run.  False if the loop does not run."""
+"""A function that asks an event loop to call back once its ready tasks have run; False if the loop does not run."""
 
 
 @attrs.define(eq=False)
 class Grace:
-    """Of a block that is ending."""
+    """The grace period in which the running calls of a stopping worker or singleton may finish."""
 
     source: UserFunction
     awaited_until: float
-    """On the real clock."""
+    """When the store stops waiting for the running calls, on the real clock."""
     seconds: float
     is_extended: bool = False
-    """By the time that a function has after its cancel."""
+    """Whether a call was cancelled, which extends the grace period by ``LAST_SECONDS`` for its cleanup."""
 
     @property
     def sleep_seconds(self) -> float:
-        """For how long its functions may sleep, on the clock of a Trio test."""
+        """How long the running calls may sleep during this grace period, on the clock of a Trio test."""
         return self.seconds + LAST_SECONDS if self.is_extended else self.seconds
 
 
@@ -64,25 +75,28 @@ class Grace:
 class _Function:
     source: UserFunction
     awaited_until: int
-    """A tick."""
+    """The value of ``Settling.ticks`` at which the store stops waiting for this call to end."""
     lease: Lease | None
-    """Until its end was noticed."""
+    """The lease under which this call runs; None once the loss of the lease has been noticed."""
 
 
 class Settling:
-    """Use it in the store's thread.  Other threads only read and assign single attributes."""
+    """Tracks the application's event loops and running worker and singleton functions, to wait until all are idle.
+
+    Use it in the store's thread.  Other threads only read and assign single attributes.
+    """
 
     def __init__(self, pings: Callable[[], set[Ping]]) -> None:
-        """``pings``: one for each connection that has an event loop."""
+        """``pings`` returns, for each connection with an event loop, a function that asks that loop to report idle."""
         self._pings = pings
         self.ticks = 0
         self.has_news = False
-        """Has the application made a call, or finished a function, in this round?"""
+        """Whether the application has made a call, or finished a function, in this iteration of ``settle``."""
         self.functions: dict[object, _Function] = {}
-        """Those that run now."""
+        """The calls of worker and singleton functions that are running now."""
         self.graces: tuple[Grace, ...] = ()
         self._unanswered: dict[Ping, int] = {}
-        """The tick until which each ping is awaited."""
+        """For each event loop that has yet to report being idle: the value of ``ticks`` at which the wait ends."""
         self._changed = trio.lowlevel.ParkingLot()
         self._rounds, self._is_restless = 0, False
 
@@ -92,7 +106,7 @@ class Settling:
         self._changed.unpark_all()
 
     def watched(self, source: UserFunction, *, should_end: bool, has_limit: bool) -> UserFunction:
-        """The same function, which ``settle`` waits for."""
+        """Wrap a worker's or singleton's function, so that ``settle`` waits for its calls to end."""
 
         def start(call: Any, finish: Finish) -> Callable[[], object] | None:
             patience = PATIENCE * (LIMITED_FACTOR if has_limit else 1)
@@ -111,7 +125,8 @@ class Settling:
             def note_cancel() -> None:
                 function.awaited_until = self.ticks + PATIENCE
                 cast("Callable[[], object]", cancel)()
-                # Only now, or the test's clock could let the function end before the cancel reaches it.
+                # Extend the grace period only now, or the test's clock could let the function end before the
+                # cancellation reaches it.
                 for grace in self.graces:
                     grace.is_extended |= grace.source is source
 
@@ -123,7 +138,7 @@ class Settling:
 
     @contextmanager
     def grace(self, source: UserFunction, seconds: float) -> Iterator[None]:
-        """Around the end of this function's block.  Its calls get their grace period in real time."""
+        """While a worker or singleton stops, give the running calls of ``source`` their grace period in real time."""
         grace = Grace(source, real_seconds() + min(seconds, LONGEST_GRACE), seconds)
         self.graces += (grace,)
         try:
@@ -132,7 +147,7 @@ class Settling:
             self.graces = tuple(each for each in self.graces if each is not grace)
 
     def begin(self) -> None:
-        """The test makes a new call."""
+        """Give the running functions a little more time to end, when the test makes a new call such as ``advance``."""
         self._is_restless = False
         for function in self.functions.values():
             function.awaited_until = max(function.awaited_until, self.ticks + LATER_PATIENCE)
@@ -160,7 +175,7 @@ class Settling:
         for function in self.functions.values():
             if function.lease is not None and function.lease.lost.is_set():
                 function.lease, function.awaited_until = None, self.ticks + PATIENCE
-        # A loop may end without an answer, but only after its connection.
+        # An event loop may end without answering, but only after its connection has closed.
         ticks = [self._unanswered.get(ping, 0) for ping in self._pings()]
         ticks += [function.awaited_until for function in self.functions.values()]
         return self.ticks < max(ticks, default=0) or any(map(self._is_in_grace, self.graces))

@@ -1,4 +1,4 @@
-"""Skipping time in which the store would only renew leases and confirm mirrors.
+"""Fast-forwards over time in which clients would only renew leases, and confirm that their mirrors are current.
 
 An hour has thousands of these steps.  Outside an outage all of them would succeed, so the end of each lease can simply
 move with the clock, both for its holder and in the machine.  A mirror confirms once, after the skip.
@@ -20,10 +20,13 @@ from trio_raft.store._client.worker_session import WorkerSession
 from trio_raft.testing._store.server import Server
 
 ROUNDING = 1e-6
-"""Seconds.  Moments that are closer count as the same, because sums of floats are not exact."""
+"""The tolerance, in seconds, within which two times count as equal, because sums of floats are not exact."""
 
 LEAD = 2**-10
-"""Seconds.  The mirrors confirm so long before an event, so that they are current when it happens."""
+"""How many seconds short of the next timer or expiry a jump of the clock stops.
+
+Mirrors (local copies of keys) confirm at that moment that they are current, so they still are when the event happens.
+"""
 
 _Renewer = LeaseRenewer | WorkerSession | LockGroup
 
@@ -34,7 +37,10 @@ def next_event(server: Server) -> float:
 
 
 async def skip(server: Server, clock: trio.testing.MockClock, until: float) -> None:
-    """Go to just before the next other event, or ``until``.  The mirrors are held afterwards."""
+    """Jump the clock to just before ``until`` or the next event, passing over lease renewals.
+
+    Afterwards the mirrors' timers are suspended, as by ``hold_mirrors``.
+    """
     began = trio.current_time()
     due = _prolong_leases(server, until)
     clock.jump(max(due - LEAD - began, 0))
@@ -47,7 +53,10 @@ async def skip(server: Server, clock: trio.testing.MockClock, until: float) -> N
 
 
 def _prolong_leases(server: Server, until: float) -> float:
-    """By the time that ``skip`` skips.  Returns when the next other event is due."""
+    """Postpone all held leases and their renewal timers by the time that ``skip`` is about to jump.
+
+    Returns when the next other timer or expiry is due, but at most ``until``.
+    """
     by_id, sessions = server.leases.by_id, _sessions(server)
     renewers = [renewer for renewer in _renewers(server) if _stored(renewer, renewer._lease.lease_id) in by_id]
     deliveries = [
@@ -92,7 +101,7 @@ def _prolong_leases(server: Server, until: float) -> float:
 
 
 def hold_mirrors(server: Server, *, are_held: bool) -> None:
-    """The timer of a mirror that is held wakes it only when it is let go.  A change still wakes it."""
+    """Suspend or resume the timers by which mirrors confirm that they are current.  A change still wakes a mirror."""
     for scope in _mirror_waits(server):
         scope.shield = are_held
 
@@ -110,7 +119,7 @@ def renew_all(server: Server) -> None:
 
 
 def tell_holder(server: Server, lease_id: str) -> None:
-    """The holder of this lease, whose id has its prefix, learns now that it has expired."""
+    """Tell the holder of a lease at once that it has expired.  ``lease_id`` includes the namespace's prefix."""
     for renewer in _renewers(server):
         if _stored(renewer, renewer._lease.lease_id) == lease_id:
             renewer.stop()
@@ -123,7 +132,10 @@ def tell_holder(server: Server, lease_id: str) -> None:
 
 
 def tell_former_holders(server: Server) -> None:
-    """A real holder learns within a second that somebody has ended its lease.  On this clock, it never would."""
+    """Tell each holder whose lease somebody else has ended that the lease is lost.
+
+    A real holder finds out within a second, but on a clock that stands still it never would.
+    """
     for renewer in _renewers(server):
         if renewer._has_begun and _stored(renewer, renewer._lease.lease_id) not in server.leases.by_id:
             renewer.note_end()
@@ -137,24 +149,24 @@ def shutdowns(server: Server) -> list[Shutdown]:
 
 
 def _stored(renewer: _Renewer, lease_id: str) -> str:
-    """The id that the machine has: with the prefix of the holder's namespace."""
+    """A lease's id as the state machine stores it: with the prefix of the holder's namespace."""
     return renewer._calls.prefix + lease_id
 
 
 def _renewers(server: Server) -> list[LeaseRenewer]:
-    """Those that still renew."""
+    """The lease renewers of all connections, except those whose lease is lost."""
     renewers = [each for one in server.connections for each in one.holding.renewers]
     return [each for each in renewers if isinstance(each, LeaseRenewer) and not each._lease.lost.is_set()]
 
 
 def _groups(server: Server) -> list[LockGroup]:
-    """Those that still renew."""
+    """The lock groups (locks that are renewed together) of all connections, except those that no longer renew."""
     renewers = [each for one in server.connections for each in one.holding.renewers]
     return [each for each in renewers if isinstance(each, LockGroup) and each.is_open]
 
 
 def _held_places(server: Server) -> dict[str, Place]:
-    """By the stored ids of their locks."""
+    """Map the stored lease id of each lock that is held in a lock group to the group's record of that lock."""
     places = [place for group in _groups(server) for place in group.places.values()]
     return {_stored(each.group, each.lock.lease_id): each for each in places if each.lock is not None}
 

@@ -1,6 +1,6 @@
-"""Each call ends within its bound, also in an outage that is longer than every timeout (X6).
+"""Checks that each call ends within its time bound, even in an outage that is longer than every timeout (X6).
 
-The swarms of the core and of the store both use this.  ``docs/node-guarantees.md`` states the bounds.
+The random simulations of the core and of the store both use this.  ``docs/node-guarantees.md`` states the bounds.
 
 House rule: no call here has a time limit of its caller, because a caller that gives up hides a call that hangs.
 """
@@ -17,19 +17,19 @@ from trio_raft._settings.config import Timeouts
 DONE = "a result"
 
 DRIFT = 1.03
-"""A member's clock may be so much slower than that of the run."""
+"""The factor by which time bounds are stretched, because a member's clock may be slower than the simulation's."""
 
 
 @attrs.define
 class TimedCall:
-    """Times are on Trio's clock."""
+    """The record of one call: when it began and ended, on Trio's clock, and with what outcome."""
 
     name: str
     writes: bool
     began: float
     ended: float = math.inf
     outcome: str = "nothing"
-    """``DONE``, or the name of its error."""
+    """How the call ended: ``DONE`` for a result, or the name of its error."""
     has_ended: trio.Event = attrs.field(factory=trio.Event)
 
     def __str__(self) -> str:
@@ -38,20 +38,23 @@ class TimedCall:
 
 
 class CallBounds:
-    """Notes calls, and judges them after one outage."""
+    """Records calls made around one outage, and checks afterwards that each ended within its time bound."""
 
     def __init__(self, timeouts: Timeouts) -> None:
         self.calls: list[TimedCall] = []
         self.may_be_refused = False
-        """Are calls made on a member that lost its disk?  The outage may begin before it is readmitted."""
+        """Whether calls may raise IncarnationRefused, as their member lost its disk and may not be readmitted yet."""
         self._notice = 2 * (timeouts.heartbeat_timeout + timeouts.election_timeout)
-        """After so many seconds of an outage, no member leads or keeps a waiting query, and no client trusts a link."""
+        """The seconds within which all members and clients have noticed an outage.
+
+        After that, no member leads or keeps a waiting query, and no client trusts a connection.
+        """
         self._no_leader = DRIFT * (timeouts.replication_stall_timeout + 2 * timeouts.election_timeout)
         self._outcome = DRIFT * timeouts.outcome_timeout + timeouts.heartbeat_interval
         self._began = self._ended = math.inf
 
     async def timed(self, name: str, call: Callable[[], Awaitable[object]], *, writes: bool) -> str:
-        """Make the call, and return its outcome."""
+        """Await ``call()``, record its times, and return ``DONE`` or the name of the error that it raised."""
         self.calls.append(noted := TimedCall(name, writes, trio.current_time()))
         try:
             await call()
@@ -60,7 +63,7 @@ class CallBounds:
         except IncarnationRefused:
             if not self.may_be_refused:
                 raise
-            noted.outcome = "NoLeader"  # It makes the same promise: nothing was written.
+            noted.outcome = "NoLeader"  # Both errors promise that nothing was written.
         except trio.ClosedResourceError as error:
             if not isinstance(error.__cause__, Removed):
                 raise
@@ -76,7 +79,7 @@ class CallBounds:
         return noted.outcome
 
     async def outage(self) -> None:
-        """Call this when the callers have lost all leaders.  Returns when every bound has passed."""
+        """Sleep through an outage until every time bound has passed.  Call it once no caller can reach a leader."""
         self._began = trio.current_time()
         await trio.sleep(self._notice + max(self._outcome, self._no_leader + self._notice))
         self._ended = trio.current_time()
@@ -89,7 +92,7 @@ class CallBounds:
                     await call.has_ended.wait()
 
     def problems(self) -> Iterator[str]:
-        """The calls that have not kept their bounds."""
+        """Yield a message for each call that ended too late, or with an outcome that is impossible without a leader."""
         outage = f"No leader could be reached from {self._began:.2f} s to {self._ended:.2f} s"
         for call in self.calls:
             if call.ended > (due := self._due(call)):

@@ -64,7 +64,7 @@ EVENTS: Mapping[type[object], str] = {
 
 
 class Counter(logging.Handler):
-    """The counts of one run.  It is a log handler, because some events happen before a server can be observed."""
+    """Counts the events of one run.  It is a log handler, because some happen before a server can be observed."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -95,7 +95,7 @@ class Counter(logging.Handler):
             logger.propagate = propagate
 
     def watch(self, cluster: Cluster[Any]) -> None:
-        """From now on, also count what happens in this cluster without an event."""
+        """From now on, also count what this cluster does not log, such as truncations and reconnects."""
         for member in cluster.members.values():
             if member.life is not None and member.life.server is not None:
                 self._observe(member.id, member.life, member.life.server)
@@ -112,7 +112,7 @@ class Counter(logging.Handler):
                 self.add(f"disk: {what}", times)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Called by ``logging``.  The package's log records have the member and the event as attributes."""
+        """Count the event in a log record.  The package's records have the member and the event as attributes."""
         event: object = getattr(record, "event", None)
         kind = EVENTS.get(type(event))
         if kind is not None:

@@ -45,16 +45,16 @@ LEAST_SIZE: Mapping[str, int] = {
 """How many members a cluster needs for each kind of fault; default: 1."""
 
 LARGE_CLUSTER = 5
-"""A size that is enough for every fault."""
+"""A number of members with which every kind of fault is possible."""
 
 TYPICAL_SECONDS = 2.5
 """Average duration of a fault, in virtual seconds."""
 
 STRIKE_SECONDS = 10.0
-"""Average time from one strike at an event to the next, with the waits for events that do not come."""
+"""The average time between two faults timed to protocol events, including waits for events that never come."""
 
 ENOUGH_EXPECTED = 20.0
-"""A fault that was expected so often and never injected is reported."""
+"""A kind of fault that was never injected is flagged in the summary if at least this many were expected."""
 
 
 def obstacle(fault: str, plan: Plan) -> str:
@@ -72,7 +72,7 @@ def obstacle(fault: str, plan: Plan) -> str:
 
 
 def _estimate(fault: str, plan: Plan) -> float:
-    """How often this run injects a fault that is possible in it."""
+    """Estimate how many times a run with this plan injects ``fault``, assuming that the fault is possible in it."""
     if fault == AT_THE_END:
         return 1.0
     rivals = [other for other in plan.faults if (other in STRIKES) == (fault in STRIKES) and other != AT_THE_END]
@@ -82,9 +82,9 @@ def _estimate(fault: str, plan: Plan) -> float:
 
 
 def warnings(overrides: Overrides, seed: int) -> list[str]:
-    """Options that contradict each other, so that a requested fault is impossible with any seed.
+    """Return warnings about options that contradict each other, so that a requested fault is impossible.
 
-    ``seed`` is any seed of the run.  What it draws itself causes no warning.
+    ``seed`` is any seed of the run.  Only what is impossible with every seed causes a warning.
     """
     found: list[str] = []
     if (
@@ -101,7 +101,7 @@ def warnings(overrides: Overrides, seed: int) -> list[str]:
     if overrides.damaged_disks is None:
         plan = attrs.evolve(plan, damaged_disks=(size - 1) // 2)
     if overrides.profile == "swarm":
-        plan = attrs.evolve(plan, outside=plan.workload)  # Most seeds draw them.
+        plan = attrs.evolve(plan, outside=plan.workload)  # Most seeds draw real clients.
     reasons: dict[str, list[str]] = {}
     for fault in overrides.faults or ():
         reason = obstacle(fault, plan)
@@ -113,7 +113,7 @@ def warnings(overrides: Overrides, seed: int) -> list[str]:
 
 @attrs.define
 class FaultCoverage:
-    """Compares the faults of all seeds so far with the estimates."""
+    """Compares the faults injected by all seeds so far with how often each kind was expected."""
 
     _overrides: Overrides
     seeds: int = 0
@@ -123,7 +123,7 @@ class FaultCoverage:
     """Kind of fault → estimated number of injections, in the runs in which it is possible."""
 
     def note(self, seed: int) -> None:
-        """Add one seed to the estimates."""
+        """Add the faults that this seed's plan draws to ``drawn`` and ``expected``."""
         self.seeds += 1
         try:
             plan = draw_plan(seed, self._overrides)

@@ -30,18 +30,21 @@ class JobLog:
 
     fail: Fail
     clocks_are_steady: bool
-    """If clocks jump, a voter may forget its leader too early, so that two servers lead (Q2)."""
+    """Whether the run has no clock jumps.
+
+    After a jump, a voter may forget its leader too early, so that two servers lead (Q2).
+    """
     newest: tuple[int, int] = (0, 0)
-    """The highest token so far."""
+    """The highest fencing token that any job has received so far."""
     holder: str = ""
-    """The member that got it."""
+    """The member whose job received the highest fencing token."""
     running: dict[str, Callable[[], None]] = attrs.field(factory=dict[str, Callable[[], None]])
-    """The members whose jobs have not ended → one step of the job."""
+    """Maps each member with a running job to a function that makes that job check its leadership once."""
 
 
 @attrs.define(eq=False, repr=False)
 class JobRunner:
-    """The program beside one member.  It wants to run a job whenever its member leads."""
+    """A simulated application in one member's process, which runs a job whenever that member leads."""
 
     _home: SimulatedMember[Any]
     _log: JobLog

@@ -16,30 +16,30 @@ from trio_raft.testing._swarm.leader_jobs import Fail
 
 SHARE = 0.9
 MARGIN_SECONDS = 0.5
-"""A lease of T seconds lasts for at least ``SHARE * T - MARGIN_SECONDS``."""
+"""The fixed margin of the guarantee that a lease of T seconds lasts for at least ``SHARE * T - MARGIN_SECONDS``."""
 
 
 class LeaseLengths:
-    """The state machines of a run report the log times that they see."""
+    """Checks that no lease ends earlier than promised, using the log timestamps that the state machines report."""
 
     def __init__(self, fail: Fail) -> None:
         self._started_at: dict[str, float] = {}
         self._fail = fail
         self._sent_at, self._time = -math.inf, 0.0
-        """The request whose holder relies on the most: its log time is oldest, compared with when it was sent."""
+        """The send time and log timestamp of the worst-case lease request: the one whose timestamp lags most."""
 
     def watch(self, cluster: Cluster[Any], injected: Container[str]) -> None:
-        """Call this before the first command.  ``injected`` holds the kinds of faults so far, at any time."""
+        """Begin to observe ``cluster``, before its first command.  ``injected`` is a live view of the faults so far."""
         self._cluster, self._now, self._injected = cluster, cluster.clock.now, injected
         cluster.checker.observers.append(lambda member, _life, _server: self._started_at.update({member: self._now()}))
 
     def note_request(self, *, sent_at: float, time: float) -> None:
-        """A request for a lease was sent at this true time, and got this log time."""
+        """Record a lease request that was sent at the true time ``sent_at``, and got the log timestamp ``time``."""
         if time and sent_at - self._sent_at > SHARE * (time - self._time):
             self._sent_at, self._time = sent_at, time
 
     def note_time(self, time: float) -> None:
-        """A state machine has reached this log time."""
+        """Fail the run if a state machine has reached the log timestamp ``time`` so soon that a lease ends early."""
         seconds, lasted = time - self._time, self._now() - self._sent_at
         if lasted < SHARE * seconds - MARGIN_SECONDS and self._is_promised():
             self._fail(
@@ -48,7 +48,10 @@ class LeaseLengths:
             )
 
     def _is_promised(self) -> bool:
-        """If dates have gone wrong, timers must keep the time: none jumps, and no whole quorum restarts."""
+        """Whether the guarantee on the length of leases still applies, given the faults so far.
+
+        Once wall clocks have been wrong, timers must keep the time: none may jump, and no whole quorum may restart.
+        """
         if not any(fault in self._injected for fault in ("wrong date", "wandering dates")):
             return True
         restarted = {member for member, time in self._started_at.items() if time >= self._sent_at}

@@ -20,17 +20,17 @@ from trio_raft.testing._swarm.workload import KeyedStore, Remove, Set, Swap, Tag
 from trio_raft.testing._world.own_storage import OwnStorage
 
 REGISTER, COUNTER = "register", "counter"
-"""Keys in ``KeyedStore.values`` that no other client uses."""
+"""The keys of the register and the counter in ``KeyedStore.values``.  The ordinary workload never uses them."""
 
 
 @attrs.frozen
 class Acquire:
-    """Take a lock for so many seconds.  Only ``apply`` rejects it, so the rejections are in the log."""
+    """A command that takes a lock for ``seconds``.  Only ``apply`` rejects it, so the rejections are in the log."""
 
     lock: str
     seconds: float
     sent_at: float
-    """In true time; only for ``LeaseLengths``."""
+    """When the command was sent, on the simulation's true clock.  Used only to check the lengths of leases."""
 
 
 @attrs.frozen
@@ -48,7 +48,7 @@ class Count:
 
 @attrs.frozen
 class Poison:
-    """``check`` refuses it, because ``apply`` would fail."""
+    """A command that makes ``apply`` fail, and which ``check`` must therefore keep out of the log."""
 
 
 @attrs.define
@@ -60,7 +60,7 @@ class Database:
 
 
 class LockStore(KeyedStore):
-    """Has locks that expire."""
+    """A ``KeyedStore`` that also has expiring locks, a compare-and-set register and a counter."""
 
     command_type = Tag | Set | Swap | Remove | Acquire | Replace | Count | Poison
     result_type = int
@@ -131,7 +131,7 @@ class _ExpiringAtIndex(LockStore):
     _expired_at = 0
 
     def apply(self, entry: Committed[Any]) -> Any:
-        # No simulated crash comes between these two calls, so look at what it would leave.
+        # No simulated crash comes between expire and apply, so check here what such a crash would leave.
         if entry.index == self._expired_at:
             raise AssertionError("expire got the index of a command that was not applied yet")
         return super().apply(entry)
@@ -146,12 +146,12 @@ class LockMachine:
     """Which kind of ``LockStore`` a run has."""
 
     checks: bool
-    """True: it defines ``check``.  False: it runs in a thread, which rules that out."""
+    """Whether the state machine defines ``check``.  If not, it runs in a thread, which rules ``check`` out."""
     stored: bool
     expire_gets_index: bool
 
     def factory(self, leases: LeaseLengths) -> Callable[[], LockStore]:
-        """The argument for ``running_cluster``."""
+        """Return a function that makes this kind of ``LockStore``, to pass to ``running_cluster``."""
         bases = _Checking if self.checks else _InThread, _ExpiringAtIndex if self.expire_gets_index else LockStore
         make = partial(cast("Callable[..., LockStore]", type("LockStore", bases, {})), leases)
         return OwnStorage(make, Database) if self.stored else make

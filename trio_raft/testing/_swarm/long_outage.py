@@ -25,7 +25,7 @@ from trio_raft.testing._world.errors import SimulationFailed
 KEY = "outage"
 
 NEVER = 1 << 62
-"""A query that waits for a write beyond this index is never answered."""
+"""A log index that no run reaches, so a query that waits for a later write is never answered."""
 
 BURSTS = 4
 """Average number of bursts of calls that each caller begins within one ``replication_stall_timeout``."""
@@ -43,7 +43,10 @@ Call = Callable[[Any], Awaitable[object]]
 
 
 class LongOutage:
-    """Call ``begin_calls``, ``strike``, and after the final check ``check``.  Then cancel the nursery."""
+    """Cuts clients off from all leaders for longer than every timeout, and checks how their calls end.
+
+    Call ``begin_calls``, then ``strike``, and ``check`` after the cluster's final check.  Then cancel the nursery.
+    """
 
     def __init__(
         self,
@@ -57,17 +60,17 @@ class LongOutage:
         self._nursery = nursery
         self._count = count
         self._known_members = set(cluster.configuration.members)
-        """Those in the settings of the clients."""
+        """The members that the clients were configured with."""
         self._random = divide(cluster.seed, "long outage")
         self._bounds = CallBounds(cluster.settings.timeouts)
         self._numbers = itertools.count(1)
         self._outcomes: dict[int, str] = {}
         """Written value → how its call ended."""
         self._callers: list[Callable[[], None]] = []
-        """Each begins a burst of calls."""
+        """For each client or session, a function that starts a burst of its calls."""
 
     def begin_calls(self) -> None:
-        """The clients make calls from now until the end of the outage."""
+        """Make the clients send bursts of calls from now until the end of the outage."""
         self._callers += [partial(self._burst, name, each.propose, each.query) for name, each in self._clients.items()]
         self._nursery.start_soon(self._repeat_bursts)
 
@@ -87,7 +90,7 @@ class LongOutage:
                     self._bounds.may_be_refused = bool(cluster.members[node.node_id].disk_damage)
                     session = await stack.enter_async_context(node.session())
                     self._callers.append(partial(self._burst, node.node_id, session.propose, node.query))
-            # So that the cut finds calls on their way.
+            # Start calls now, so that some are in flight when the links are cut.
             for caller in self._callers:
                 caller()
             await cluster.clock.sleep(self._random.choice((0, 1, 2, 4, 20)) * cluster.settings.link.typical)
@@ -101,7 +104,7 @@ class LongOutage:
                 cluster.checker.fail(SimulationFailed(cluster.seed, problem, check=ENDS_IN_TIME))
 
     async def check(self) -> None:
-        """Check the repaired cluster.  Raises SimulationFailed."""
+        """Check that writes were applied as their outcomes say, and clients work again.  Raises SimulationFailed."""
         cluster = self._cluster
         applied = Counter[int](cluster.machines[required_members(cluster)[0]].lists.get(KEY, ()))
         for value, outcome in self._outcomes.items():
@@ -110,7 +113,7 @@ class LongOutage:
                 problem = f"the write of {value} ended with {outcome}, and was applied {applied[value]} times"
                 raise SimulationFailed(cluster.seed, problem, check=MEANS_WHAT_IT_SAYS)
         if self._known_members.isdisjoint(cluster.configuration.members):
-            return  # They may have been replaced before one of them told a client of the new ones.
+            return  # All members that the clients know may have been replaced before one of them named the new ones.
         for name, client in self._clients.items():
             if (outcome := await self._write(name, client.propose)) != DONE:
                 raise SimulationFailed(cluster.seed, f"a write of {name} ended with {outcome}", check=RESUMES)

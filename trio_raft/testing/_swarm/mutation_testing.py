@@ -85,8 +85,10 @@ FOCUSED: Mapping[str, Overrides] = {
     "refusal-ends-other-calls": _only("client link", seconds=1.0),
     "outcome-awaited-for-ever": _only("client link", seconds=1.0),
 }
-"""These mutants need a situation that few random plans reach.  They run with these options, unless the command line
-has others than ``--snapshots on``."""
+"""Special run options for the mutants that need a situation which few random plans reach.
+
+They apply unless the command line has options other than ``--snapshots on``.
+"""
 
 
 @attrs.define
@@ -95,22 +97,22 @@ class MutantResult:
 
     name: str
     options: str = ""
-    """The options with which it runs, if they come from ``FOCUSED``."""
+    """The mutant's special run options from ``FOCUSED``, as a command line; empty if it uses none."""
     seeds: int = 0
     finished: bool = False
-    """Whether it was caught, or has no seeds left."""
+    """Whether the mutant was caught, or has no seeds left."""
     caught: str = ""
-    """The message of the violation that caught it."""
+    """The message of the violation that caught the mutant."""
     check: str = ""
-    """The name of the check that caught it."""
+    """The name of the check that caught the mutant."""
     caught_by: int | None = None
     inconclusive: list[str] = attrs.field(factory=list[str])
     """Failures that do not count, because they say nothing about the mutant."""
     other_checks: list[str] = attrs.field(factory=list[str])
-    """Checks of other rules that failed; they do not count."""
+    """The failed checks that belong to other rules than the mutant's, and so do not count as catching it."""
 
     def line(self) -> str:
-        """Its line in the table."""
+        """Format the mutant's row in the table of results."""
         mutant = MUTANTS[self.name]
         result = f"seed {self.caught_by}" if self.caught_by is not None else "SURVIVED" if self.finished else "open"
         how = self.check
@@ -123,7 +125,7 @@ class MutantResult:
 
 
 class MutationTest:
-    """Tests several mutants in parallel.  They share the control runs."""
+    """Tests several mutants in parallel.  They share the control runs, which repeat a seed without a mutant."""
 
     def __init__(
         self, names: Sequence[str], seeds: range, overrides: Overrides, *, on_caught: Callable[[MutantResult], None]
@@ -138,7 +140,7 @@ class MutationTest:
         """Mutant → the report of its last run."""
 
     def chains(self) -> Iterator[Iterator[SeedJob]]:
-        """The jobs of each mutant.  The next job depends on the report that ``note`` received."""
+        """One lazy series of seed runs per mutant.  Each next run depends on the report that ``note`` received."""
         return (self._jobs(result) for result in self.results.values())
 
     def note(self, job: SeedJob, done: JobResult) -> bool:
@@ -191,7 +193,7 @@ class MutationTest:
 
     @property
     def proved(self) -> bool:
-        """Whether every mutant was caught and no control has failed."""
+        """Whether every mutant was caught, and no run without a mutant has failed."""
         return not self.survivors and not self.failed_controls
 
     def progress(self) -> str:

@@ -1,4 +1,4 @@
-"""The real clients of a run (``Cluster.open_client``), and queries that wait, through them and on the nodes.
+"""The workload of real clients (``Cluster.open_client``), and of queries that wait for a write, on clients and nodes.
 
 Their calls are in the same history as all others.  ``wake_ups`` checks the waiters on each server.  After the repair,
 this module checks the other end: each caller gets the answer that is due, and no server keeps a cancelled query.
@@ -28,10 +28,10 @@ from trio_raft.testing._world.determinism import Random, divide
 from trio_raft.testing._world.errors import SimulationFailed, Unanswered
 
 CALLERS = 2
-"""Tasks that share one client for writes and reads.  One more makes its waiting queries."""
+"""The number of tasks that share one client for writes and reads.  One more task makes its waiting queries."""
 
 NODE_WAITERS = 2
-"""Tasks that make waiting queries on the nodes."""
+"""The number of tasks that make waiting queries directly on the nodes, without a client."""
 
 CANCELLED_SHARE = 0.15
 """Share of the calls that are cancelled early."""
@@ -40,10 +40,13 @@ WAITER_PAUSE = 0.5
 """Average pause between two waiting queries of one task, in seconds."""
 
 ENTRIES_AHEAD = (0, 0, 10, 40)
-"""A query waits for a write at least so far beyond the commit index.  Earlier writes wake it in vain."""
+"""The choices for the minimum distance, in entries, from the commit index to the write that a query waits for.
+
+Earlier writes wake the query without answering it.
+"""
 
 ENTRIES_BEHIND = 2
-"""A server that has applied so many entries fewer than are committed is only a little late."""
+"""The most committed entries that a server may have left to apply without counting as lagging."""
 
 ANSWER_SECONDS = 30.0
 """Virtual seconds after the final check within which a query must have ended, if its answer is due."""
@@ -55,7 +58,7 @@ FORGOTTEN = "A server forgets a cancelled query (Q6)"
 
 @contextmanager
 def _may_go_unanswered() -> Iterator[None]:
-    """A client's query may find no leader.  And in a long run, a list outgrows a frame."""
+    """Suppress a query's two expected errors: NoLeader, and an answer that has outgrown a frame in a long run."""
     try:
         with suppress(NoLeader):
             yield
@@ -66,7 +69,7 @@ def _may_go_unanswered() -> Iterator[None]:
 
 @attrs.define(eq=False, repr=False)
 class _RecordedClient:
-    """A ``Caller`` that uses a real client."""
+    """Wraps a real client, and records its calls in the history for the linearizability check."""
 
     name: str
     _client: Client[Any]
@@ -102,7 +105,10 @@ class _RecordedClient:
         raise Unanswered(self.name, "a query", seconds=within, sent=False, last_answer="none")
 
     def _patience(self, within: float) -> float:
-        """Now and then so short that the call is cancelled before it leaves, on its way, or before its reply."""
+        """Draw the timeout of a call, which is usually ``within``.
+
+        Now and then it is so short that the call is cancelled before it is sent, in flight, or before its reply.
+        """
         if self._random.random() >= CANCELLED_SHARE:
             return within
         return self._random.choice((0, 0.5, 2, 4)) * self._cluster.settings.link.typical
@@ -110,7 +116,7 @@ class _RecordedClient:
 
 @attrs.define(eq=False, repr=False, slots=False)
 class Outside:
-    """See the top of this module."""
+    """Runs a simulation's real clients and waiting queries, and checks that each query gets the answer that is due."""
 
     _cluster: Cluster[Any]
     _workload: Workload | None
@@ -122,11 +128,11 @@ class Outside:
     def __attrs_post_init__(self) -> None:
         self._outage: LongOutage | None = None
         self._waiting: dict[str, tuple[Look, str]] = {}
-        """Task → its query, and the member on whose node it waits; empty if it uses a client."""
+        """Maps each waiting task's name to its query and the member that it waits on ("" if it uses a client)."""
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[list[Runs]]:
-        """Yields the callers that write and read, for the block to run.  Queries wait until the block has ended.
+        """Open the real clients, keep making waiting queries, and yield the workloads that the block must run.
 
         The block must leave a repaired cluster.  Raises SimulationFailed.
         """
@@ -212,7 +218,10 @@ class Outside:
             self.count("waiting queries answered on nodes")
 
     async def _wait_where_behind(self, workload: Workload) -> None:
-        """Wait on a server that has missed a write, because a snapshot may bring it.  Only a stale read stays there."""
+        """Keep making waiting queries on lagging servers, where the awaited write may arrive in a snapshot.
+
+        They are stale reads, because only those stay on such a server.
+        """
         cluster, random = self._cluster, divide(self._cluster.seed, "waiter", "behind")
         while True:
             await cluster.clock.sleep(random.expovariate(2 / WAITER_PAUSE))

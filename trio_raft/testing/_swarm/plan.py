@@ -21,35 +21,38 @@ from trio_raft.testing._world.determinism import Latency, Random, divide
 from trio_raft.testing._world.settings import ClusterSettings
 
 SECONDS: Final = 20.0
-"""Virtual seconds with faults in each run.  The final check comes after that."""
+"""How long a run injects faults by default, in virtual seconds.  The final check comes after that."""
 
 LATER: Final = (
     *("lost connections", "name server", "restored disk", "second process", "slow restore", "middlebox"),
     *("former leader", "paused write", "overtaken"),
 )
-"""Faults that were added later.  They use a generator of their own, so that the plans of older seeds stay the same."""
+"""Faults that are drawn from a separate random generator, so that adding them left older seeds' plans unchanged."""
 
 NEWEST: Final = ("transfer", "strangers", "wrong certificate", "false claim", "wrong date", "client link")
-"""Faults that were added after those.  For the same reason, each has its own generator."""
+"""Faults that are each drawn from their own random generator, so that adding one changes nothing else in a plan."""
 
 MEMBERSHIP: Final = (
     *("add voter", "add learner", "remove member", "replace member", "change members", "abandoned change"),
 )
-"""Changes of the members, in ``MEMBERSHIP_SHARE`` of the runs.  The plans of all other seeds stay the same."""
+"""The membership changes that ``MEMBERSHIP_SHARE`` of the runs draw from.  They affect no other seed's plan."""
 
 LATER_CHANGES: Final = ("removal after crash", "reused address", "demote voter", "missed readmission", "wiped founders")
-"""More changes for these runs.  They are drawn last, so that the others stay the same."""
+"""More kinds of membership change.  They are drawn after ``MEMBERSHIP``, so that those draws stay the same."""
 
 MEMBERSHIP_SHARE = 0.4
 
 STRIKES_SHARE = 0.35
-"""Share of the seeds with ``STRIKES``.  They are drawn last, so that the rest of a plan stays the same."""
+"""Share of the seeds with faults timed to protocol events.  Drawn last, so that the rest of a plan stays the same."""
 
 ONLY_STRIKES_SHARE = 0.3
-"""In these, the share of the seeds without other faults, which often interrupt a row of strikes."""
+"""Among the seeds with faults timed to protocol events (``STRIKES``), the share that have no other random faults.
+
+Other faults often interrupt a series of the timed ones.
+"""
 
 DEAD_MINORITY_SHARE = 0.6
-"""Share of the seeds with faults that end with the death of a minority."""
+"""Of the seeds with faults, the share that end with a minority of the servers staying down."""
 
 COMMON: Final = tuple(
     fault for fault in FAULTS if fault not in (*MEMBERSHIP, *LATER_CHANGES, *IN_TURNS, *STRIKES, AT_THE_END)
@@ -57,22 +60,22 @@ COMMON: Final = tuple(
 """The faults that any run may have."""
 
 LOCKS_SHARE = 0.5
-"""Share of the seeds with a ``LockStore`` and its ``Programs``, except those of ``UNDISTURBED``."""
+"""Share of the seeds that test locks, with a ``LockStore`` and its ``Programs``.  Single-fault seeds never do."""
 
 OUTSIDE_SHARE = 0.8
 """Share of the seeds with real clients and waiting queries."""
 
 OUTSIDE_LOAD = 0.25
-"""In these, the share of the calls that the real clients take over."""
+"""In a run with real clients, the share of the workload's calls that these clients make."""
 
 OUTAGE_SHARE = 0.4
-"""In these, the share of the seeds that end with a ``LongOutage``."""
+"""Of the seeds with real clients, the share that end with a ``LongOutage``."""
 
 UNDISTURBED: Final = ("former leader", "overtaken", "restored disk")
 """Faults with several steps, which other faults usually interrupt.  So in some runs, one of them is the only kind."""
 
 UNDISTURBED_SHARE = 0.15
-"""Share of these runs."""
+"""Share of the seeds in which one of the multi-step faults in ``UNDISTURBED`` is the only kind of fault."""
 
 NO_SNAPSHOTS: Final = Snapshots(threshold_entries=0, threshold_bytes=0, interval=0.0, chunk_bytes=64)
 
@@ -92,26 +95,32 @@ JOBS_SHARE = 0.3
 """Share of the seeds that run jobs on the leader."""
 
 SLOW_SECONDS = 0.008
-"""If both a message and a sync take so long, many requests overlap.  These seeds allow the default number of them."""
+"""The latency from which a run counts as slow, if both its messages and its disk syncs take that long.
+
+Many requests overlap in such a run, so it keeps the default ``pipeline_requests``.
+"""
 
 HEALING_SECONDS: Final = 1000.0
-"""Bound for the final check, in virtual seconds.  Each of its waits has a bound of its own."""
+"""The time limit, in virtual seconds, for repairing and checking the cluster after the faults.
+
+Each wait in that check also has a time limit of its own.
+"""
 
 LEAST_FRAME_BYTES = 8 << 10
-"""A frame must have room for a command and a map of members."""
+"""The smallest frame size limit that a plan draws: enough for a command and a map of members."""
 
 
 @attrs.frozen(kw_only=True)
 class Plan(FaultPlan):
-    """The plan of one run."""
+    """All that a seed draws for one simulation run: the cluster's settings, the workload and the faults."""
 
     seconds: float
-    """Virtual seconds with faults."""
+    """How long faults are injected, in virtual seconds."""
     workload: Workload
     late_workload: Workload | None = None
     """The workload of one more client, which uses a session on any member.  None if the other clients do that."""
     locks: LockMachine | None = None
-    """None: the machine is a plain ``KeyedStore``."""
+    """The kind of state machine with locks that the run uses; None for a plain ``KeyedStore``."""
     outside: Workload | None = None
     """The workload of the real clients.  None: there are none, and no query waits."""
     has_outage: bool = False
@@ -152,10 +161,10 @@ class Overrides:
 
     seconds: float = SECONDS
     profile: str = "swarm"
-    """One of ``PROFILES``."""
+    """The name of the kind of plan to draw: one of ``PROFILES``."""
     size: int | None = None
     faults: tuple[str, ...] | None = None
-    """All of these kinds in each run; empty: no faults."""
+    """The kinds of faults that every run injects; empty for no faults, and None to let the seed decide."""
     damaged_disks: int | None = None
     snapshots: bool | None = None
     """Whether to take snapshots."""
@@ -225,7 +234,10 @@ def draw_plan(seed: int, overrides: Overrides = Overrides()) -> Plan:
 
 
 def _late_workload(workload: Workload, seconds: float) -> Workload | None:
-    """Every run tests sessions on all members.  This client begins at half time, to test clusters without them too."""
+    """The workload of an extra client that uses sessions on any member; None if ``workload`` does so already.
+
+    So every run tests sessions on all members.  The client begins at half time, to test clusters without them too.
+    """
     if workload.any_member and workload.session_lifetime:
         return None
     return attrs.evolve(workload, clients=1, pause=0.3, delay=seconds / 2, any_member=True, session_lifetime=3600)
@@ -295,7 +307,7 @@ def _draw_outside(plan: Plan) -> Plan:
         return plan
     clients = random.choice((1, 2))
     pause = workload.pause / workload.clients / OUTSIDE_LOAD * clients * CALLERS
-    # With few places, a dead connection keeps a client out for a while.
+    # With a low limit, a dead connection keeps a client out for a while.
     max_clients = random.choice((clients, 10, 10))
     timeouts, has_outage = plan.settings.timeouts, random.random() < OUTAGE_SHARE and bool(plan.faults)
     if has_outage:
@@ -318,7 +330,10 @@ def _draw_strikes(plan: Plan) -> Plan:
 
 
 def _draw_lifetime(seed: int) -> int:
-    """In half of the runs all clients have sessions; in half of these, they expire now and then."""
+    """Draw the lifetime of the clients' sessions, in seconds.
+
+    In half of the runs it is 0, for no sessions.  In a quarter it is so short that sessions expire now and then.
+    """
     return divide(seed, "sessions").choice((0, 0, 0, 0, 1, 3, 3600, 3600))
 
 
@@ -350,7 +365,7 @@ def _plan_for_measuring(seed: int, *, idle: bool) -> Plan:
 
 
 def _draw_timeouts(random: Random) -> Timeouts:
-    """The defaults in a third of the runs; otherwise all timeouts scaled, and some drawn separately."""
+    """Draw the timeouts: the defaults in a third of the runs; otherwise all scaled, and some drawn separately."""
     if random.random() < 0.33:
         return Timeouts()
     factor = random.choice((0.3, 0.5, 1.0))
@@ -368,7 +383,10 @@ def _draw_timeouts(random: Random) -> Timeouts:
 
 
 def _draw_limits(random: Random) -> Limits:
-    """Each limit is large, small, or 1.  Segments are as small as the other limits allow, or four times as large."""
+    """Draw a node's limits, each of which is large, small, or 1.
+
+    Log segments are as small as the other limits allow, or four times as large.
+    """
     frame = random.choice((1, 1, 4)) * LEAST_FRAME_BYTES
     batch = random.choice((1, 512, frame // 2))
     journal = random.choice((1, 2048, 16 << 10))
@@ -390,7 +408,7 @@ def _draw_limits(random: Random) -> Limits:
 
 
 def _draw_snapshots(seed: int) -> Snapshots:
-    """Small thresholds and short logs, so that there are many snapshots, and members that fall behind need them."""
+    """Draw snapshot settings with small thresholds and short logs, so that many snapshots are taken and sent."""
     random = divide(seed, "snapshots")
     entries, size = random.choice((0, 3, 10, 30, 200)), random.choice((0, 0, 1 << 10, 8 << 10))
     interval = random.choice((0.0, 0.0, 0.3, 2.0))
@@ -430,7 +448,7 @@ def _draw_workload(random: Random, limits: Limits) -> Workload:
     return Workload(
         shape=random.choice(("lists", "values")),
         clients=clients,
-        # All clients together make about so many calls per second.
+        # The divisor is the approximate number of calls per second of all clients together.
         pause=clients / random.choice((10.0, 20.0, 20.0, 60.0)),
         keys=random.choice((1, 3, 10)),
         read_share=random.choice((0.1, 0.2, 0.5)),

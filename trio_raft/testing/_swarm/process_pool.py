@@ -29,7 +29,7 @@ SEED_SECONDS = 600.0
 """Time limit for one seed, in real seconds."""
 
 LINE_BYTES = 1 << 26
-"""Bound for the size of a report."""
+"""The size limit of one report from a worker process, which is a line of JSON."""
 
 
 @attrs.frozen(kw_only=True)
@@ -62,8 +62,8 @@ async def run_all(
 ) -> None:
     """Run several chains of jobs in parallel, and the jobs of each chain in order.
 
-    ``note`` is called after each job.  If it returns False, the rest of the chain is skipped.  Cancelled: the worker
-    processes are killed.
+    ``note`` is called after each job.  If it returns False, the rest of the chain is skipped.  On cancellation, the
+    worker processes are killed.
     """
     waiting = iter(chains)
 
@@ -96,7 +96,7 @@ class WorkerProcess:
     async def run(self, job: SeedJob) -> JobResult:
         """Run one job.  It has failed if the process dies or takes too long.
 
-        Cancelled: the process still works on the job.  Leave the ``async with`` block, which kills it.
+        If this call is cancelled, the process still works on the job.  Leave the ``async with`` block, which kills it.
         """
         began = CLOCK.stopwatch()
         answer: bytes | None = None

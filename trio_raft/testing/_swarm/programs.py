@@ -36,15 +36,15 @@ from trio_raft.testing._world.determinism import Random, divide
 from trio_raft.testing._world.member import SimulatedMember
 
 CALL_SECONDS = 2.0
-"""Virtual seconds after which a program gives up a step."""
+"""The timeout of one action of a simulated program, such as taking a lock, in virtual seconds."""
 
 LOCK_SECONDS = (0.0, 0.05, 0.1, 0.3, 1.0)
 
 KEY_LIFETIME = 100_000
-"""Seconds.  Only an absurd date lets a key expire."""
+"""The lifetime of idempotency keys, in seconds: so long that only an absurd wall clock lets one expire."""
 
 SUBMITS = 6
-"""Commands that a task submits without waiting for a result."""
+"""How many commands a task submits in a row before it waits for their results."""
 
 NO_RESULT = (*NOT_TAKEN, OutcomeUnknown, SessionExpired)
 
@@ -52,7 +52,10 @@ Step = Callable[[Node[Any], Random], Awaitable[None]]
 
 
 class RegisterModel(Model[int, Replace]):
-    """The result of a ``Replace`` is the value that it found.  So a refusal counts as a read."""
+    """The model of a compare-and-set register, for the linearizability check.
+
+    The result of a ``Replace`` is the value that it found, so a rejected one counts as a read.
+    """
 
     def initial(self) -> int:
         return 0
@@ -70,13 +73,13 @@ class RegisterModel(Model[int, Replace]):
 class _StoredKey:
     key: CommandKey
     valid_until: float
-    """In log time."""
+    """Until when the idempotency key must stay valid, on the cluster's clock (log time)."""
     result: int | None = None
 
 
 @attrs.define(eq=False, repr=False, slots=False)
 class Programs:
-    """The programs beside all founding members."""
+    """Simulated applications that run in the process of each initial member, and call its ``Node`` directly."""
 
     _cluster: Cluster[Any]
     _machine: LockMachine
@@ -91,11 +94,11 @@ class Programs:
         self._committed = self._cluster.invariants.truth.committed
         self._numbers = itertools.count(1)
         self._register = 0
-        """The value that any program has learnt last."""
+        """The register's value, as last seen by any of the programs."""
         self._keys: dict[str, _StoredKey] = {}
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Repeat each kind of action on each member at random intervals, until cancelled."""
         per_second: dict[Step, float] = {
             self._acquire: 2.0,
             self._replace: 1.0,
@@ -124,10 +127,10 @@ class Programs:
                     try:
                         await step(life.node, random)
                     except StateMachineError:
-                        return  # The node fails with it, and that fails the run.
+                        return  # The node fails with the same error, and that fails the run.
 
     def _eager_step(self) -> Step:
-        """The step that begins on all members if a fault asks for writes now.  Several would delay each other."""
+        """Choose the one action that all members start when a fault asks for writes; several would delay each other."""
         steps: list[Step] = [self._poison, self._replace, self._submit_in_order]
         return divide(self._cluster.seed, "eager step", str(self._clock.now())).choice(steps)
 
@@ -142,7 +145,7 @@ class Programs:
             self.count("locks refused")
 
     async def _replace(self, node: Node[Any], random: Random) -> None:
-        """Compare and set, twice.  A leader that lags or was replaced does not know the newest value."""
+        """Compare and set the register twice, to test leaders that lag or were replaced and lack the newest value."""
         for _ in range(2):
             await self._replace_once(node, random)
 
@@ -162,7 +165,10 @@ class Programs:
             call.complete(command.expected)
 
     async def _poison(self, node: Node[Any], _: Random) -> None:
-        """The first command of a session may reach the leader before it has applied the opening."""
+        """Propose a command that ``check`` must refuse, as the first command of a new session.
+
+        Such a command may reach the leader before the leader has applied the opening of the session.
+        """
         async with node.session() as session:
             try:
                 await session.propose(Poison())
@@ -170,7 +176,10 @@ class Programs:
                 self.count("refusals in new sessions")
 
     async def _count_with_key(self, node: Node[Any], _: Random) -> None:
-        """Repeat the command of the stored key, which may be of an earlier life.  Then use the next key."""
+        """Check that repeating the last idempotency key gives its first result; then count with the next key.
+
+        The stored key may date from before a restart.
+        """
         async with node.session() as session:
             if node.node_id not in self._keys:
                 valid_until = self._committed[-1].time + KEY_LIFETIME
@@ -190,15 +199,18 @@ class Programs:
                 del self._keys[node.node_id]
 
     def _may_lose_result(self, error: SessionExpired) -> bool:
-        """A machine has stored a command, but its node could not note the result: a crash or the disk prevented it."""
+        """Whether the faults of this run explain why a session has lost the result of an applied command.
+
+        After a machine has stored a command, a crash or a disk fault may keep its node from saving the result.
+        """
         faults = {kind for disk in self._cluster.disks.values() for kind in disk.injected}
-        # Only in a thread can a simulated crash come between the two.
+        # Only with a machine in a thread can a simulated crash come between storing a command and saving its result.
         was_interrupted = not self._machine.checks and "power cut" in faults
         disk_failed = any(kind.endswith((" error", " full", " flip")) for kind in faults)
         return self._machine.stored and "certainly applied" in error.reason and (was_interrupted or disk_failed)
 
     async def _submit_in_order(self, node: Node[Any], random: Random) -> None:
-        """Submit a series that lasts about as long as a transfer."""
+        """Submit commands for about as long as a leadership transfer takes, and check that they keep their order."""
         clock, settings = self._cluster.clocks[node.node_id], self._cluster.settings
         tickets: list[Ticket[int]] = []
         for _ in range(SUBMITS):
@@ -213,7 +225,7 @@ class Programs:
             self.fail("The commands of one task keep their order (T3)", f"on {node.node_id} they counted {counts}")
 
     async def _read_changes(self, node: Node[Any], random: Random) -> None:
-        """Read the feed from some entries back up to the present."""
+        """Read the most recent entries of ``node.changes``, and check that they are exactly the applied commands."""
         end = node.last_applied
         after = max(0, end - random.choice((5, 20, 80)))
         with suppress(LogCompacted, LogCorrupt, StorageError):

@@ -1,8 +1,8 @@
-"""The last scene of a run: a lease read on a leader that was replaced during a pause.
+"""The last scenario of a run: a lease read on a leader that was replaced while its process was paused.
 
 Only its clock tells it that the lease is over.  Random faults seldom bring such a pause, a write and a read together.
 
-House rule: the scene only adds its calls to the history.
+House rule: the scenario only adds its calls to the history.
 """
 
 from collections.abc import Callable
@@ -18,13 +18,19 @@ from trio_raft.testing._swarm.workload import Look, Set, Tag, Workload
 from trio_raft.testing._world.errors import Unanswered
 
 ELECTION_TIMEOUTS = 4
-"""The longest pause.  The others may be too few for an election."""
+"""The timeout of the write that is made while the leader is paused, in election timeouts.
+
+The write needs a timeout because the other members may be too few to elect a new leader.
+"""
 
 
 async def read_on_replaced_leader(
     cluster: Cluster[Any], workload: Workload, *, value: int, count: Callable[[str], None]
 ) -> None:
-    """``value`` must be new.  The cluster must be repaired."""
+    """Pause the leader, write ``value`` through its successor, then resume the old leader and make a lease read on it.
+
+    ``value`` must never have been written before, and the cluster must be repaired.
+    """
     node = cluster.leader()
     if node is None:
         return
@@ -32,9 +38,9 @@ async def read_on_replaced_leader(
     timeouts = cluster.settings.timeouts
     look = Look(key, workload.shape)
     command, action = (Tag(key, value), Append(value)) if workload.shape == "lists" else (Set(key, value), Put(value))
-    await _read(cluster, node, look)  # From now on, it asks for a lease.
+    await _read(cluster, node, look)  # After this first lease read, the leader asks for a lease.
     cluster.pause(node.node_id)
-    # By then the followers have stopped passing calls on to it.
+    # Wait until the followers have stopped forwarding calls to the paused leader.
     await cluster.clock.sleep(2 * timeouts.heartbeat_timeout)
     with suppress(OutcomeUnknown, Unanswered):
         within = ELECTION_TIMEOUTS * timeouts.election_timeout

@@ -76,8 +76,7 @@ FAULT_FUNCTIONS = (
 """Kind of fault → the function that injects it."""
 
 SEARCH_STEPS = 300_000
-"""Bound for the check of the history.  It counts steps and not time, so that the result is the same on every machine.
-"""
+"""The most search steps of the linearizability check.  Not a time, so that every computer gets the same result."""
 
 LINEARIZABLE = "The clients' history is linearizable (Q1, Q3, Q4)"
 
@@ -165,7 +164,7 @@ class _Run:
         self._leases = LeaseLengths(self._fail)
 
     async def simulate(self) -> None:
-        """The whole run.  Raises the failure."""
+        """Start the cluster, run the workload and the faults, and make the final checks.  Raises if any check fails."""
         self.trace.note("plan", str(self.plan))
         async with running_cluster(self._machine(), self.plan.settings, trace=self.trace) as cluster:
             self._checker = cluster.checker
@@ -253,7 +252,10 @@ class _Run:
             self._check_history(each.history, RegisterModel(), REFUSALS_LINEARIZABLE)
 
     async def _ask_the_living(self, cluster: Cluster[Any], dead: list[str]) -> None:
-        """Ask for progress before the long outage, whose new elections could end a deadlock.  Then start the dead."""
+        """Check that the cluster makes progress without the ``dead`` servers, and then start them.
+
+        This must come before the long outage, whose new elections could end a deadlock.
+        """
         lacks_voters = bool(dead_voters(cluster))
         has_served = await check_progress(cluster)
         if lacks_voters:
@@ -288,7 +290,7 @@ class _Run:
         ]
 
     def _compare_states(self, cluster: Cluster[Any]) -> None:
-        """All members have the same state after the same commands."""
+        """Check that all members have the same state after the same commands."""
         stores = {node_id: cluster.machines[node_id] for node_id in required_members(cluster)}
         first_id, first = next(iter(stores.items()))
         for node_id, store in stores.items():

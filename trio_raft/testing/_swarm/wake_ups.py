@@ -1,4 +1,6 @@
-"""No waiter misses its wake-up (Q6), and no server calls its waiters more current than they are (Q7).
+"""Checks of *waiters*: queries that wait on a server for a write.
+
+No waiter may miss its wake-up (Q6), and no server may claim that its waiters are more up to date than they are (Q7).
 
 House rule: a waiter is judged by the state of the machine, not by the topics that were notified.
 """
@@ -20,25 +22,34 @@ WOKEN = "No waiter misses its wake-up (Q6)"
 NOT_KEPT = "A server without a leader keeps no waiter (Q6)"
 
 CURRENT = "A server that calls its waiters current has applied what was committed by then (Q1, Q2, Q3, Q4, Q5, Q7)"
-"""The claim rests on a read index, so a wrong one shows here too."""
+"""The name of the check that a server never overstates how up to date its waiting queries are.
+
+A server's claim rests on a read index, so a wrong read index fails this check too.
+"""
 
 
 class WakeUps:
-    """Checks the waiters of all servers.  Each waits for a ``Look``."""
+    """Checks on all servers that each query that waits for a write (a ``Look``) is woken when it should be."""
 
     def __init__(self, cluster: Cluster[Any]) -> None:
         self._cluster = cluster
         self._alone: dict[Waiter, tuple[object, float]] = {}
-        """Waiters whose server knows no leader: its situation, and since when that is unchanged."""
+        """Maps each waiting query on a server without a leader to (situation, since when that is unchanged).
+
+        The situation is the server's term, and the time at which its clock was last disturbed.
+        """
         self._lacks: dict[Server, tuple[int, float]] = {}
-        """An entry that a server has not applied, and when it was seen to be committed, on its clock for leases."""
+        """Maps each lagging server to (a committed index that it has not applied, when that was first noticed).
+
+        The time is on the clock that the server uses for leases.
+        """
         for member in cluster.members.values():
             if member.life is not None and member.life.server is not None:
                 self._observe(member.id, member.life, member.life.server)
         cluster.checker.observers.append(self._observe)
 
     def _observe(self, _member: str, life: Life[Any], server: Server) -> None:
-        """Also check right after a restore: the next command on the key would hide a missed wake-up."""
+        """Check a server's waiting queries right after each restore, before a later write can hide a missed wake-up."""
         note_restored = server.note_restored
 
         def check_restored(index: LogIndex) -> None:
@@ -49,7 +60,7 @@ class WakeUps:
         vars(server)["note_restored"] = check_restored
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Check the waiting queries of all running servers periodically, until cancelled."""
         while True:
             await self._cluster.clock.sleep(LOOK_SECONDS)
             before, self._alone = self._alone, {}

@@ -46,19 +46,19 @@ FILLINGS = (0, 1, 255)
 """Bytes used as padding."""
 
 LONG_SHARE = 0.7
-"""How often a command gets padding."""
+"""The probability that a command gets padding."""
 
 LOCAL_PAUSE_SECONDS = 0.5
 """Average pause between two reads of a ``LocalReader``."""
 
 STALE_SHARE = 0.3
-"""How often a stale read follows one of those."""
+"""The probability that a ``LocalReader`` follows a linearizable or lease read with a stale read."""
 
 LOCAL_READS = {"linearizable": "local reads", "lease": "lease reads", "stale": "stale reads"}
-"""The names under which they are counted."""
+"""Maps each read consistency to the name under which a ``LocalReader``'s reads are counted."""
 
 PIECE_BYTES = 1000
-"""Size of the pieces of a snapshot."""
+"""The size of the chunks of a ``KeyedStore``'s snapshot."""
 
 PADDING_KEPT = 1000
 """How much of the last command's padding becomes part of the state, per key."""
@@ -104,16 +104,19 @@ class Remove:
 
 @attrs.frozen
 class Look:
-    """A query, and a function for ``read``: the content of ``key``.  With ``after``, it waits for a later write."""
+    """A query for the content of ``key``.  With ``after``, it waits for a later write to that key.
+
+    It is callable, so that it can also be passed to ``read``.
+    """
 
     key: str
     shape: Shape
     after: int = -1
-    """A log index."""
+    """The query waits until ``key`` has been written at a log index above this one; -1 does not wait."""
 
     @property
     def action(self) -> Hashable:
-        """The operation in the history."""
+        """The operation as which this query is recorded for the linearizability check."""
         return Read() if self.shape == "lists" else Get()
 
     def __call__(self, machine: "KeyedStore") -> tuple[int, ...] | int | None:
@@ -178,7 +181,7 @@ class KeyedStore(StateMachine[Tag | Set | Swap | Remove, bool]):
 
 
 class SlowStore(KeyedStore):
-    """The same, in a thread."""
+    """A ``KeyedStore`` that runs in a worker thread."""
 
     runs_in_thread = True
 
@@ -203,7 +206,7 @@ class Workload:
     local: bool = False
     """Whether each member also has a ``LocalReader``."""
     session_lifetime: int = 0
-    """Seconds; 0: the clients use no sessions."""
+    """The lifetime of the clients' sessions, in seconds; 0 if they use no sessions."""
     call_timeout: float = 5.0
     """Virtual seconds after which a client gives up a call."""
     leases: bool = False
@@ -215,24 +218,24 @@ class Workload:
 
     @property
     def names(self) -> list[str]:
-        """The keys."""
+        """The names of the keys that the clients read and write."""
         return [f"k{number}" for number in range(self.keys)]
 
     @property
     def model(self) -> Model[Any, Any]:
-        """The model for the check of the history."""
+        """The sequential model against which the clients' history is checked for linearizability."""
         return AppendList() if self.shape == "lists" else KeyValue()
 
 
 class Caller(Protocol):
-    """The calls of ``trio_raft.testing.Client``, which record themselves in the history."""
+    """A client that, like ``trio_raft.testing.Client``, records its calls for the linearizability check."""
 
     async def propose(self, command: Any, *, key: Hashable, action: Hashable, within: float) -> object:
-        """See there."""
+        """Propose ``command`` with a timeout of ``within`` seconds, and record it as ``action`` on ``key``."""
         ...
 
     async def read(self, function: Look, *, key: Hashable, action: Hashable, within: float) -> object:
-        """See there."""
+        """Read with ``function`` and a timeout of ``within`` seconds, and record that as ``action`` on ``key``."""
         ...
 
 
@@ -246,7 +249,7 @@ class WorkloadClient:
     random: Random
     numbers: "itertools.count[int]"
     write_now: trio.lowlevel.ParkingLot
-    """Clients that are unparked there write at once."""
+    """Where clients wait between calls.  A fault unparks them to make them write at once."""
     count: Callable[[str], None]
     _last: dict[str, int] = attrs.field(init=False, factory=dict[str, int])
     """The last known value of each key, for swaps."""
@@ -329,7 +332,7 @@ class LocalReader:
     clock: Clock
     random: Random
     ways: Random
-    """Draws how it reads."""
+    """The random generator that chooses between ``read`` and ``query``, and whether a stale read follows."""
     history: History
     count: Callable[[str], None]
     leases: bool
@@ -365,7 +368,7 @@ class Runs(Protocol):
     """A program that runs until it is cancelled."""
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Run this program's workload until cancelled."""
         ...
 
 

@@ -25,23 +25,26 @@ import trio.testing
 from trio_raft._errors import reduce_error
 
 Random = random.Random
-"""The type that ``divide`` returns, for modules that may not import ``random``."""
+"""An alias of ``random.Random``, for annotations in modules that may not import ``random``."""
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 scheduler: Any = sys.modules.get("trio._core._run")
-"""No import, because pytest loads this package for all tests of a program, also with a Trio that lacks the module."""
+"""Trio's private scheduler module, or None if this release of Trio lacks it.
+
+It is not imported, because pytest loads this package for all tests of a program, whichever Trio that uses.
+"""
 
 _SWITCH = "_ALLOW_DETERMINISTIC_SCHEDULING"
 _GENERATOR = "_r"
 _RUN_CONTEXT = "GLOBAL_RUN_CONTEXT"
 
 seed_of_run: ContextVar[int | str] = ContextVar("seed_of_run", default=0)
-"""In the tasks of ``run``."""
+"""The seed that was passed to ``run``, as seen by the tasks of that run; 0 elsewhere."""
 
 TAIL_SHAPE = 1.1
-"""Shape of the Pareto distribution of slow cases.  Close to 1: very slow cases do happen."""
+"""The shape of the Pareto distribution of tail latencies.  It is close to 1, so very long delays do happen."""
 
 
 class DeterminismUnavailable(RuntimeError):
@@ -66,7 +69,7 @@ def run(
 ) -> T:
     """``trio.run`` on virtual time, with a schedule that ``seed`` decides; returns what the function returns.
 
-    It is also the seed of each ``running_cluster`` that names none.
+    ``seed`` is also the seed of each ``running_cluster`` that names none.
 
     Time jumps forward whenever all tasks wait, unless you pass another ``clock``.  Raises DeterminismUnavailable before
     anything runs; otherwise what the function raises.
@@ -86,7 +89,7 @@ def run(
 
 
 def _generator() -> random.Random:
-    """The scheduler's generator.  Raises DeterminismUnavailable if Trio does not look as expected."""
+    """The random generator of Trio's scheduler.  Raises DeterminismUnavailable if Trio does not look as expected."""
     generator = getattr(scheduler, _GENERATOR, None)
     if not isinstance(generator, random.Random):
         raise DeterminismUnavailable(f"has no generator in trio._core._run.{_GENERATOR}")
@@ -98,7 +101,10 @@ def _generator() -> random.Random:
 
 
 def in_this_run(function: Callable[[], None]) -> Callable[[], None]:
-    """For another thread to call while the event loop waits for it.  It can then read the clock, and wake tasks."""
+    """Wrap ``function`` so that it can read Trio's clock and wake tasks from another thread.
+
+    The event loop must wait while that thread runs.
+    """
     run_context = getattr(scheduler, _RUN_CONTEXT, None)
     if run_context is None:
         raise DeterminismUnavailable(f"has no trio._core._run.{_RUN_CONTEXT}")
@@ -112,7 +118,7 @@ def in_this_run(function: Callable[[], None]) -> Callable[[], None]:
 
 
 def _variables_of(local: object) -> dict[str, object]:
-    """Those of the calling thread."""
+    """The calling thread's attributes of the thread-local object ``local``."""
     return vars(local)
 
 
@@ -133,11 +139,11 @@ class Latency:
 
     typical: float
     jitter: float = 0.0
-    """Usual durations are uniform in [typical × (1 - jitter), typical × (1 + jitter))."""
+    """The relative spread of usual durations: they are uniform in [typical * (1 - jitter), typical * (1 + jitter))."""
     tail: float = 0.0
-    """The share of slow cases, from 0 to 1."""
+    """The fraction of operations that take much longer than ``typical``, from 0 to 1."""
     longest: float = 0.0
-    """Upper bound of the slow cases."""
+    """The longest that one of the rare slow operations may take, in seconds."""
 
     def draw(self, generator: random.Random) -> float:
         """Draw one duration.  A constant latency uses no random number."""
@@ -150,5 +156,5 @@ class Latency:
         return self.typical * (1.0 + self.jitter * (2.0 * even - 1.0))
 
     def is_slow(self, seconds: float) -> bool:
-        """Whether this duration is one of the slow cases."""
+        """Whether ``seconds`` is longer than the usual range that ``typical`` and ``jitter`` allow."""
         return seconds > self.typical * (1.0 + self.jitter)

@@ -21,10 +21,10 @@ NO_NODE_FAILS = "No node fails without a reason"
 """Name of the check that fails if a node fails for no injected reason."""
 
 IF_INTENDED = "To test that such a mistake is contained, call cluster.expect_divergence()."
-"""Advice for a machine that guards its state."""
+"""The advice that is added to a failure message if the members of a machine with ``guards_state`` diverge."""
 
 LIBRARIES = frozenset({"trio_raft", "trio", "pytest_trio", "outcome", "contextlib"})
-"""``without_libraries`` leaves out their lines."""
+"""The packages whose frames ``without_libraries`` removes from a traceback."""
 
 
 class SimulationFailed(AssertionError):
@@ -71,7 +71,7 @@ class NodeFailed(SimulationFailed):
         else:
             problem = f"{node_id} failed, and no injected fault explains it: {error_text(error)}"
         super().__init__(seed, problem, check=f"{NO_NODE_FAILS}: {_name(error)}")
-        # The first exception alone: the groups and tasks that it passed say nothing more.
+        # Show only the first exception: the groups and tasks that it passed through say nothing more.
         self.__cause__ = _first_cause(error)
         if isinstance(error, StateMachineError):
             self.__cause__ = raised = _raised_by_machine(error)
@@ -82,7 +82,7 @@ class NodeFailed(SimulationFailed):
 
 
 class TooSlow(SimulationFailed):
-    """A wait reached its bound.  The message says what it waited for, and the state of the cluster."""
+    """A wait in the simulation timed out.  The message says what it waited for, and the state of the cluster."""
 
 
 class Unanswered(RaftError):
@@ -101,7 +101,7 @@ class Unanswered(RaftError):
 def without_libraries(trace: TracebackType | None) -> TracebackType | None:
     """The traceback without the lines of the libraries that run a test: only the user's own code."""
     own: list[TracebackType] = []
-    while trace is not None:  # No recursion: it may be that of a RecursionError.
+    while trace is not None:  # No recursion: the traceback may be that of a RecursionError.
         if trace.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in LIBRARIES:
             own.append(trace)
         trace = trace.tb_next

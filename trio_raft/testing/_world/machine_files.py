@@ -18,26 +18,26 @@ from types import FrameType
 from typing import cast
 
 Image = Mapping[Path, bytes | None]
-"""The content of each file, by its relative path.  None for a directory."""
+"""A copy of a directory: the content of each file by its relative path, with None for a subdirectory."""
 
 MOST_IMAGES = 16
-"""Of one call of the machine.  Each costs a restart."""
+"""The most crash states of a directory that are collected in one call of the state machine.  Each costs a restart."""
 
 _SQLITE_HEADER = b"SQLite format 3\0"
 
 _IN_MEMORY = (str, bytes, list, dict, set)
-"""Their methods are called often, and change no file."""
+"""The types whose methods are skipped when watching for writes: they are called often, and change no file."""
 
 
 class Directory:
-    """A temporary directory for one machine."""
+    """A temporary directory for the files of one state machine."""
 
     def __init__(self, image: Image) -> None:
         self.path = Path(tempfile.mkdtemp(prefix="trio_raft-machine-"))
         self._fill(image)
 
     def go_back(self, image: Image) -> None:
-        """Replace all files by those of this image."""
+        """Replace all files by those in ``image``, an earlier copy of the directory."""
         self.remove()
         self.path.mkdir(mode=0o700)
         self._fill(image)
@@ -50,7 +50,7 @@ class Directory:
                 (self.path / name).write_bytes(content)
 
     def image(self) -> Image:
-        """What a crash would leave now."""
+        """Copy the directory's files into memory, as a crash of the process would leave them now."""
         found: dict[Path, bytes | None] = {}
         for path in self.path.rglob("*"):
             with suppress(FileNotFoundError):  # A database may have a thread that removes files.
@@ -59,7 +59,10 @@ class Directory:
 
     @contextmanager
     def watched(self) -> Iterator[list[Image]]:
-        """Collect what crashes during the block would leave.  Only C functions write, so look before each of them."""
+        """Collect the different states in which a crash during the block could leave the directory.
+
+        Only C functions write, so the directory is copied before each call of one.
+        """
         images, profiler = [self.image()], sys.getprofile()
 
         def look(_frame: FrameType, event: str, function: object) -> None:
@@ -71,16 +74,16 @@ class Directory:
         try:
             yield images
         finally:
-            # That of cProfile is no function, and cannot be set again.
+            # The profiler of cProfile is not callable, and cannot be set again.
             sys.setprofile(profiler if callable(profiler) else None)
 
     def remove(self) -> None:
-        """Remove it with all files."""
+        """Remove the directory with all its files."""
         shutil.rmtree(self.path, ignore_errors=True)
 
 
 def path_in(value: object, *, is_storage: bool = False) -> Path | None:
-    """The file or directory that this value names, if any.  Text counts only if it is a storage, or can be a file."""
+    """The file or directory that ``value`` names, if any.  A string must look like a path, unless ``is_storage``."""
     if isinstance(value, io.IOBase | tempfile.TemporaryDirectory):
         return path_in(getattr(cast("object", value), "name", None))
     if isinstance(value, os.PathLike):

@@ -35,14 +35,14 @@ from trio_raft.testing._world.determinism import Latency
 from trio_raft.testing._world.streams import BUFFER_BYTES, READ_DELAY, Host, Link, MemoryStream, Pipe
 
 DEFAULT_DELAY = 0.0005
-"""One-way latency in seconds."""
+"""The default one-way latency of a link, in seconds."""
 
 BACKLOG = 64
-"""Connections that a listener has not accepted yet; more are refused."""
+"""The most connections that may wait for a listener to accept them; more are refused."""
 
 
 class MemoryNetwork:
-    """The nodes, the links between them, and their faults."""
+    """A simulated network in memory: its hosts, the links between them, and methods to inject faults."""
 
     def __init__(
         self,
@@ -60,16 +60,16 @@ class MemoryNetwork:
         self._hosts: dict[str, Host] = {}
         self._links: dict[tuple[str, str], Link] = {}
         self._refusing: dict[tuple[str, str], None] = {}
-        """(dialling node, or empty for all nodes; dialled node)."""
+        """The connections to refuse, as (dialling node, dialled node).  An empty dialling node stands for all nodes."""
         self._listeners: dict[str, MemoryListener] = {}
         self._owners: dict[str, str] = {}
         """Address → the node that last listened there; packets to a dead node still travel over the link to it."""
         self.has_certificates = False
-        """Does each end of a connection prove who it is?"""
+        """Whether each end of a connection proves its name to the other, as with TLS certificates."""
         self.certificates: dict[str, str] = {}
-        """Host → the name in its certificate.  A host that is not here has its own name in it."""
+        """The name in each host's certificate.  For a host that is not listed, it is the host's own name."""
         self._name_servers: dict[str, NameServer] = {}
-        """Node → its name server, if that one is in trouble."""
+        """The name server of each node whose DNS lookups are slow or fail."""
         self._pipes: dict[Pipe, None] = {}
         self._healed = trio.lowlevel.ParkingLot()
 
@@ -112,7 +112,7 @@ class MemoryNetwork:
         self._update_deadlines(source, target)
 
     def mend(self, source: str, target: str) -> None:
-        """End the cut and the blockage of one link.  Messages that were held up are delivered."""
+        """Undo ``cut`` and ``clog`` on one link.  Messages that were held up are delivered."""
         link = self._link(source, target)
         was_cut, link.cut, link.clogged_until = link.cut, False, 0.0
         for pipe in list(self._pipes):
@@ -121,14 +121,14 @@ class MemoryNetwork:
         self._wake()
 
     def clog(self, source: str, target: str, seconds: float) -> None:
-        """Block a link for so many seconds.  Then everything that waited arrives at once."""
+        """Block a link for ``seconds``.  Then everything that waited arrives at once."""
         link = self._link(source, target)
         link.clogged_until = max(link.clogged_until, trio.current_time() + seconds)
         self._count("clog")
         self._update_deadlines(source, target)
 
     def heal(self) -> None:
-        """End all cuts, blockages, refusals, pending tears and troubles of name servers, and remove middleboxes.
+        """End all network faults from ``cut``, ``clog``, ``refuse``, ``tear``, ``disturb_names`` and ``forget_idle``.
 
         Messages that were held up are delivered.
         """
@@ -153,7 +153,7 @@ class MemoryNetwork:
     # ------------------------------------------------------------------------------------ connections
 
     def reset(self, first: str, second: str) -> None:
-        """Break all connections between two nodes, on both sides.  Data under way is lost."""
+        """Break all connections between two nodes, on both sides.  Data in flight is lost."""
         for pipe in self._between(first, second):
             if pipe in self._pipes:
                 pipe.break_both()
@@ -164,7 +164,7 @@ class MemoryNetwork:
         self._link(source, target).tears = times
 
     def half_open(self, first: str, second: str) -> None:
-        """``second`` loses all its connections with ``first``.  ``first`` notices only when it sends something."""
+        """Make ``second`` silently lose its connections with ``first``, which notices only when it sends something."""
         for pipe in self._between(first, second):
             if pipe.link.source.name == first:
                 pipe.lose_receiver()
@@ -185,13 +185,13 @@ class MemoryNetwork:
 
     @property
     def open_connections(self) -> int:
-        """Connections that are not closed on both ends; after a test this shows leaks."""
+        """The number of connections that are not closed on both ends; after a test this shows leaks."""
         return (len(self._pipes) + 1) // 2
 
     # ------------------------------------------------------------------------------------ nodes
 
     def pause(self, node_id: str) -> None:
-        """Stop the node's process.  It sends, receives and accepts nothing, but its machine still receives data."""
+        """Stop the node's process.  It sends, receives and accepts nothing, but its host still receives data."""
         self._host(node_id).paused = True
         self._count("pause")
         self._wake()
@@ -204,10 +204,10 @@ class MemoryNetwork:
         self._wake()
 
     def hang_up(self, node_id: str) -> None:
-        """The node's process dies, but its machine runs on and closes all connections of the process at once.
+        """Close all of a node's connections at once, as its host does when the process dies.
 
         Data that was sent still arrives, followed by the end of the stream.  Call ``freeze`` next, so that the dying
-        tasks can send nothing more.  After ``thaw`` the machine answers data for the old connections with a reset.
+        tasks can send nothing more.  After ``thaw`` the host answers data for the old connections with a reset.
         """
         for pipe in list(self._pipes):
             if pipe.link.source.name == node_id:
@@ -215,7 +215,7 @@ class MemoryNetwork:
         self._count("hang up")
 
     def freeze(self, node_id: str) -> None:
-        """The node's machine loses power.  Nothing leaves or reaches it, no peer is notified, and dials to it wait.
+        """Cut the power of the node's host: it sends and receives nothing, no peer is notified, and dials to it wait.
 
         Connections that the node closes after this end silently.
         """
@@ -224,7 +224,7 @@ class MemoryNetwork:
         self._wake()
 
     def thaw(self, node_id: str) -> None:
-        """The machine has power again.  It answers data for old connections with a reset."""
+        """Restore the power of the node's host after ``freeze``.  It answers data for old connections with a reset."""
         self._host(node_id).frozen = False
         for pipe in list(self._pipes):
             if pipe.link.target.name == node_id:
@@ -234,23 +234,23 @@ class MemoryNetwork:
     # ------------------------------------------------------------------------------------ names
 
     def disturb_names(self, node_id: str, *, seconds: float, answers: bool) -> None:
-        """Each lookup of this node takes so many seconds, and then finds the host or fails.  Ends with ``heal``."""
+        """Make each DNS lookup by this node take ``seconds``, and then fail unless ``answers``.  Ends with ``heal``."""
         self._name_servers[node_id] = NameServer(seconds, answers)
 
     def mend_names(self, node_id: str) -> None:
-        """The name server of this node works again.  Lookups under way still take their time."""
+        """Make this node's DNS lookups work again.  Lookups in flight still take their time."""
         self._name_servers.pop(node_id, None)
 
     async def find(self, source: str, name: HostName) -> None:
-        """Wait until ``source`` knows where to dial.  Raises OSError if it does not."""
+        """Wait until the node ``source`` has an address for the host ``name``.  Raises OSError if it gets none."""
         if source in self._name_servers:
             await name.addresses_to_dial()
         else:
-            # An answer without delay.  Without a task, so that a run without this fault has the same schedule.
+            # Answer at once and without a task, so that a run without this fault keeps the same schedule.
             name.found = (name.host,)
 
     async def look_up(self, source: str, host: str, _port: int) -> list[str]:
-        """One lookup.  The address of a simulated host is its name."""
+        """Simulate one DNS lookup of ``host`` by the node ``source``.  The address of a simulated host is its name."""
         server = self._name_servers.get(source, NameServer(0.0, answers=True))
         await trio.sleep(server.seconds)
         self._count("slow lookup" if server.answers else "failed lookup")
@@ -346,7 +346,7 @@ def _can_connect(there: Link, back: Link) -> bool:
 
 @attrs.frozen
 class NameServer:
-    """How the lookups of one node end."""
+    """A node's simulated DNS server: how long each lookup takes, and whether it succeeds."""
 
     seconds: float
     answers: bool
@@ -357,9 +357,9 @@ class _MemoryTransport(Transport):
     network: MemoryNetwork
     node_id: str
     knows_names: bool
-    """Did the name server work when this process started?  Then the process has looked up all other members."""
+    """Whether DNS worked when this process started.  If so, it counts as having looked up all other members."""
     names: dict[str, HostName] = attrs.field(factory=dict[str, HostName])
-    """What this process knows about each address."""
+    """This process's cached DNS result for each address that it has dialled."""
 
     async def dial(self, address: str) -> trio.abc.Stream:
         if address not in self.names:

@@ -1,6 +1,6 @@
 """Storage of a state machine that outlives its node (``StateMachine.applied_index``).
 
-The simulator and ``check_machine`` take the same things to make a machine with:
+The simulator and ``check_machine`` accept the same kinds of state machine factory:
 
     the user passes                       and each machine gets
     a function without arguments          nothing
@@ -43,7 +43,7 @@ class OwnStorage(Generic[MachineT]):
         self._storage: Callable[[], object] = storage
 
     def __call__(self) -> MachineT:
-        """A machine on an empty storage."""
+        """Make a state machine on a new, empty storage."""
         return self.on_new_storage()()
 
     def on_new_storage(self) -> Callable[[], MachineT]:
@@ -52,23 +52,26 @@ class OwnStorage(Generic[MachineT]):
 
 
 class Storage:
-    """What the machines of one member keep their state in.  ``image``: its first files, if they take a path."""
+    """Where the successive state machines of one member keep their own state across restarts.
+
+    If the machines take a path, ``image`` gives the initial files of their directory.
+    """
 
     def __init__(self, make_machine: MakeMachine | None = None, image: Image | None = None) -> None:
         own_way = _own_way_of(make_machine)
         self.directory = Directory(image or {}) if make_machine is not None and needs_path(make_machine) else None
         self.is_kept = self.directory is not None or isinstance(make_machine, OwnStorage)
-        """False if the machines get no storage."""
+        """Whether the state machines get a storage that survives restarts."""
         self.value: Any = None
-        """What the machines get."""
+        """The argument for the state machine factory: a path, or the storage object of an ``OwnStorage``."""
         self.path: Path | None = None
-        """A file or a directory that belongs to them alone."""
+        """The file or directory that only this member's state machines use, if one is known."""
         self.location = ""
-        """A text that is part of every path to their files, and of nothing else."""
+        """A string that occurs in every path to this storage's files, and in nothing else; empty if unknown."""
         self.classes: set[type] = set()
-        """Of the members' machines that have used it."""
+        """The classes of the members' state machines that have used this storage."""
         self._by_subclass: Callable[[], Any] | None = None
-        """Makes the machines, if a subclass of ``OwnStorage`` keeps their storage to itself."""
+        """The state machine factory from an ``OwnStorage`` subclass that overrides ``on_new_storage``, if any."""
         if self.directory is not None:
             self.value = self.directory.path / "state"
             self.path = self.directory.path
@@ -82,7 +85,7 @@ class Storage:
                 self.location = os.fspath(self.path)
 
     def open(self, make_machine: MachineFactory[MachineT]) -> MachineT:
-        """A machine on this storage.  After an upgrade, another function makes it than the first one."""
+        """Make a state machine on this storage.  After an upgrade, ``make_machine`` differs from the first factory."""
         if self._by_subclass is not None:
             return cast("MachineT", self._by_subclass())
         if isinstance(make_machine, OwnStorage):
@@ -92,7 +95,7 @@ class Storage:
         return make(self.value) if self.is_kept and needs_path(make) else make()
 
     def close(self) -> None:
-        """Remove the files, if they were made here."""
+        """Remove the temporary directory, if this storage created one."""
         if self.directory is not None:
             self.directory.remove()
 
@@ -107,7 +110,7 @@ def _own_way_of(make_machine: object) -> Callable[[], Callable[[], Any]] | None:
 
 
 def needs_path(make_machine: Callable[..., object]) -> bool:
-    """Whether it cannot be called without an argument, but with one."""
+    """Whether ``make_machine`` requires exactly one argument, which is taken to be a path."""
     for arguments in ((), ("path",)):
         with suppress(TypeError, ValueError):
             # A decorator may supply the arguments of the function that it wraps.
@@ -117,7 +120,10 @@ def needs_path(make_machine: Callable[..., object]) -> bool:
 
 
 def _constructor(make_machine: Callable[..., object]) -> Callable[..., object]:
-    """Python 3.11.2 gives a class the signature of an inherited ``__new__``, even if a nearer base has ``__init__``."""
+    """The callable whose signature shows the arguments of ``make_machine``: for a class, usually its ``__init__``.
+
+    Python 3.11.2 gives a class the signature of an inherited ``__new__``, even if a nearer base has ``__init__``.
+    """
     for base in make_machine.__mro__ if isinstance(make_machine, type) else ():
         if "__new__" in vars(base):
             break

@@ -9,14 +9,17 @@ from typing import Any
 from trio_raft._sqlite.connections.functions import KEYWORDS, TIME_ARGUMENTS, with_present
 
 Now = Callable[[], float | None]
-"""Seconds since 1970; None for the real time."""
+"""A clock function that returns the simulated time in seconds since 1970, or None to use the real time."""
 
 _connect = sqlite3.connect
 
 
 def replace_clock(connection: sqlite3.Connection, now: Now) -> None:
-    """Functions that the program has replaced itself, or replaces later, stay its own."""
-    with suppress(sqlite3.Error):  # It may be closed, or belong to another thread.
+    """Make the SQL date and time functions of ``connection`` read the clock ``now``.
+
+    Functions that the program has replaced itself, or replaces later, are left alone.
+    """
+    with suppress(sqlite3.Error):  # The connection may be closed, or belong to another thread.
         with closing(connection.cursor()) as cursor:
             cursor.row_factory = None
             listed = cursor.execute("pragma function_list").fetchall()
@@ -32,7 +35,7 @@ def replace_clock(connection: sqlite3.Connection, now: Now) -> None:
 
 
 def connect_with_clock(now: Now) -> Callable[..., sqlite3.Connection]:
-    """What to use in place of ``sqlite3.connect``."""
+    """Return a replacement for ``sqlite3.connect`` whose connections read the clock ``now``."""
 
     def connect(*arguments: Any, **options: Any) -> sqlite3.Connection:
         connection: sqlite3.Connection = _connect(*arguments, **options)
@@ -45,7 +48,7 @@ def connect_with_clock(now: Now) -> Callable[..., sqlite3.Connection]:
 
 
 def _keep_schema_trusted(action: int, name: str | None, value: str | None, *_: object) -> int:
-    """A schema that is not trusted may not call the replacements."""
+    """An SQLite authorizer that keeps the schema trusted, so that it may call the replaced time functions."""
     distrusts = action == sqlite3.SQLITE_PRAGMA and str(name).lower() == "trusted_schema" and value not in ("on", None)
     return sqlite3.SQLITE_IGNORE if distrusts else sqlite3.SQLITE_OK
 

@@ -1,6 +1,6 @@
 """The thread of a state machine, for the faults that need a call to stop halfway.
 
-Other simulated calls run at once and to their end.  These run in a real thread, so that they can hang.
+Other simulated calls run at once and to their end.  The calls here run in a real thread, so that they can hang.
 
 House rule: either that thread runs, or the event loop.  So only the seed decides what happens.
 """
@@ -21,7 +21,7 @@ is_in_stepped_thread = contextvars.ContextVar("is_in_stepped_thread", default=Fa
 
 
 class SteppedThread:
-    """Runs one call at a time."""
+    """Runs one call at a time in a real thread that takes turns with the event loop, so that the call can hang."""
 
     def __init__(self) -> None:
         self.is_hanging = False
@@ -31,7 +31,10 @@ class SteppedThread:
         self._went_on = trio.lowlevel.ParkingLot()
 
     async def call(self, function: Callable[[], T]) -> T:
-        """Cancelled: a call that has begun goes on hanging, and any other never begins."""
+        """Run ``function`` in a thread, and return its result.
+
+        If cancelled, a call that has begun goes on hanging, and one that has not begun never does.
+        """
         answers: list[T] = []
         failures: list[BaseException] = []
 
@@ -57,7 +60,7 @@ class SteppedThread:
             await self._went_on.park()
 
     def hang(self) -> None:
-        """In a call: let the event loop run until ``go_on``.  Raises PowerCut after ``kill``."""
+        """Block the calling thread, and let the event loop run, until ``go_on``.  Raises PowerCut after ``kill``."""
         self.is_hanging = True
         self._loop_may_run.release()
         self._thread_may_run.acquire()
@@ -65,7 +68,7 @@ class SteppedThread:
             raise PowerCut
 
     def go_on(self) -> None:
-        """Run the call that hangs to its end, if there is one."""
+        """Resume the hanging call, if there is one, and run it to its end."""
         if self.is_hanging:
             self.is_hanging = False
             self._thread_may_run.release()

@@ -1,7 +1,7 @@
 """The connections of the simulated network: two pipes, one for each direction.
 
-A ``Pipe`` holds the data under way as pieces in order, each with its time of arrival.  There are no background tasks: a
-receiver sleeps until the first piece is due.  Whatever changes this time (a new piece, a cut, a pause) moves the
+A ``Pipe`` holds the data in flight as chunks in order, each with its time of arrival.  There are no background tasks: a
+receiver sleeps until the first chunk is due.  Whatever changes this time (a new chunk, a cut, a pause) moves the
 receiver's deadline.  All pipes from one host to another share a ``Link``, which has the latency and the faults.  A
 ``Host`` is the machine at its end.
 
@@ -9,8 +9,8 @@ A connection ends in one of three ways.  Closed: the other end receives all data
 both ends fail at once.  Half open: one end is gone without notice, for example after a power failure.  Then the other
 end learns it only when it sends something and gets a reset back.
 
-One send usually arrives in one piece.  On a narrow link, and sometimes on a link with slow cases, it arrives in
-several.  So a reader must not expect that pieces end where messages end.
+One send usually arrives in one chunk.  On a *narrow* link, which has limited bandwidth, and sometimes on a link with
+tail latency, it arrives in several.  So a reader must not expect that chunks end where messages end.
 
 A narrow link carries one segment after the other.  Its connections take turns, so that a long send delays the others
 only by a segment, and a sender waits for its turn.  This is what real senders see: Trio sets ``TCP_NOTSENT_LOWAT``, and
@@ -34,10 +34,10 @@ import trio
 from trio_raft.testing._world.determinism import Latency
 
 SEGMENT_BYTES = 1460
-"""The largest piece on a link with limited bandwidth."""
+"""The most bytes that arrive together on a link with limited bandwidth."""
 
 QUEUE_SECONDS = 0.02
-"""A narrow link accepts the next segment when the earlier ones leave within so many seconds."""
+"""The most data that may be queued on a link with limited bandwidth before senders wait, in seconds of sending."""
 
 BUFFER_BYTES = 256 << 10
 """Bytes that one direction can hold, sent but not received; after that the sender waits."""
@@ -48,13 +48,13 @@ READ_DELAY = 0.00001
 
 @attrs.define(eq=False)
 class Host:
-    """The machine of a node."""
+    """The simulated computer on which a node runs."""
 
     name: str
     paused: bool = False
-    """The process is stopped; the machine still receives data."""
+    """Whether the node's process is suspended.  The host still receives data."""
     frozen: bool = False
-    """No power: nothing is sent or received, and peers are not notified."""
+    """Whether the host has lost power: nothing is sent or received, and peers are not notified."""
     reads_from: float = 0.0
     """When the process can read again after a pause."""
     changed: trio.lowlevel.ParkingLot = attrs.Factory(trio.lowlevel.ParkingLot)
@@ -71,17 +71,17 @@ class Link:
     count: Callable[[str], None]
     """Counts an injected fault."""
     bandwidth: float = math.inf
-    """Bytes per second."""
+    """The link's bandwidth in bytes per second."""
     cut: bool = False
     clogged_until: float = 0.0
     tears: int = 0
     """How many more sends will be torn: a part arrives, then the connection is reset."""
     free_at: float = 0.0
-    """When all data that was sent so far has left, if the bandwidth is limited."""
+    """When the link will have transmitted all data queued so far, if the bandwidth is limited."""
     turns: trio.StrictFIFOLock = attrs.Factory(trio.StrictFIFOLock)
     """Held by the connection that sends the next segment, if the bandwidth is limited."""
     idle_timeout: float = math.inf
-    """A middlebox forgets connections that were idle for more than so many seconds."""
+    """The idle time in seconds after which a simulated middlebox, such as a firewall, silently drops a connection."""
 
     def draw(self) -> float:
         """Draw the latency of one small message, in seconds."""
@@ -101,14 +101,14 @@ class Link:
         """How many of ``size`` bytes arrive together.  A stream may split data anywhere."""
         if self.bandwidth != math.inf:
             return min(size, SEGMENT_BYTES)
-        # As often as a slow delivery. A link with constant latency never splits data.
+        # A send is split as often as a delivery is slow.  A link with constant latency never splits data.
         if size > 1 and self.latency.tail and self.random.random() < self.latency.tail:
             self.count("parted send")
             return self.random.randrange(1, size)
         return size
 
     def readable_from(self) -> float:
-        """From when on arrived data can be read; infinity if this is unknown."""
+        """The earliest time at which the target can read data that has arrived; infinity if this is unknown."""
         if self.cut or self.target.paused or self.target.frozen:
             return math.inf
         return max(self.clogged_until, self.target.reads_from)
@@ -119,7 +119,7 @@ class _Piece:
     due: float
     """Time of arrival."""
     data: bytes | None
-    """Empty: the sender closed the stream.  None: a reset."""
+    """The bytes to deliver.  Empty if the sender closed the stream; None for a connection reset."""
 
 
 class Pipe:
@@ -141,13 +141,13 @@ class Pipe:
         self._sender_closed = False
         self._receiver_closed = False
         self._receiver_gone = False
-        """The receiver is gone, and the sender was not notified."""
+        """Whether the receiver has disappeared without the sender being notified."""
         self._sending = False
         self._receiving = False
         self.used_at = trio.current_time()
         """When something was last sent."""
         self.forgotten = False
-        """A middlebox forgot the connection: what is sent vanishes."""
+        """Whether a middlebox has dropped this idle connection, so that whatever is sent vanishes."""
 
     # ------------------------------------------------------------------------------------ the sender's end
 
@@ -170,7 +170,7 @@ class Pipe:
             self._sending = False
 
     def send_nowait(self, data: bytes) -> int:
-        """Send what there is room for, perhaps only a part, and return how many bytes that was."""
+        """Send at most what fits into the buffer, without waiting, and return the number of bytes sent."""
         if self._sending:
             raise trio.BusyResourceError("another task is sending")
         if self.link.source.paused:
@@ -195,7 +195,7 @@ class Pipe:
             self._sending = False
 
     def close_sender(self) -> None:
-        """Close the sending end.  The receiver learns it after all data, unless this machine has no power."""
+        """Close the sending end.  The receiver learns it after all data, unless the sender's host has no power."""
         if not self._sender_closed:
             self._sender_closed = True
             if not self._sender_broken:
@@ -234,7 +234,7 @@ class Pipe:
             self._check_sendable()
 
     async def _wait_turn(self) -> None:
-        """Wait until a narrow link accepts another segment."""
+        """If the link's bandwidth is limited, wait until it accepts another segment."""
         link = self.link
         if link.bandwidth != math.inf:
             async with link.turns:
@@ -265,7 +265,7 @@ class Pipe:
             if data is not None:
                 self.reverse.send_reset()
             return
-        # Each piece arrives after the one before it: a stream never reorders data.
+        # Each chunk arrives after the one before it: a stream never reorders data.
         self._pieces.append(_Piece(link.arrival(len(data or b"")), data))
         self._held += len(data or b"")
         if len(self._pieces) == 1:
@@ -306,7 +306,7 @@ class Pipe:
     def close_receiver(self) -> None:
         """Close the receiving end.  The sender learns it when it sends, unless a link is cut.
 
-        If this machine has no power, the sender learns it only after the machine is on again.
+        If the receiver's host has no power, the sender learns it only after that host is on again.
         """
         self._receiver_closed = True
         self._receiver_gone = self._receiver_gone or self.link.target.frozen
@@ -329,7 +329,7 @@ class Pipe:
         return bool(self._pieces) and self._pieces[0].data is None and self._next_due() <= trio.current_time()
 
     def _take(self, max_bytes: int) -> bytes:
-        """All data that is due, up to ``max_bytes``.  The mark for the end of the stream stays in the queue."""
+        """Remove and return up to ``max_bytes`` of the data that has arrived.  The end-of-stream mark stays queued."""
         taken: list[bytes] = []
         room, now, pieces = max_bytes, trio.current_time(), self._pieces
         while room and pieces and pieces[0].data and pieces[0].due <= now:
@@ -349,36 +349,36 @@ class Pipe:
     # ------------------------------------------------------------------------------------ faults
 
     def update_deadline(self) -> None:
-        """Adapt the deadline of a waiting receiver, because the first piece can now be read earlier or later."""
+        """Recompute when a waiting receiver wakes up, because the next chunk can now be read earlier or later."""
         if self._arrival is not None:
             self._arrival.deadline = self._next_due()
 
     def wake(self) -> None:
-        """A link works again: let waiting tasks check their condition."""
+        """Let waiting senders and receivers check their condition again, because a link or a host has changed."""
         self._room.unpark_all()
         self.update_deadline()
 
     def resend(self) -> None:
-        """The cut is over: the data that it held up is sent now."""
+        """Reschedule the data that a cut link has held up, as if it were sent now."""
         earliest = trio.current_time() + self.link.draw()
         for piece in self._pieces:
             piece.due = max(piece.due, earliest)
         self.update_deadline()
 
     def break_both(self) -> None:
-        """Reset the connection: both ends fail from now on, and data under way is lost."""
+        """Reset the connection: both ends fail from now on, and data in flight is lost."""
         for pipe in (self, self.reverse):
             pipe.break_ends(sender=True, receiver=True)
             self._forget(pipe)
 
     def lose_receiver(self) -> None:
-        """The receiving machine loses the connection without notice: half open."""
+        """Make the connection half open: the receiving host loses it, and the sender is not notified."""
         self._receiver_gone = True
         self.break_ends(sender=False, receiver=True)
         self.reverse.break_ends(sender=True, receiver=False)
 
     def answer_with_reset(self) -> None:
-        """The receiving machine is on again: it answers data for an unknown connection with a reset."""
+        """Answer pending data with a reset if the receiving host, which has power again, has lost this connection."""
         if self._receiver_gone and self._pieces:
             self._pieces.clear()
             self._held = 0
@@ -386,7 +386,7 @@ class Pipe:
             self.reverse.send_reset()
 
     def break_ends(self, *, sender: bool, receiver: bool) -> None:
-        """Let these ends fail from now on; data under way is lost."""
+        """Make the sending end, the receiving end or both fail from now on; data in flight is lost."""
         self._sender_broken = self._sender_broken or sender
         self._receiver_broken = self._receiver_broken or receiver
         self._pieces.clear()
@@ -412,7 +412,7 @@ class MemoryStream(trio.abc.Stream):
         return self._incoming.link.source.name
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Returns when all data is in the buffer, not when it has arrived."""
+        """Send ``data``.  Returns when all of it is in the buffer, not when it has arrived."""
         await self._outgoing.send(bytes(data))
 
     def send_nowait(self, data: bytes | memoryview) -> int:
@@ -424,20 +424,20 @@ class MemoryStream(trio.abc.Stream):
         await self._outgoing.wait_room()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """What has arrived; empty at the end of the stream."""
+        """Wait for data and return what has arrived; empty at the end of the stream."""
         most = BUFFER_BYTES if max_bytes is None else operator.index(max_bytes)
         if most < 1:
             raise ValueError(f"max_bytes must be at least 1, not {most}")
         return await self._incoming.receive(most)
 
     async def aclose(self) -> None:
-        """The peer receives all data that was sent, then the end of the stream.  Data not yet received here is lost."""
+        """Close the stream.  The peer gets all data that was sent, then EOF.  Data not yet received here is lost."""
         self._outgoing.close_sender()
         self._incoming.close_receiver()
         await trio.lowlevel.checkpoint()
 
     def break_now(self) -> None:
-        """Reset the connection.  Without power this machine only disappears, and the peer is not notified."""
+        """Reset the connection.  If this host has no power, it just disappears, and the peer is not notified."""
         if self._outgoing.link.source.frozen:
             self._outgoing.close_sender()
             self._incoming.close_receiver()

@@ -1,7 +1,7 @@
 """A second process of a member, which begins to open its node while the first may still have the data directory.
 
 It makes a few blocking calls, and then does not get the CPU until its predecessor has ended.  From then on it is the
-member's life.  A correct node does not get so far: its first call finds the directory locked.
+member's running process.  A correct node does not get so far: its first call finds the directory locked.
 """
 
 import math
@@ -24,18 +24,21 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 MOST_CALLS = 3
-"""Every start makes so many blocking calls before it has a server."""
+"""The most blocking calls that a member's second process makes before it is suspended until the first has ended.
+
+Every start of a node makes at least that many before it has a server.
+"""
 
 
 @attrs.define(eq=False, slots=False)
 class Successor(Generic[MachineT]):
-    """One attempt to start."""
+    """An attempt to start a second process of a member, while the first may still hold the data directory."""
 
     _member: SimulatedMember[MachineT]
     _life: Life[MachineT]
     _observer: LifeObserver[MachineT]
     _calls: float
-    """That it may still make before it is held up."""
+    """How many more blocking calls this process may make before it is suspended until its predecessor has ended."""
     _end_predecessor: Callable[[], Awaitable[None]]
     has_taken_over: bool = attrs.field(default=False, init=False)
 
@@ -43,7 +46,7 @@ class Successor(Generic[MachineT]):
         self._clock = SimulatedClock(rate=self._member.rate)
 
     async def run(self, config: Config, transport: Transport, *, task_status: trio.TaskStatus[None]) -> None:
-        """As ``run_life``.  DirectoryInUse is no failure before it has taken over."""
+        """Run this process's node until it stops.  Before it has replaced the old one, DirectoryInUse is no failure."""
         member, life, observer = self._member, self._life, self._observer
         environment = Environment(
             clock=self._clock,
@@ -66,7 +69,7 @@ class Successor(Generic[MachineT]):
         try:
             result = function(*args)
         except Exception:
-            self._calls = math.inf  # Its further calls only undo the start.
+            self._calls = math.inf  # The start has failed, and further calls only clean up.
             raise
         self._calls -= 1
         if not self._calls:

@@ -1,4 +1,4 @@
-"""Clocks and random numbers that code gets from elsewhere, although its result must not depend on them.
+"""Fake clocks and random numbers, to detect a state machine whose results depend on them.
 
 ``check_machine`` runs the same commands in different ``Surroundings``.  If a result differs, the state machine uses a
 clock or random numbers.  In equal surroundings, all clocks and the module ``random`` say the same in every run.
@@ -24,23 +24,24 @@ from typing import Any
 import trio
 
 START = 1_800_000_000.0
-"""What a clock shows at first, in seconds since 1970."""
+"""The initial time of the default fake clock, in seconds since 1970."""
 
 FAR = 34_567_890.0
-"""How far another clock is ahead: another year, month, weekday, hour and minute."""
+"""The offset between two fake clocks, in seconds.  It changes the year, month, weekday, hour and minute."""
 
 OWN_LIBRARIES = frozenset({"trio_raft", "trio", "attr", "attrs", "cattr", "cattrs", "msgpack"})
-"""Their modules are left alone."""
+"""The packages in whose modules the clock functions are not replaced."""
 
 
 class Surroundings:
-    """What a state machine could see beside its state and its commands.
+    """A fake clock and a state of the module ``random``, for a state machine to run with.
 
-    Equal numbers mean equal surroundings.  ``clock`` 0 hardly moves; any other is far ahead and moves fast.
+    Equal arguments give equal times and random numbers.  ``clock`` 0 hardly moves; any other is far ahead and moves
+    fast.
     """
 
     current: "Surroundings | None" = None
-    """The surroundings that code sees now."""
+    """The instance whose fake clock and random state are in effect now, if any."""
 
     def __init__(self, *, clock: int = 0, draws: int = 0) -> None:
         self._now = START + clock * FAR
@@ -49,26 +50,29 @@ class Surroundings:
         self._step = 3_607.0 if clock else 0.001
         self._draws = random.Random(f"surroundings/{draws}").getstate()
         self.thread = threading.get_ident()
-        """Only this thread sees them."""
+        """The id of the only thread that sees the fake clock."""
 
     def read_clock(self) -> float:
-        """The time in seconds.  Each look at the clock moves it."""
+        """Return the fake time in seconds.  Each reading advances the clock."""
         self._now += self._step
         return self._now
 
     def begin(self) -> None:
-        """The machine has started.  Until now SQLite's clock was the same everywhere: a schema may record its date."""
+        """Move SQLite's clock to this instance's own time, once the state machine has started.
+
+        Until then it is the same in all instances, because a schema may record when it was created.
+        """
         self._sqlite_time = self._later
 
     @classmethod
     def sqlite_time(cls) -> float | None:
-        """What SQLite's clock shows in the calling thread, if that is not the real time.  It stands still."""
+        """The fixed fake time that SQLite sees in the calling thread; None if it sees the real time."""
         here = cls.here()
         return None if here is None else here._sqlite_time  # noqa: SLF001
 
     @contextmanager
     def entered(self) -> Iterator[None]:
-        """Run the block in these surroundings.  Afterwards ``random`` continues as before."""
+        """Run the block with this fake clock and random state.  Afterwards ``random`` continues as before."""
         outside = random.getstate()
         random.setstate(self._draws)
         Surroundings.current = self
@@ -81,7 +85,7 @@ class Surroundings:
 
     @classmethod
     def here(cls) -> "Surroundings | None":
-        """The surroundings of the calling thread, if they are not the real ones."""
+        """The instance that is in effect for the calling thread; None if the thread sees the real clock."""
         current = cls.current
         return current if current is not None and current.thread == threading.get_ident() else None
 
@@ -98,7 +102,7 @@ def _reader(real: Callable[[], Any], convert: Callable[[float], Any]) -> Callabl
 
 
 def _converter(real: Callable[..., Any], *, place: int) -> Callable[..., Any]:
-    """For a function that uses the present time if the argument at ``place`` is missing."""
+    """Wrap a function like ``time.localtime`` to use the fake clock if its time argument, at ``place``, is missing."""
     local_time = time.localtime
 
     def convert(*arguments: Any) -> Any:
@@ -119,7 +123,7 @@ def _nanoseconds(seconds: float) -> int:
 
 
 def _substitutes() -> dict[tuple[ModuleType, str], Any]:
-    """What to use in place of each function that reads a clock."""
+    """The replacement for each function that reads a clock, keyed by (module, function name)."""
     found: dict[tuple[ModuleType, str], Any] = {(trio, "current_time"): _reader(trio.current_time, float)}
     for name in ("time", "monotonic", "perf_counter", "process_time"):
         found[time, name] = _reader(getattr(time, name), float)
@@ -134,7 +138,7 @@ def _substitutes() -> dict[tuple[ModuleType, str], Any]:
 
 
 def replace_sqlite_clock(connection: Any) -> None:
-    """For a connection that ``sqlite3.connect`` has not made in any surroundings."""
+    """Give the fake clock to an SQLite connection that did not get it from the patched ``sqlite3.connect``."""
     from trio_raft.testing._world.sqlite_clock import replace_clock  # noqa: PLC0415
 
     replace_clock(connection, Surroundings.sqlite_time)
@@ -144,7 +148,7 @@ def replace_sqlite_clock(connection: Any) -> None:
 
 
 class _LikeReal(type):
-    """The class of a class that only stands for its base class."""
+    """A metaclass for stand-in classes: ``isinstance`` accepts any instance of the real base class."""
 
     def __instancecheck__(cls, instance: object) -> bool:
         return isinstance(instance, cls.__mro__[1])
@@ -177,7 +181,7 @@ class _Datetime(datetime.datetime, metaclass=_LikeReal):
 
 
 def _moved_datetime() -> ModuleType:
-    """A copy of the module ``datetime`` with these classes."""
+    """A copy of the module ``datetime`` whose classes ``date`` and ``datetime`` read the fake clock."""
     module = ModuleType("datetime")
     vars(module).update({**vars(datetime), "date": _Date, "datetime": _Datetime})
     return module
@@ -188,7 +192,7 @@ def _moved_datetime() -> ModuleType:
 
 @contextmanager
 def replaced_clocks() -> Iterator[None]:
-    """While the block lasts, code in ``Surroundings.entered`` sees their clock."""
+    """Patch the clock functions during the block, so that code inside ``Surroundings.entered`` sees a fake clock."""
     substitutes = _substitutes()
     by_real = {id(getattr(module, name)): substitute for (module, name), substitute in substitutes.items()}
     by_real |= {id(datetime): _moved_datetime(), id(datetime.date): _Date, id(datetime.datetime): _Datetime}
@@ -207,7 +211,7 @@ def replaced_clocks() -> Iterator[None]:
 
 
 def _program_modules() -> list[dict[str, Any]]:
-    """The names in each module that belongs neither to Python nor to this package."""
+    """The namespace of each loaded module that belongs neither to the standard library nor to ``OWN_LIBRARIES``."""
     left_alone = sys.stdlib_module_names | OWN_LIBRARIES
     return [
         namespace

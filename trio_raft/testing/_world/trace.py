@@ -33,11 +33,14 @@ from trio_raft._types.messages import (
 )
 
 LINES_KEPT = 4000
-"""Enough for an election among seven members before a failure; a few hundred kilobytes."""
+"""How many trace lines are kept by default.
+
+That is enough for an election among seven members before a failure, and takes a few hundred kilobytes.
+"""
 
 
 class Trace:
-    """The last lines of a run, and the digest of all lines."""
+    """The event log of a simulation.  It keeps the most recent lines, and a hash of all lines."""
 
     def __init__(self, *, keep: int | None = LINES_KEPT, now: Callable[[], float] | None = None) -> None:
         """``keep`` is the number of lines to keep, None for all.  ``now`` returns the virtual time; default: Trio's."""

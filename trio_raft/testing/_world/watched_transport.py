@@ -14,10 +14,10 @@ from trio_raft._types.messages import Hello, Message
 from trio_raft.abc import Transport
 
 LARGEST_BODY = 1 << 24
-"""Larger than any frame that a node sends."""
+"""The size limit for decoding a frame's body, in bytes; larger than any frame that a node sends."""
 
 Watcher = Callable[[str, str, Message], object]
-"""Called with (sender, receiver, message).  The receiver is empty on a connection that the peer opened."""
+"""A callback for each message sent: (sender, receiver, message).  The receiver is empty on an inbound connection."""
 
 
 @attrs.frozen(eq=False)
@@ -52,7 +52,7 @@ class _WatchedListener(trio.abc.Listener[trio.abc.Stream]):
 
 
 class _WatchedStream(trio.abc.Stream):
-    """Decodes the bytes that it sends."""
+    """A stream wrapper that decodes the bytes which are sent, and passes each message to the transport's ``watch``."""
 
     def __init__(self, inner: trio.abc.Stream, transport: WatchedTransport, receiver: str) -> None:
         self._transport = transport
@@ -65,7 +65,7 @@ class _WatchedStream(trio.abc.Stream):
         await self.inner.send_all(data)
 
     def send_nowait(self, data: bytes | memoryview) -> int:
-        """As the stream inside, which sends nothing if it cannot do this."""
+        """Send without waiting, and return the number of bytes sent; 0 if the wrapped stream has no ``send_nowait``."""
         send_nowait: Any = getattr(self.inner, "send_nowait", None)
         sent: int = 0 if send_nowait is None else send_nowait(data)
         self._watch(bytes(data[:sent]))
