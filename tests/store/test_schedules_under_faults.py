@@ -164,7 +164,7 @@ def keep_lost_places(patch):
         (remember_only_latest_run, "true time", "wrong year", 0),
         (hold_nothing_back, "once", "restore", 0),
         pytest.param(tell_no_runs, "once", "restore", 0, marks=pytest.mark.soak),
-        (keep_lost_places, "no overlap", "silent group", 3),
+        (keep_lost_places, "no overlap", "silent group", 4),
     ],
 )
 def test_seed_of_a_calendar_passes_until_a_fault_is_planted(plant, promise, scene, seed, monkeypatch):
