@@ -436,6 +436,17 @@ async def test_sqlite_start():
 
 
 @pytest.mark.usefixtures("warm_starts")
+async def test_sqlite_deploy():
+    """Each deploy has its row, and no call fails.  Only ``make soak`` has a baseline, whose processes are no forks."""
+    baselines = [f"--baseline={BENCHMARKS.parent}"] if SOAK else []
+    ended = await run_program(BENCHMARKS / "sqlite_deploy.py", *baselines, "--megabytes=1", "--json")
+    assert ended.status == 0, ended
+    assert [row["migration"] for row in ended.last_json] == ["add column", "create index", "backfill"] * extent(1, 2)
+    assert all(min(row["plain_s"], row["write_s"], row["read_s"]) > 0 for row in ended.last_json)
+    assert not any(row["failed"] for row in ended.last_json), ended
+
+
+@pytest.mark.usefixtures("warm_starts")
 async def test_sqlite_readers():
     """Each load has its row, with the rates of both checkouts."""
     options = [f"--baseline={BENCHMARKS.parent}", "--readers=2", "--rounds=1", "--json"]

@@ -42,7 +42,7 @@ ROOT = Path(__file__).resolve().parents[2]
 APPLIED_BY_FORKS = ("PYTHONPATH", "PYTHONWARNINGS")
 """An interpreter reads its other variables only when it starts."""
 
-STARTERS = {"cluster.py", "losing_cluster.py", "short_tour.py", "store_start.py", "--processes"}
+STARTERS = {"cluster.py", "losing_cluster.py", "short_tour.py", "sqlite_deploy.py", "store_start.py", "--processes"}
 """A program with such an argument starts many others.  It gets a copy of the template, which needs no import."""
 
 FILLS_SEGMENTS = "WARM_STARTS_FILL_SEGMENTS"
