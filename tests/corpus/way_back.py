@@ -25,7 +25,7 @@ from tests.corpus.members import IN_MEMORY, open_members
 from tests.corpus.releases import RELEASES, options_for
 from tests.support.formats import held_at
 
-RELEASE = "0.11.0"
+RELEASE = "0.12.0"
 COMPARISON = f"back to {RELEASE}"
 UPGRADE = f"from {RELEASE}"
 

@@ -180,7 +180,10 @@ async def test_refusals_last_until_the_switch_and_so_does_the_way_back(cluster, 
 
 
 @pytest.mark.parametrize("program", [Daybook, Notebook])
-@pytest.mark.parametrize("old", [pytest.param("ef32991e", marks=pytest.mark.soak), "ea414a68"])
+@pytest.mark.parametrize(
+    "old",
+    [pytest.param("ef32991e", marks=pytest.mark.soak), pytest.param("ea414a68", marks=pytest.mark.soak), "9e77a745"],
+)
 async def test_whole_cluster_rolls_forward_and_back_in_the_latest_format(cluster, old, program):
     """In each direction, one member is closed, one is killed, and one installs a snapshot of the other version."""
     await start_founders(cluster, program.__name__, old, "habit_member")

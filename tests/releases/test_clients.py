@@ -23,6 +23,7 @@ RELEASES = (
     "cca961dd",
     "ef32991e",
     "ea414a68",
+    "9e77a745",
 )
 PROGRAM = [sys.executable, "-m", "tests.releases.outside"]
 

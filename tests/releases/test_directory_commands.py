@@ -10,7 +10,7 @@ from tests.support.ports import held_ports
 
 pytestmark = pytest.mark.processes
 
-OLD, LAST, NEW = "ef95b71f", "ea414a68", None
+OLD, LAST, NEW = "ef95b71f", "9e77a745", None
 PROGRAM = [sys.executable, "-m", "trio_raft"]
 
 
