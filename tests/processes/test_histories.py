@@ -20,7 +20,7 @@ async def test_the_history_is_linearizable_and_each_write_is_applied_once(tmp_pa
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("commit", [None, "ea414a68"])
+@pytest.mark.parametrize("commit", [None, "9e77a745"])
 async def test_the_history_is_linearizable_under_overload(tmp_path, commit):
     release = commit and directory_of(commit)
     counts = check(await run_cluster(tmp_path, PLAN, random.Random(random.random()), release, overload=True))
