@@ -71,9 +71,7 @@ async def migrating(old, new, *, size=3, trial=0, leader=0, followers=0, next_co
                 cluster.workers[leaders[0]].stall(next_command, Worker.MACHINE)
 
     timeouts = trio_raft.Timeouts(replication_stall_timeout=STALL_SECONDS, request_timeout=STALL_SECONDS)
-    settings = ClusterSettings(
-        size=size, timeouts=timeouts, snapshots=trio_raft.Snapshots(), limits=trio_raft.Limits(), heals=False
-    )
+    settings = ClusterSettings(size=size, timeouts=timeouts, snapshots=trio_raft.Snapshots(), heals=False)
     async with running_cluster(old, settings) as cluster, trio.open_nursery() as nursery:
         await (await cluster.wait_leader()).propose(Shop.order() if old is Shop else b"first")
         nursery.start_soon(cluster.deploy, Slow)
