@@ -109,6 +109,19 @@ def test_a_temporary_table_hides_no_key():
     assert verdict(kind) == "MigrationFailed: violates"
 
 
+def test_a_new_column_may_change_a_generated_key():
+    first = f"""{SHOP} insert into tags values ('new', null); alter table orders add tag as ("new") references tags"""
+    assert verdict(database(first, "alter table orders add new default 0")) == "MigrationFailed: violates"
+
+
+def test_the_check_fits_a_low_limit_of_depth():
+    class Limited(database(SHOP, "alter table orders add plan; update orders set plan = 1")):
+        def connection_opened(self, db):
+            db.setlimit(sqlite3.SQLITE_LIMIT_EXPR_DEPTH, 10)
+
+    assert verdict(Limited) == "passes"
+
+
 def test_a_bare_cursor_does_not_pass_for_add_column():
     class Bare(database(SHOP, "")):
         def switch_version(self, entry):
@@ -123,11 +136,11 @@ def test_a_bare_cursor_does_not_pass_for_add_column():
 @pytest.mark.slow
 async def test_an_old_orphan_fails_the_trial_until_all_members_have_the_rule(raft_cluster, monkeypatch):
     later = with_migrations(SHOP, "alter table orders add plan default 'free'")
-    plans = Sql.rows("select tag, plan from orders")
+    plans = Sql.rows("select user, plan from orders")
     with monkeypatch.context() as older:
         older.setattr(handshake, "FEATURES", handshake.FEATURES & ~Feature.CHANGED_KEYS)
         async with raft_cluster(with_migrations(SHOP)) as cluster:
-            script = "alter table orders add tag as ('missing') references tags"  # SQLite does not check this.
+            script = f"pragma defer_foreign_keys = on; {ORPHAN}; pragma defer_foreign_keys = off"
             await (await cluster.wait_leader()).propose(Sql.script(script))
             await cluster.deploy(later)
             with pytest.raises(ValueError, match="violates a foreign key"):
@@ -136,4 +149,4 @@ async def test_an_old_orphan_fails_the_trial_until_all_members_have_the_rule(raf
             await cluster.deploy(later)
             assert await (await cluster.wait_leader()).migrate() == 3
             await cluster.deploy(later)
-            assert await (await cluster.wait_leader()).query(plans) == [("missing", "free")]
+            assert await (await cluster.wait_leader()).query(plans) == [(1, "free"), (7, "free")]

@@ -29,20 +29,14 @@ _KEYS = """
     where child.type = 'table'
 """
 
-_PLAIN_COLUMN = """
-    select 1 from pragma_table_xinfo(?1, 'main') as own
-    where own.name = ?2 and not own.pk and own.name != 'rowid' collate nocase
-    and not exists (select 1 from pragma_table_xinfo(?1, 'main') where hidden)
-    and not exists (select 1 from pragma_foreign_key_list(?1, 'main') where "from" = own.name)
-    and not exists (
-        select 1 from pragma_index_list(?1, 'main') as list, pragma_index_info(list.name, 'main') as part
-        where list."unique" and (list.partial or part.cid in (own.cid, -2))
-    )
+_COLUMNS = "select name from pragma_table_xinfo(?, 'main') where not pk and name != 'rowid' collate nocase"
+_GENERATED_COLUMNS = "select name from pragma_table_xinfo(?, 'main') where hidden"
+_KEY_COLUMNS = """select "from" from pragma_foreign_key_list(?, 'main')"""
+_UNIQUE_COLUMNS = """
+    select case when not list.partial then part.name end
+    from pragma_index_list(?, 'main') as list, pragma_index_info(list.name, 'main') as part where list."unique"
 """
-"""The query that gives a row if a column is *plain*: its update changes no key, and ``or replace`` deletes no row.
-
-Any column may feed a generated column (``hidden``), a partial index, or an indexed expression (-2).
-"""
+"""The query for the columns of a table's unique indexes.  It gives null for an expression, and for a partial index."""
 
 _VIOLATION = """select "table", parent from pragma_foreign_key_check(?, 'main') limit 1"""
 
@@ -73,7 +67,9 @@ class KeyCheck:
         self._db = db
         self._trusted: set[_Key] = set()
         self._changed: set[str] = set()
-        """The tables, in lower case, that may have changed since the keys were trusted, other than by an ``update``."""
+        """The tables, in lower case, that may have changed since the keys were trusted, except in the next two ways."""
+        self._widened: set[str] = set()
+        """The tables that may have got a column since the keys were trusted."""
         self._updated: set[tuple[str, str]] = set()
         """Each table and column that an ``update`` may have set since the keys were trusted."""
         self._checked: set[str] = set()
@@ -86,6 +82,7 @@ class KeyCheck:
         except sqlite3.Error as error:
             self._db.fail(error)
         self._changed.clear()
+        self._widened.clear()
         self._updated.clear()
         self._db.forget_statements()
 
@@ -98,7 +95,9 @@ class KeyCheck:
                 self._changed.add(first.lower())
             case sqlite3.SQLITE_DROP_INDEX:
                 self._changed.add(second.lower())
-            case sqlite3.SQLITE_ALTER_TABLE if not _ADD_COLUMN.match(without_comments(sql)):
+            case sqlite3.SQLITE_ALTER_TABLE if _ADD_COLUMN.match(without_comments(sql)):
+                self._widened.add(second)
+            case sqlite3.SQLITE_ALTER_TABLE:
                 self._changed.add(second.lower())
             case sqlite3.SQLITE_SAVEPOINT if first == "ROLLBACK":  # The savepoint may be older than the last check.
                 self._trusted = {key for key in self._trusted if key.child not in self._checked}
@@ -128,9 +127,25 @@ class KeyCheck:
         # An R-tree prepares its writes at its first use, which differs between members.
         changed = self._changed.union(self._db.current_schema().rtree_parts)
         for table, column in self._updated:
-            if table.lower() in with_keys and not self._db.run(_PLAIN_COLUMN, [table, column]):
+            if table.lower() in with_keys and column not in self._plain_columns(table):
                 changed.add(table.lower())
+        for table in self._widened:
+            if table.lower() in with_keys and self._has_generated_key(table):
+                changed.add(table.lower())  # A text in double quotes may have become the new column's name.
         return {key.child for key in keys if key not in self._trusted or key.tables & changed}
+
+    def _plain_columns(self, table: str) -> set[str | None]:
+        """The columns whose update can neither change a key, nor delete a row by ``or replace``."""
+        unique = self._names(_UNIQUE_COLUMNS, table)
+        if None in unique or self._names(_GENERATED_COLUMNS, table):
+            return set()  # An expression may use any column.
+        return self._names(_COLUMNS, table) - unique - self._names(_KEY_COLUMNS, table)
+
+    def _has_generated_key(self, table: str) -> bool:
+        return bool(self._names(_GENERATED_COLUMNS, table) & self._names(_KEY_COLUMNS, table))
+
+    def _names(self, query: str, table: str) -> set[str | None]:
+        return {name for (name,) in self._db.run(query, [table])}
 
     def _keys(self) -> set[_Key]:
         return {_Key(*row) for row in self._db.run(_KEYS)}
