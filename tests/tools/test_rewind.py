@@ -58,7 +58,7 @@ async def numbers_in(config, kind):
 async def test_the_new_cluster_has_the_earlier_state_and_goes_on(config, kind):
     """Neither the snapshots of a close nor a later backup bring the wrong command back."""
     async with opened(config, kind) as node:
-        await add(node, kind, 1)
+        first = await add(node, kind, 1)
     async with opened(config, kind) as node:
         good = await add(node, kind, 2)
         lost = await add(node, kind, 3, 4)
@@ -72,7 +72,7 @@ async def test_the_new_cluster_has_the_earlier_state_and_goes_on(config, kind):
         with pytest.raises(LogCompacted, match="rolled back"):
             await anext(node.changes(after=lost))
     assert await numbers_in(back, kind) == [1, 2, 6]
-    assert await numbers_in(go_back(back, good - 1, "again"), kind) == [1]
+    assert await numbers_in(go_back(back, first, "again"), kind) == [1]
 
 
 async def test_a_store_gets_a_deleted_key_back(config, capsys):
