@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import trio_raft
-from tests.support.status import problem, until_status
+from tests.support.status import problem, problems, until_status
 from trio_raft import command
 from trio_raft._classes.copier import ClassCopier
 from trio_raft._cli.cluster.output import verification_lines
@@ -206,6 +206,29 @@ async def test_a_close_begins_no_snapshot_whose_encoding_would_end_too_late(raft
         assert "closes without a snapshot" in caplog.text
 
 
+async def test_a_single_node_whose_close_takes_no_snapshot_deploys_with_a_pause(raft_cluster, slow, caplog):
+    class Tenfold(Shelf):
+        state_version = 2
+
+        @command
+        def add(self) -> int:
+            self.count += 10
+            return self.count
+
+    async with raft_cluster(Shelf, size=1) as cluster:
+        await begin(cluster)
+        slow.next_takes(3, *cluster.machines.values())
+        await cluster.deploy(Shelf, orderly=True)
+        assert "start this code again, and run trio-raft pause" in caplog.text
+        caplog.clear()
+        node = await cluster.wait_leader()
+        await node.pause_writes()
+        slow.next_takes(3, *cluster.machines.values())
+        await cluster.deploy(Tenfold, orderly=True)
+        assert "closes without a snapshot" not in caplog.text
+        assert await (await cluster.wait_leader()).propose(Tenfold.add()) == 11
+
+
 async def test_hashing_pauses_while_commands_wait_for_a_copy(raft_cluster, slow, monkeypatch):
     copies_beside = []
     begun = trio.Event()
@@ -323,6 +346,53 @@ async def test_status_reports_an_unsaveable_value_until_it_is_gone(raft_cluster,
         assert await leader.propose(Shelf.add()) == 2
         await leader.propose(Shelf.mend())
         await until_status(leader, "healthy", within=seconds)
+
+
+async def reports_unsaveable(node):
+    return ("snapshot_failed", node.node_id) in problems(await node.status())
+
+
+def set_costs(monkeypatch, *, copy_seconds, hash_seconds):
+    """Make each copy and each hashing of a state take virtual time."""
+
+    def delayed(steps, seconds):
+        def run(*arguments):
+            trio.lowlevel.current_clock().jump(seconds)
+            return (yield from steps(*arguments))
+
+        return run
+
+    monkeypatch.setattr(ClassCopier, "copy", delayed(ClassCopier.copy, copy_seconds))
+    monkeypatch.setattr(hashing, "_steps", delayed(hashing._steps, hash_seconds))
+
+
+@pytest.mark.parametrize(
+    ("cls", "copy_seconds", "is_found_soon"),
+    [(Shelf, 0.06, False), (Shelf, 0.04, True), (OwnDigest, 0.06, True), (Unguarded, 0.06, True)],
+)
+async def test_only_long_copies_are_left_to_digests(raft_cluster, monkeypatch, cls, copy_seconds, is_found_soon):
+    set_costs(monkeypatch, copy_seconds=copy_seconds, hash_seconds=0.2)
+    async with raft_cluster(cls, size=1) as cluster:
+        node = await begin(cluster)
+        await trio.sleep(11)
+        await node.propose(Shelf.spoil())
+        await trio.sleep(22)
+        assert await reports_unsaveable(node) is is_found_soon
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.soak)])
+async def test_digests_find_an_unsaveable_value_without_comparisons(raft_cluster, monkeypatch, size):
+    set_costs(monkeypatch, copy_seconds=0.06, hash_seconds=0.06)
+    settings = ClusterSettings(size=size, timeouts=trio_raft.Timeouts(verify_interval=3600))
+    async with raft_cluster(Shelf, settings) as cluster:
+        leader = await begin(cluster)
+        await trio.sleep(2)
+        await leader.propose(Shelf.spoil())
+        await trio.sleep(27)
+        assert all([await reports_unsaveable(node) for node in cluster.nodes.values()])
+        await leader.propose(Shelf.mend())
+        await trio.sleep(15)
+        assert not await reports_unsaveable(leader)
 
 
 async def test_an_unsaveable_value_beside_the_store(raft_cluster):
