@@ -1,4 +1,4 @@
-"""A network that loses nothing, but is too slow for the timeouts."""
+"""A network that loses nothing, but is slow, or even too slow for the timeouts."""
 
 import itertools
 
@@ -97,3 +97,50 @@ async def test_the_clients_of_distant_members_are_listed(autojump_clock):
         await trio.sleep(60)
         async with cluster.open_client() as client:
             assert (await list_clients(client)).missing == {}
+
+
+async def seconds_to_close(node):
+    began = trio.current_time()
+    await node.aclose()
+    return trio.current_time() - began
+
+
+async def test_a_distant_leader_hands_over_before_it_closes(autojump_clock):
+    async with running_scenario() as cluster:
+        leader = await cluster.elected()
+        set_round_trip(cluster, 0.28)
+        await trio.sleep(8)
+        assert await seconds_to_close(leader) < 1.1
+        await cluster.until(lambda: any(each.leadership for each in cluster.servers()), "a successor", within=0.4)
+
+
+@pytest.mark.parametrize("close_timeout", [0.4, 2])
+async def test_a_distant_successor_gets_half_of_close_timeout(autojump_clock, close_timeout):
+    async with running_scenario(timeouts=Timeouts(close_timeout=close_timeout)) as cluster:
+        leader = await cluster.elected()
+        set_round_trip(cluster, 0.28)
+        await trio.sleep(8)
+        set_round_trip(cluster, 0.45)
+        assert close_timeout / 2 <= await seconds_to_close(leader) < 0.7 * close_timeout
+        set_round_trip(cluster, 0.001)
+
+
+@pytest.mark.parametrize("other", ["busy", "dead", "distant"])
+async def test_a_busy_successor_does_not_count_as_distant(autojump_clock, other):
+    async with running_scenario() as cluster:
+        leader = await cluster.elected()
+        first, second = sorted({*cluster.ids} - {leader.node_id})
+        if other == "dead":
+            await cluster.kill(second)
+        elif other == "distant":
+            set_round_trip(cluster, 0.28, only=second)
+            await trio.sleep(8)
+        await leader.propose(b"a")
+        busy = [first, second] if other == "busy" else [first]
+        for _ in range(8):
+            cluster.pause(*busy)
+            await trio.sleep(0.4)
+            cluster.resume(*busy)
+            await trio.sleep(0.01)
+        cluster.partition([leader.node_id])
+        assert await seconds_to_close(leader) < 0.6
