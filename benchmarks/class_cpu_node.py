@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import trio
-from replicated_size_node import Account, Numbers, Records, State, fill
+from replicated_size_node import Account, Dicts, Numbers, Records, State, fill
 from sqlite_cpu_node import free_address
 
 import trio_raft
@@ -25,7 +25,7 @@ class Defaults(Records):
     entries: dict[str, Account] = defaultdict(lambda: Account(""))
 
 
-STATES: dict[str, State] = {"numbers": Numbers, "records": Records, "defaultdict": Defaults}
+STATES: dict[str, State] = {"numbers": Numbers, "records": Records, "dicts": Dicts, "defaultdict": Defaults}
 
 
 async def run_load(load: str, node: trio_raft.Node[Any], state: State, pieces: list[bytes]) -> None:

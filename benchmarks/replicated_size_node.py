@@ -92,8 +92,35 @@ class Nested(trio_raft.Replicated):
         return len(self.tables["main"])
 
 
-State = type[Numbers | Records | Nested]
-STATES: dict[str, State] = {"numbers": Numbers, "records": Records, "nested": Nested, "thread": RecordsInThread}
+class Dicts(trio_raft.Replicated):
+    """A state of small dicts with the same keys."""
+
+    entries: dict[str, dict[str, Any]] = {}
+
+    @trio_raft.command
+    def fill(self, start: int, end: int) -> None:
+        """Create these entries."""
+        for number in range(start, end):
+            self.entries[f"{number:08d}"] = {"owner": f"user {number}", "balance": number, "status": "open"}
+
+    @trio_raft.command
+    def add(self, key: str) -> None:
+        """Change one entry."""
+        self.entries[key]["balance"] += 1
+
+    def size(self) -> int:
+        """Count the entries."""
+        return len(self.entries)
+
+
+State = type[Numbers | Records | Nested | Dicts]
+STATES: dict[str, State] = {
+    "numbers": Numbers,
+    "records": Records,
+    "dicts": Dicts,
+    "nested": Nested,
+    "thread": RecordsInThread,
+}
 
 
 class LongestStep(trio.abc.Instrument):

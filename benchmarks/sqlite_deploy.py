@@ -137,7 +137,8 @@ async def measure(shop: Deployment) -> list[Row]:
         await shop.deploy(number)
         figures = await client.ask(do="report", within=shop.timeout)
         errors = figures.pop("errors")
-        for text in [f"the slowest write took {figures['write_s']:.2f} s", *dict.fromkeys(errors)]:
+        times = f"the slowest write took {figures['write_s']:.2f} s, and plain sqlite3 {plain[migration]:.2f} s"
+        for text in [times, *dict.fromkeys(errors)]:
             progress(f"{shop.system.name}, {migration}: {text}")
         goal = GOAL_SECONDS + GOAL_TIMES_PLAIN[migration] * plain[migration]
         met = yes_or_no(figures["write_s"] <= goal and not errors)
