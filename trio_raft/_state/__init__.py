@@ -33,6 +33,7 @@ Restoring it:
 * ``enum_members.py``: refuses stored members of enums whose values have shifted.
 * ``set_order.py``: sorts a set that becomes a sequence.
 * ``building.py``: from a graph to objects.
+* ``shared_names.py``: lets restored records share the names of their attributes.
 * ``computing.py``: new fields that a constructor computes.
 * ``caches.py``: cached properties that a constructor assigns.
 * ``sealing.py``: builds tuples, frozen sets and keys that lie on cycles.

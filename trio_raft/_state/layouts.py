@@ -100,6 +100,12 @@ class Layout:
         return bool(self.fields) and self.form is Form.RECORD and not (self.slots or has_hooks or has_descriptors)
 
     @cached_property
+    def can_share_names(self) -> bool:
+        """Are the instances plain objects with Python's own ``__dict__``?  See ``shared_names.py``."""
+        accessors = {classes.type_of(each) for name, each in _members_of(self.cls) if name == "__dict__"}
+        return self.has_dict and self.new is object.__new__ and accessors == {types.GetSetDescriptorType}
+
+    @cached_property
     def is_sealed(self) -> bool:
         return self.leaf is None and issubclass(self.cls, tuple | frozenset)
 

@@ -1,0 +1,129 @@
+"""Restored objects share the names of their attributes and their equal strings.  Nothing else shows that."""
+
+import dataclasses
+import sys
+from collections import Counter, OrderedDict
+from typing import Any
+
+import attrs
+import pytest
+
+import trio_raft
+from tests.replicated.machines import restored
+from tests.replicated.node_snapshots import node_snapshot
+from trio_raft._state.graph import LONG_TEXT
+
+COUNT = 100
+
+
+def new_shop(decorate=dataclasses.dataclass, base=object):
+    """Return a machine and its record class, which has had no instance yet, as in a new process."""
+
+    @decorate
+    class Line(base):
+        sku: int
+        count: int
+        cents: int
+
+    class Shop(trio_raft.Replicated):
+        lines: list[Line] = []
+
+    return Shop(), Line
+
+
+def after_restart(shop, *options):
+    return restored(shop, type(new_shop(*options)[0]))
+
+
+def assert_same_and_no_larger(originals, copies):
+    assert [list(vars(each).items()) for each in originals] == [list(vars(each).items()) for each in copies]
+    assert sys.getsizeof(vars(copies[-1])) <= sys.getsizeof(vars(originals[-1]))
+
+
+@pytest.mark.parametrize(
+    "decorate", [dataclasses.dataclass, dataclasses.dataclass(frozen=True), attrs.frozen(slots=False)]
+)
+def test_records_share_their_names(decorate):
+    shop, line = new_shop(decorate)
+    shop.lines = [line(number, 1, 2) for number in range(COUNT)]
+    assert_same_and_no_larger(shop.lines, after_restart(shop, decorate).lines)
+
+
+def test_optional_attributes_are_shared_and_keep_their_order():
+    shop, line = new_shop()
+    for number in range(COUNT):
+        shop.lines.append(line(number, 1, 2))
+        for name in ["", "xyz", "zyx", "wz"][number % 4]:
+            setattr(shop.lines[-1], name, number)
+    assert_same_and_no_larger(shop.lines, after_restart(shop).lines)
+
+
+def test_rare_attributes_do_not_enlarge_the_other_records():
+    shop, line = new_shop()
+    shop.lines = [line(number, 1, 2) for number in range(COUNT)]
+    for name in "abcdefghijklmnop":
+        setattr(shop.lines[0], name, 1)
+    assert_same_and_no_larger(shop.lines, after_restart(shop).lines)
+
+
+@pytest.mark.parametrize("hook", ["__setattr__", "__delattr__", "__getattribute__", "__getattr__", "__del__"])
+def test_sharing_names_runs_no_hook(hook):
+    calls = []
+
+    def note(record, *arguments):
+        calls.append(arguments)
+        return getattr(object, hook)(record, *arguments) if arguments else None
+
+    base = type("Base", (), {hook: note})
+    shop, line = new_shop(base=base)
+    shop.lines = [line(number, 1, 2) for number in range(COUNT)]
+    pieces = list(node_snapshot(shop))
+    replica, _ = new_shop(base=base)
+    calls.clear()
+    replica.restore(trio_raft.SavedState(1, 1, 1, iter(pieces)))
+    assert calls == []
+    assert_same_and_no_larger(shop.lines, replica.lines)
+
+
+def test_sharing_names_runs_no_validator():
+    validated = []
+
+    class Validator:
+        def __set__(self, record, value):
+            validated.append(value)
+            vars(record)["cents"] = value
+
+    class Base:
+        cents = Validator()
+
+    shop, line = new_shop(base=Base)
+    shop.lines = [line(1, 2, number) for number in range(COUNT)]
+    assert_same_and_no_larger(shop.lines, after_restart(shop, dataclasses.dataclass, Base).lines)
+    assert validated == list(range(COUNT))
+
+
+class Table(trio_raft.Replicated):
+    rows: list[Any] = []
+
+
+def restored_rows(rows):
+    table = Table()
+    table.rows = rows
+    replica = restored(table)
+    assert repr(rows) == repr(replica.rows)
+    assert list(node_snapshot(table)) == list(node_snapshot(replica))
+    return replica.rows
+
+
+@pytest.mark.parametrize("cls", [dict, OrderedDict, Counter])
+@pytest.mark.parametrize("width", [2, 97])
+def test_dicts_share_their_strings_beside_other_keys(cls, width):
+    row = {f"key {number}": "open" for number in range(width)}
+    rows = restored_rows([cls(row | {other: "open"}) for other in (1, True, 1.0, None, (1, 2)) * 4])
+    strings = [each for row in rows for pair in row.items() for each in pair if type(each) is str]
+    assert len(set(map(id, strings))) == width + 1
+
+
+def test_equal_long_strings_stay_separate_objects():
+    first, second = restored_rows([letter * (LONG_TEXT + 1) for letter in "aa"])
+    assert first is not second
