@@ -2,8 +2,10 @@
 
 import copy
 import dataclasses
+import gc
 import inspect
 import pickle
+import weakref
 from pathlib import Path
 
 import attrs
@@ -11,7 +13,7 @@ import pytest
 
 import trio_raft
 from trio_raft import Rejected, abc, aio, monitoring, recovery, store, sync, testing
-from trio_raft._errors import fields_of
+from trio_raft._errors import MAX_CACHED_CLASSES, fields_of
 
 PUBLIC = [
     getattr(module, name)
@@ -96,3 +98,22 @@ def test_a_field_may_refer_to_its_error(duplicate):
 @every_way
 def test_a_programs_own_reduce_stays_in_force(duplicate):
     assert duplicate(OwnWay("other")).args == ("own",)
+
+
+@pytest.mark.parametrize("hash_of_class", [None, lambda _: 0], ids=["unhashable", "all equal"])
+def test_fields_are_found_whatever_the_metaclass(hash_of_class):
+    metaclass = type("Meta", (type,), {"__eq__": lambda *_: True, "__hash__": hash_of_class})
+    for body in {}, {"__slots__": ("count",)}:
+        error = metaclass("Odd", (Rejected,), body)()
+        error.count = 3
+        assert fields_of(error) == {"count": 3}
+
+
+def test_copying_keeps_a_bounded_number_of_classes_alive():
+    alive = weakref.WeakSet()
+    for _ in range(2 * MAX_CACHED_CLASSES):
+        kind = type("Passing", (Rejected,), {})
+        alive.add(kind)
+        copy.copy(kind())
+    gc.collect()
+    assert len(alive) <= MAX_CACHED_CLASSES
