@@ -365,6 +365,26 @@ async def test_open_node_accepts_io_uring(io_uring: bool, tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(
+    ("inline_writes", "reason", "place"), [(False, "", "in a thread"), (True, "inline_writes", "on the event loop")]
+)
+async def test_open_node_says_how_it_writes(inline_writes: bool, reason: str, place: str, tmp_path: Path) -> None:
+    """The event's text and reason follow ``inline_writes``, and its way stays the one that programs expect."""
+    config = trio_raft.Config(
+        node_id="n1",
+        cluster_id=CLUSTER,
+        members={"n1": "127.0.0.1:1"},
+        listen="127.0.0.1:0",
+        data_directory=tmp_path / "n1",
+        inline_writes=inline_writes,
+    )
+    async with open_node(config, Machine()) as node:
+        with node.events() as events:
+            event = events.receive_nowait()
+    assert event == LogWayChosen("thread", reason)
+    assert str(event).startswith(f"writes its log {place}")
+
+
+@pytest.mark.parametrize(
     ("error", "advice"),
     [
         (os_error(errno.EADDRINUSE), "Stop the program that uses this address, or change members.n1, on every node"),
