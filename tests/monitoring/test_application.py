@@ -1,5 +1,6 @@
 """The ASGI application: mounting, what it shows, and what its readers cost."""
 
+import contextlib
 import functools
 import json
 import subprocess
@@ -16,6 +17,7 @@ from starlette.routing import Mount
 import trio_raft
 from tests.aio import support as with_asyncio
 from tests.monitoring.support import Notes, client_of, web_of
+from tests.support.manual import blocks
 from tests.sync.support import plain_node
 from trio_raft import monitoring
 
@@ -111,6 +113,22 @@ async def test_node_of_plain_python(tmp_path):
     assert not any(metric.samples for metric in collector.collect())
     for route in LIVE_ROUTES:
         assert (await client_of(unused).get(route)).status_code == 503
+
+
+@with_asyncio.on_asyncio
+@pytest.mark.parametrize("framework", [Starlette, fastapi.FastAPI])
+async def test_the_guides_lifespan_runs_again_even_after_a_failure(tmp_path, framework):
+    config = trio_raft.Config(
+        node_id="n1", cluster_id="notes", members={"n1": "127.0.0.1:1"}, listen="127.0.0.1:0", data_directory=tmp_path
+    )
+    names = {"contextlib": contextlib, "config": config, "Counter": Notes}
+    exec(blocks("monitoring", "In your own program")[0], names)
+    app = framework()
+    for _ in range(2):
+        with contextlib.suppress(ZeroDivisionError):
+            async with names["lifespan"](app):
+                assert (await client_of(app).get("/raft/livez")).status_code == 200
+                raise ZeroDivisionError
 
 
 async def test_read_only(raft_cluster):

@@ -3,6 +3,9 @@
     app.mount("/raft", trio_raft.monitoring.application(node))
     prometheus_client.REGISTRY.register(trio_raft.monitoring.Collector(node))
 
+Undo both when the node closes, because an application's tests open one node after another.  A mount that stays in
+``app.routes`` hides the next node's.
+
 Needs the extra ``monitoring``.
 """
 
