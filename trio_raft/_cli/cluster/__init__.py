@@ -2,5 +2,5 @@
 
 Reading order: ``arguments``, ``commands``, ``connection`` (to the node's control socket, which ``_control/`` serves),
 ``output`` (text for people), ``backup`` (the file that this command writes).  ``trio-raft sql`` has
-``sql``, ``sql_input`` and ``sql_output``.
+``sql``, ``sql_input``, ``sql_listings``, ``sql_output`` and ``sql_prompt``.
 """

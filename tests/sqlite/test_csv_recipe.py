@@ -1,0 +1,78 @@
+"""The manual's recipe for a CSV file, as printed, on a real node."""
+
+import csv
+import textwrap
+from pathlib import Path
+
+import pytest
+
+import trio_raft.sync
+from tests.support.manual import blocks, opening
+
+COMMAND, RECIPE = blocks("moving-data", "Load a CSV file")
+CLEAN = 'name,balance\nZoë,3\n"a, ""b""",1200\n007,0\n'
+ROWS = {"Zoë": 3, 'a, "b"': 1200, "007": 0}
+MANY = "name,balance\n" + "".join(f"n{number},{number}\n" for number in range(2001))
+
+
+class Loader:
+    def __init__(self, node, bank):
+        self.node = node
+        self.bank = bank
+
+    def load(self, text, encoding="utf-8"):
+        Path("accounts.csv").write_bytes(text.encode(encoding))
+        exec(RECIPE, {"node": self.node, "Bank": self.bank})
+
+    def rows(self):
+        return self.node.query(self.bank.balances())
+
+
+@pytest.fixture
+def loader(config, path, monkeypatch, without_syncs):
+    monkeypatch.chdir(path.parent)
+    program = {"__name__": "bank"}
+    exec(opening("sqlite").partition("if __name__")[0] + textwrap.indent(COMMAND, "    "), program)
+    with trio_raft.sync.open_node(config, program["Bank"](path)) as node:
+        node.wait_leader()
+        yield Loader(node, program["Bank"])
+
+
+@pytest.mark.parametrize(
+    "text",
+    [CLEAN.rstrip(), "\ufeff" + CLEAN.replace("\n", "\r\n,\r\n"), "\r" + CLEAN.replace("\n", "\r\r \r")],
+    ids=["no last line end", "byte order mark and empty rows", "empty lines"],
+)
+def test_a_saved_file_gives_the_rows_of_the_clean_one(loader, text):
+    loader.load(text)
+    assert loader.rows() == ROWS
+
+
+def test_a_wrong_file_names_the_cause_and_writes_nothing(loader):
+    for text, cause in [
+        ("", "header"),
+        ("name;balance\nada;3", "header.*name;balance"),
+        ("balance,name\n3,4", "header"),
+        ("Accounts\n" + CLEAN, "header.*Accounts"),
+        (MANY + "ada,1,200", "2 fields, not 3.*ada"),
+        (MANY + "ada", "2 fields, not 1.*ada"),
+        (MANY + 'ada,"1,200"', "int.*1,200"),
+        (MANY + 'ada,"12', "end of data"),
+    ]:
+        with pytest.raises((ValueError, csv.Error), match=cause):
+            loader.load(text)
+    for encoding in ("cp1252", "utf-16"):
+        with pytest.raises(UnicodeDecodeError, match="utf-8"):
+            loader.load(CLEAN, encoding)
+    assert loader.rows() == {}
+
+
+def test_all_batches_arrive(loader):
+    loader.load(MANY)
+    assert loader.rows() == {f"n{number}": number for number in range(2001)}
+
+
+def test_a_rejected_batch_leaves_the_earlier_ones(loader):
+    with pytest.raises(trio_raft.Rejected, match="CHECK"):
+        loader.load(MANY + "ada,-1")
+    assert len(loader.rows()) == 2000
