@@ -25,7 +25,7 @@ def end_generators(error: BaseException) -> None:
     If there are any, the traceback loses its frames' variables, but keeps its lines.
     """
     errors = linked_errors(error)
-    frames = [place.tb_frame for each in errors for place in _places_of(each)]
+    frames = _frames_of(errors)
     if not _hold_generator(frames):
         return
     for each in errors:
@@ -35,6 +35,15 @@ def end_generators(error: BaseException) -> None:
         if frame.f_code.co_flags & CO_OPTIMIZED and _hold_generator([frame]):
             frame.clear()
             frame.f_locals  # noqa: B018  # Before Python 3.13, this empties the frame's copy of its variables.
+
+
+def holds_generator(error: BaseException) -> bool:
+    """Return whether ``end_generators`` would find a generator to release."""
+    return _hold_generator(_frames_of(linked_errors(error)))
+
+
+def _frames_of(errors: Iterable[BaseException]) -> list[FrameType]:
+    return [place.tb_frame for each in errors for place in _places_of(each)]
 
 
 def _places_of(error: BaseException) -> list[TracebackType]:
