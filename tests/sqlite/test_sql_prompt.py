@@ -123,12 +123,13 @@ def test_the_prompt_only_reads_and_outlasts_mistakes_and_ctrl_c(shell, open_prom
         (".import tools.csv tools", '"Load a CSV file" in docs/moving-data.md'),
         (".tabels", ".tables"),
         ("selct 1;", "syntax error"),
-        ("select '\udcff';", "not UTF-8"),
         ("begin;", "no commit"),
         ("delete from tools;", "--write"),
         ("select 1; drop table tools;", "Append a migration"),
     ]:
         assert answer in terminal.enter(line)
+    if not has_readline:  # libedit drops such a byte.
+        assert "not UTF-8" in terminal.enter("select '\udcff';")
 
     terminal.enter("select 'abandoned", end="...> ")
     for _ in range(2):

@@ -59,7 +59,7 @@ def _read_statement() -> str:
     try:
         text = input("sql> ")
         # After the added semicolon, blanks and closed comments count as complete.
-        while not text.lstrip().startswith(".") and not sqlite3.complete_statement(f";{text}"):
+        while not text.lstrip().startswith(".") and not sqlite3.complete_statement(f";{text}\n"):
             text += "\n" + input("...> ")
     except ValueError:
         raise ConfigurationError("", "the line is not UTF-8 text. Check the terminal's encoding") from None
