@@ -4,6 +4,7 @@ import contextlib
 import io
 import os
 import select
+import sqlite3
 import subprocess
 import sys
 import threading
@@ -198,3 +199,15 @@ def test_a_listing_may_be_the_argument(shell, monkeypatch):
     assert "work alone" in shell.error(".tables\n.schema")
     monkeypatch.setenv("TRIO_RAFT_DATA_DIRECTORY", shell.directory)
     assert shell.run(".tables") == (0, TABLES, "")
+
+
+def test_no_comment_swallows_a_semicolon_of_the_schema(start, path):
+    class Commented(trio_raft.ReplicatedSQLite):
+        migrations = [
+            "create table a (x); create view b as select 1 -- one\n; create index c on a (x) -- two",
+            "create table d (x)",
+        ]
+
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(start(Commented(path)).output(".schema"))
+        assert [name for [name] in db.execute("select name from sqlite_master")] == ["a", "b", "c", "d"]

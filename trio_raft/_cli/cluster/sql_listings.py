@@ -2,10 +2,13 @@
 
 import re
 
+_TERMINATOR = "case when type in ('view', 'index') and instr(sql, '--') then '\n;' else ';' end"
+"""Ends a statement.  SQLite keeps a comment at the end of a view or an index, which must not swallow the semicolon."""
+
 _QUERIES = {
     ".tables": "select name from sqlite_master where type in ('table', 'view') and {} order by name",
     ".indexes": "select name from sqlite_master where type = 'index' and {} order by name",
-    ".schema": "select sql || ';' as sql from sqlite_master where {} order by rowid",
+    ".schema": f"select sql || {_TERMINATOR} as sql from sqlite_master where {{}} order by rowid",
 }
 _NOT_INTERNAL = "name not glob 'sqlite_*' and name not glob '_trio_raft*'"
 
