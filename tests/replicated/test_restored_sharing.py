@@ -1,8 +1,9 @@
-"""Restored objects share the names of their attributes and their equal strings.  Nothing else shows that."""
+"""Restored objects share the names of their attributes and their equal values.  Nothing else shows that."""
 
 import dataclasses
 import sys
 from collections import Counter, OrderedDict
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -12,6 +13,7 @@ import trio_raft
 from tests.replicated.machines import restored
 from tests.replicated.node_snapshots import node_snapshot
 from trio_raft._state.graph import LONG_TEXT
+from trio_raft._state.writing import LARGE
 
 COUNT = 100
 
@@ -56,6 +58,17 @@ def test_optional_attributes_are_shared_and_keep_their_order():
         for name in ["", "xyz", "zyx", "wz"][number % 4]:
             setattr(shop.lines[-1], name, number)
     assert_same_and_no_larger(shop.lines, after_restart(shop).lines)
+
+
+@pytest.mark.parametrize("reordered", [slice(1, None, 2), slice(-1, None), slice(1, None)])
+def test_reordered_fields_of_a_large_state_keep_their_order_in_the_next_snapshot(reordered):
+    shop, line = new_shop()
+    shop.lines = [line(number, 1, 2) for number in range(LARGE + COUNT)]
+    for each in shop.lines[reordered]:
+        each.count = vars(each).pop("count")
+    replica = after_restart(shop)
+    assert list(node_snapshot(shop)) == list(node_snapshot(replica))
+    assert_same_and_no_larger(shop.lines, replica.lines)
 
 
 def test_rare_attributes_do_not_enlarge_the_other_records():
@@ -124,6 +137,26 @@ def test_dicts_share_their_strings_beside_other_keys(cls, width):
     assert len(set(map(id, strings))) == width + 1
 
 
-def test_equal_long_strings_stay_separate_objects():
-    first, second = restored_rows([letter * (LONG_TEXT + 1) for letter in "aa"])
+@pytest.mark.parametrize("letter", ["a", b"a"])
+def test_equal_long_strings_stay_separate_objects(letter):
+    first, second = restored_rows([letter * (LONG_TEXT + 1) for _ in range(2)])
     assert first is not second
+
+
+def test_dicts_share_their_bytes():
+    rows = restored_rows([{b"name": 1, "name": 2} for _ in range(COUNT)])
+    assert len({id(key) for row in rows for key in row}) == 2
+
+
+@pytest.mark.parametrize("number", [0.0, 1.5, 1000, 10**400], ids=["zero", "float", "int", "long"])
+def test_records_share_a_number_that_all_have(number):
+    rows = restored_rows([SimpleNamespace(limit=number) for _ in range(COUNT)])
+    assert len({id(each.limit) for each in rows}) == 1
+
+
+@pytest.mark.parametrize(
+    ("usual", "odd"), [(0.0, -0.0), (-0.0, 0.0), (1.0, 1), (1.0, True), (1000, 1e3), (float("nan"), float("nan"))]
+)
+def test_similar_numbers_stay_apart(usual, odd):
+    rows = restored_rows([SimpleNamespace(limit=each) for each in (usual, odd, usual)])
+    assert rows[0].limit is not rows[1].limit

@@ -8,8 +8,9 @@ House rule: nothing here runs the program's code.
 
 import sys
 from collections import Counter, defaultdict
+from operator import ne
 
-from trio_raft._state.graph import Block
+from trio_raft._state.graph import Block, Kind
 from trio_raft._state.layouts import Layout
 
 MAX_SHARED_NAMES = 30
@@ -42,3 +43,9 @@ def share_names(record: object, names: list[str]) -> None:
     for name in names:
         attributes[sys.intern(name)] = None
         del attributes[name]
+
+
+def needs_dicts(kind: Kind, layout: Layout) -> bool:
+    """Must these records get a ``__dict__``?  ``columns.without_dicts`` would store them in the order of the fields."""
+    kept = (name for name in kind.names if name in layout.fields or name not in kind.fields)
+    return layout.can_share_names and layout.reads_plainly and any(map(ne, kept, layout.fields))
