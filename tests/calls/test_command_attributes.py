@@ -21,7 +21,7 @@ import pytest
 
 from trio_raft import Rejected
 from trio_raft._calls.command_codec import CommandCodec, basic_form
-from trio_raft._calls.command_encoder import MOST_STEPS
+from trio_raft._calls.command_encoder import MAX_STEPS
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._values.plain import Budget, Exhausted
 
@@ -88,9 +88,9 @@ def test_rebuilt_attribute():
 def test_cost_of_patterns():
     """Compilation is charged once for each different pattern (K1)."""
     codec, patterns = CommandCodec(list[re.Pattern]), [re.compile(rf"^/api/{n}/(\w+)$") for n in range(200)]
-    assert codec.encode_within(patterns[:1] * 200, Budget(steps=MOST_STEPS // 100))
+    assert codec.encode_within(patterns[:1] * 200, Budget(steps=MAX_STEPS // 100))
     with pytest.raises(Exhausted):
-        codec.encode_within(patterns, Budget(steps=MOST_STEPS // 100))
+        codec.encode_within(patterns, Budget(steps=MAX_STEPS // 100))
 
 
 def test_self_in_a_subclass():

@@ -65,7 +65,7 @@ SMALLER = attrs.evolve(SETTINGS, limits=MEDIUM.limits)
 @pytest.fixture
 def strict_members(monkeypatch):
     """Members accept about 5,000 items in a command, and senders 170,000, as if these had longer timeouts."""
-    monkeypatch.setattr(bounds, "MOST_STEPS", 15_100)
+    monkeypatch.setattr(bounds, "MAX_STEPS", 15_100)
 
 
 @pytest.mark.usefixtures("strict_members")

@@ -17,7 +17,7 @@ from tests.support.generated_types import draw_record
 from trio_raft import Timeouts
 from trio_raft._calls.bulk_copy import bulk_copy
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._calls.command_encoder import MOST_STEPS, CommandEncoder
+from trio_raft._calls.command_encoder import MAX_STEPS, CommandEncoder
 from trio_raft.testing._world.environment import test_environment as make_environment
 
 
@@ -106,7 +106,7 @@ async def test_large_calls_of_a_class_are_encoded_in_their_turns(raft_cluster):
         assert await node.propose(Sums.add(items)) == 4001
 
     items = [Mutable([1]) for _ in range(4000)]
-    [copy] = bulk_copy(Sums.add(items), MOST_STEPS)
+    [copy] = bulk_copy(Sums.add(items), MAX_STEPS)
     assert copy == Sums.add(items)
     settings = trio_raft.testing.ClusterSettings(limits=trio_raft.Limits())
     async with raft_cluster(Sums, settings, size=1) as cluster:
@@ -121,7 +121,7 @@ async def test_large_calls_of_a_class_are_encoded_in_their_turns(raft_cluster):
 def test_copies_of_generated_classes_encode_alike(seed):
     kind, make = draw_record(random.Random(seed), 3)
     codec, command = CommandCodec(list[kind]), [make() for _ in range(4)]
-    [copy] = bulk_copy(command, MOST_STEPS)
+    [copy] = bulk_copy(command, MAX_STEPS)
     assert codec.encode(copy) == codec.encode(command)
 
 

@@ -17,7 +17,7 @@ from trio_raft._calls.command_codec import EXACT, CommandCodec
 from trio_raft._calls.leader_outcomes import Failure, decode_outcome, encode_error, encode_result
 from trio_raft._calls.outcome_codec import OutcomeCodec, is_rejection, is_result
 from trio_raft._calls.tickets import Ticket
-from trio_raft._server.applying.results import ErrorOutcome, Results, is_failure
+from trio_raft._server.applying.results import ErrorOutcome, OutcomeDelivery, is_failure
 from trio_raft._types.entry import EntryKind, make_entry
 
 DAY = datetime.date(2030, 1, 2)
@@ -136,7 +136,7 @@ DISK_ERROR = StorageError(Path("disk"), "writing", "a test")
 
 
 class Member:
-    """What ``Results`` needs of a server on which a caller waits for entry 5.  A follower is its own link."""
+    """What ``OutcomeDelivery`` needs of a server on which a caller waits for entry 5.  A follower is its own link."""
 
     def __init__(self, *, leads=True, serves=True):
         self.caller = Ticket(5, 2)
@@ -153,7 +153,7 @@ class Member:
             self.caller.fail(error)
 
     def settle(self, error, *, storage=None, notes=None, replay=None):
-        results = Results(self, SimpleNamespace(storage=storage), notes, replay)
+        results = OutcomeDelivery(self, SimpleNamespace(storage=storage), notes, replay)
         results.settle(self.caller if self.leadership else None, 5, 2, RECORD, "result", error)
 
 

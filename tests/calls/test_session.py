@@ -12,7 +12,7 @@ from tests.support.extent import seeds
 from trio_raft import LeadershipLost, NoLeader, ProposalDropped, RaftError, Rejected, SessionExpired
 from trio_raft._calls import session as module
 from trio_raft._calls.session import Session
-from trio_raft._calls.session_table import Sessions
+from trio_raft._calls.session_table import SessionTable
 from trio_raft._calls.tickets import ADMITTED_AT_ONCE, Ticket
 from trio_raft._runtime.environment import TrioClock
 from trio_raft._types.entry import EntryKind, LogIndex, LogPosition, Term, log_time, split_session_command
@@ -23,7 +23,7 @@ class UnreliableCluster:
 
     def __init__(self, seed: int) -> None:
         self.draws = random.Random(seed)
-        self.sessions = Sessions()
+        self.sessions = SessionTable()
         self.applied: Counter[bytes] = Counter()
         self.term = Term(1)
         self.last = 0
@@ -193,7 +193,7 @@ class Switches(trio.abc.Instrument):
 
 async def test_many_commands_wait_for_room(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Commands beyond the bound wait, only as many are woken as there is room for, and none is forgotten (X5)."""
-    monkeypatch.setattr(module, "MOST_IN_FLIGHT", 10)
+    monkeypatch.setattr(module, "MAX_IN_FLIGHT", 10)
     tickets: list[Ticket[None]] = []
 
     def submit_now(data: bytes, kind: EntryKind) -> Ticket[None]:

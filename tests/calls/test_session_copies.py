@@ -215,7 +215,7 @@ async def test_command_that_was_given_up_is_acknowledged_once_no_earlier_one_wai
 
 
 async def test_commands_beyond_the_bound_wait_for_the_oldest(monkeypatch, autojump_clock):
-    monkeypatch.setattr(module, "MOST_IN_FLIGHT", 3)
+    monkeypatch.setattr(module, "MAX_IN_FLIGHT", 3)
     cluster = Cluster(*["silent"] * 9, is_ready=True)
     session = cluster.session()
     await session.open()
@@ -241,7 +241,7 @@ async def test_commands_beyond_the_bound_wait_for_the_oldest(monkeypatch, autoju
 )
 async def test_waiting_commands_share_an_outage(script, openings, expected, monkeypatch, autojump_clock):
     """They do not wait for a leader one after the other, and an outage that is over fails no later command (X1)."""
-    monkeypatch.setattr(module, "MOST_IN_FLIGHT", 1)
+    monkeypatch.setattr(module, "MAX_IN_FLIGHT", 1)
     session = Cluster(*script, openings=openings).session()
 
     async def ends_of_four():
@@ -263,7 +263,7 @@ async def test_waiting_commands_share_an_outage(script, openings, expected, monk
 @pytest.mark.parametrize("key", [None, attrs.evolve(KEY, number=1)])
 async def test_refusal_of_another_command_ends_no_wait_for_the_oldest(key, monkeypatch, autojump_clock, nursery):
     """The oldest is in the log, so room may still come."""
-    monkeypatch.setattr(module, "MOST_IN_FLIGHT", 1 if key else 2)
+    monkeypatch.setattr(module, "MAX_IN_FLIGHT", 1 if key else 2)
     session = Cluster("silent", "no leader").session()
     await session.open()
     ends = {}
@@ -355,7 +355,7 @@ async def test_reserved_numbers_count_against_the_bound(autojump_clock):
     cluster = Cluster()
     session = cluster.session()
     await session.open()
-    reservation = session._reserve(module.MOST_IN_FLIGHT + 1)
+    reservation = session._reserve(module.MAX_IN_FLIGHT + 1)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(session.propose, b"a")
         await trio.sleep(5)

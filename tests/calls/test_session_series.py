@@ -85,17 +85,17 @@ async def effects_of(records: list[bytes]) -> tuple[list[object], int]:
     return [*tables, *machine.applied, *map(repr, tickets), history.not_applied], series
 
 
-@pytest.mark.parametrize("most_bytes", [module.MOST_OUTCOME_BYTES, 1000])
+@pytest.mark.parametrize("most_bytes", [module.MAX_OUTCOME_BYTES, 1000])
 @pytest.mark.parametrize("seed", seeds(1, 10))
 async def test_series_equals_single_commands(
     seed: int, most_bytes: int, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The machine, the callers and the table of sessions see no difference, also at each bound (C1, C2)."""
-    monkeypatch.setattr(module, "MOST_IN_FLIGHT", 60)
-    monkeypatch.setattr(module, "MOST_OUTCOMES", 120)
-    monkeypatch.setattr(module, "MOST_OUTCOME_BYTES", most_bytes)
+    monkeypatch.setattr(module, "MAX_IN_FLIGHT", 60)
+    monkeypatch.setattr(module, "MAX_OUTCOMES", 120)
+    monkeypatch.setattr(module, "MAX_OUTCOME_BYTES", most_bytes)
     records = random_log(random.Random(seed))
     actual, series = await effects_of(records)
     assert series > 10
-    monkeypatch.setattr(module, "SHORTEST_SERIES", len(records))
+    monkeypatch.setattr(module, "MIN_SERIES_COMMANDS", len(records))
     assert await effects_of(records) == (actual, 0)

@@ -13,7 +13,7 @@ from trio_raft._calls.command_codec import EXACT
 from trio_raft._calls.session_table import (
     NO_RESULT,
     SHORT_COMMAND,
-    Sessions,
+    SessionTable,
     checksum_of,
     encode_lifetime,
     encode_sessions,
@@ -34,7 +34,7 @@ COMMANDS = [b"a", EXACT + b"a", b"b" * SHORT_COMMAND, b"c" * (SHORT_COMMAND + 1)
 def small_bounds(monkeypatch):
     for name in ("MOST_SESSIONS", "MOST_OUTCOMES", "MOST_IN_FLIGHT", "MOST_OUTCOME_BYTES"):
         monkeypatch.setattr(session_table, name, globals()[name])
-    monkeypatch.setattr(session_table, "SHORTEST_SERIES", 2)
+    monkeypatch.setattr(session_table, "MIN_SERIES_COMMANDS", 2)
 
 
 @attrs.frozen
@@ -203,7 +203,7 @@ def test_table_equals_the_model(seed, lifetimes):
     """It does so at each bound, after a series or a part of one, and after a snapshot (C1, C2)."""
     draws = random.Random(seed)
     model = Model()
-    table = Sessions()
+    table = SessionTable()
     batch = [Entry(0, 1000, CommandId(0, 0, 0))]
     series_count = 0
     for _ in range(800):
@@ -232,7 +232,7 @@ def test_table_equals_the_model(seed, lifetimes):
 def test_replay_applies_what_the_model_applies(seed):
     draws = random.Random(seed)
     model = Model()
-    table = Sessions()
+    table = SessionTable()
     batch = [Entry(0, 1000, CommandId(0, 0, 0))]
     assert table.replay(make_entry(index=1, term=1, kind=EntryKind.COMMAND, data=b"without a session").record)
     for _ in range(200):
@@ -242,7 +242,7 @@ def test_replay_applies_what_the_model_applies(seed):
 
 def test_session_of_a_recovered_cluster_replaces_the_one_at_its_index():
     """The old outcomes no longer count against the bounds.  A captured table does not change."""
-    table = Sessions()
+    table = SessionTable()
     outcome = bytes(MOST_OUTCOME_BYTES)
     for term in (1, 2):
         table.open(LogPosition(5, term), encode_lifetime(60))
@@ -261,7 +261,7 @@ def test_opening_has_only_the_owner_that_the_member_names(opening):
 def test_one_session_too_many_drops_those_that_were_unused_for_longest():
     draws = random.Random(0)
     model = Model()
-    table = Sessions()
+    table = SessionTable()
     for index in range(1, 100, 2):
         opening = Entry(index, index, CommandId(0, 0, 0), lifetime=1000)
         use = Entry(index + 1, index, CommandId(draws.randrange(1, index + 1, 2), TERM, index, index))
@@ -270,7 +270,7 @@ def test_one_session_too_many_drops_those_that_were_unused_for_longest():
 
 
 def test_client_may_acknowledge_any_number():
-    table = Sessions()
+    table = SessionTable()
     table.open(LogPosition(5, TERM), encode_lifetime(60))
     table.keep((5, TERM, 1, 0), b"a", b"outcome")
     assert table.outcome((5, TERM, (1 << 62) + 1, 1 << 62), b"a") is None

@@ -9,7 +9,7 @@ import pytest
 from trio_raft import Rejected, SessionExpired
 from trio_raft._calls import session_table as module
 from trio_raft._calls.outcome_codec import OutcomeCodec
-from trio_raft._calls.session_table import Sessions, encode_lifetime, encode_sessions, take_sessions
+from trio_raft._calls.session_table import SessionTable, encode_lifetime, encode_sessions, take_sessions
 from trio_raft._errors import twin_of
 from trio_raft._types.entry import CommandId, LogIndex, LogPosition, LogTime, Term, log_time
 
@@ -20,16 +20,16 @@ def at(seconds: float) -> LogTime:
     return log_time(NOW + seconds)
 
 
-def opened(*indexes: int, lifetime: int = 60) -> Sessions:
+def opened(*indexes: int, lifetime: int = 60) -> SessionTable:
     """A table with sessions that these entries of term 2 opened at time 0."""
-    sessions = Sessions()
+    sessions = SessionTable()
     sessions.expire(at(0))
     for index in indexes:
         sessions.open(LogPosition(LogIndex(index), Term(2)), encode_lifetime(lifetime))
     return sessions
 
 
-def apply(sessions: Sessions, session: int, number: int, command: bytes, *, acknowledged: int = 0) -> bytes:
+def apply(sessions: SessionTable, session: int, number: int, command: bytes, *, acknowledged: int = 0) -> bytes:
     """Apply a command as the apply task does.  Its outcome is the command with a mark for the first application."""
     command_id = CommandId(session, 2, number, acknowledged)
     outcome = sessions.outcome(command_id, command)
@@ -65,7 +65,7 @@ def test_commands_may_be_applied_in_any_order() -> None:
         (CommandId(5, 3, 1, 0), b"a", "does not know the session"),
         (CommandId(5, 2, 1, 0), b"b", "two different commands"),
         (CommandId(5, 2, 1, 1), b"a", "acknowledged"),
-        (CommandId(5, 2, 1 + module.MOST_IN_FLIGHT, 0), b"z", "in flight"),
+        (CommandId(5, 2, 1 + module.MAX_IN_FLIGHT, 0), b"z", "in flight"),
     ],
     ids=["unknown", "other term", "other command", "acknowledged", "too many"],
 )
@@ -127,7 +127,7 @@ def test_closed_session_is_unknown() -> None:
 
 def test_number_of_sessions_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """If there are too many sessions, those that were unused for longest are dropped."""
-    monkeypatch.setattr(module, "MOST_SESSIONS", 20)
+    monkeypatch.setattr(module, "MAX_SESSIONS", 20)
     sessions = opened(*range(1, 21))
     sessions.expire(at(1))
     for index in (1, 2):
@@ -138,7 +138,7 @@ def test_number_of_sessions_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_number_of_outcomes_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """If there are too many outcomes, the session with most of them is dropped."""
-    monkeypatch.setattr(module, "MOST_OUTCOMES", 10)
+    monkeypatch.setattr(module, "MAX_OUTCOMES", 10)
     sessions = opened(1, 2)
     apply(sessions, 1, 1, b"a")
     for number in range(1, 10):
@@ -151,7 +151,7 @@ def test_number_of_outcomes_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_memory_of_outcomes_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """If results take too much memory, old ones are dropped, but their commands are not applied again (C1)."""
-    monkeypatch.setattr(module, "MOST_OUTCOME_BYTES", 10_000)
+    monkeypatch.setattr(module, "MAX_OUTCOME_BYTES", 10_000)
     sessions = opened(1, 2)
     apply(sessions, 1, 1, bytes(5000))
     sessions.expire(at(1))
@@ -164,7 +164,7 @@ def test_memory_of_outcomes_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_size_of_outcomes_does_not_decide_what_is_applied(monkeypatch: pytest.MonkeyPatch) -> None:
     """Servers that run two versions of the program, with larger and smaller results, apply the same commands (C2)."""
-    monkeypatch.setattr(module, "MOST_OUTCOME_BYTES", 10_000)
+    monkeypatch.setattr(module, "MAX_OUTCOME_BYTES", 10_000)
     tables = [opened(1, 2, 3), opened(1, 2, 3)]
     draws = random.Random(1)
     for number in range(1, 500):

@@ -18,7 +18,7 @@ import trio.testing
 
 from trio_raft._etcd import browsers, connections, http, turns
 from trio_raft._etcd.connections import Phase
-from trio_raft._etcd.http_parser import LARGEST_BODY
+from trio_raft._etcd.http_parser import MAX_BODY_BYTES
 from trio_raft._etcd.replies import Refusal, Reply
 from trio_raft._transport.tcp import listen_tcp
 
@@ -266,9 +266,9 @@ async def test_grpc_client_is_told_why(site, caplog):
 @pytest.mark.parametrize(
     ("sent", "status"),
     [
-        (post("/echo", b"x" * (LARGEST_BODY + 1)), 413),
+        (post("/echo", b"x" * (MAX_BODY_BYTES + 1)), 413),
         (b"POST / HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 99999999999\r\n\r\n", 413),
-        (CHUNKED + b"ffffff\r\n" + b"x" * (LARGEST_BODY + 1), 413),
+        (CHUNKED + b"ffffff\r\n" + b"x" * (MAX_BODY_BYTES + 1), 413),
         (b"GET /" + b"x" * 30_000, 431),
         (b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 5000, 431),
         (CHUNKED + b"0\r\nTrailer: " + b"x" * 30_000, 431),
@@ -399,10 +399,10 @@ async def test_strangers_displace_each_other(site):
 
 
 async def test_large_bodies_share_a_bound_that_small_ones_pass(site):
-    site.server.body_bytes.limit = LARGEST_BODY
-    largest = post("/echo", b"x" * LARGEST_BODY)
+    site.server.body_bytes.limit = MAX_BODY_BYTES
+    largest = post("/echo", b"x" * MAX_BODY_BYTES)
     stalled = await site.connect(largest[:-1])
-    await until(lambda: site.server.body_bytes.used == LARGEST_BODY - 1)
+    await until(lambda: site.server.body_bytes.used == MAX_BODY_BYTES - 1)
     assert [(await site.ask(each))[0] for each in (largest, post())] == [429, 200]
     assert [(await stalled.ask(each))[0] for each in (b"x", largest)] == [200, 200]
 
@@ -472,9 +472,9 @@ async def test_idle_connections_of_the_largest_namespace_give_way_first(site):
 
 
 async def test_stalled_bodies_of_one_namespace_leave_room_for_others(site):
-    site.server.body_bytes.limit = LARGEST_BODY
-    await site.connect_as("leak", post("/echo", b"x" * LARGEST_BODY)[:-1])
-    await until(lambda: site.server.body_bytes.used == LARGEST_BODY - 1)
+    site.server.body_bytes.limit = MAX_BODY_BYTES
+    await site.connect_as("leak", post("/echo", b"x" * MAX_BODY_BYTES)[:-1])
+    await until(lambda: site.server.body_bytes.used == MAX_BODY_BYTES - 1)
     for site.namespace, status in {"leak": 429, "shop": 200, "": 200}.items():
         assert (await site.ask(post("/echo", b"x" * 100_000)))[0] == status
 

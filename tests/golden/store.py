@@ -78,7 +78,7 @@ def applied(commands, codec):
         driver.advance(0.125)
         try:
             # The last command leaves its key hidden, as it would with very many keys.
-            with mock.patch.object(_machine, "MOST_ITEMS", 0 if command is commands[-1] else _machine.MOST_ITEMS):
+            with mock.patch.object(_machine, "MAX_ITEMS", 0 if command is commands[-1] else _machine.MAX_ITEMS):
                 outcome = RESULT_CODEC.encode(driver.apply(command))
         except Rejected as error:
             # Without the text, which may change.

@@ -69,8 +69,8 @@ def limits_of(run):
         yield
         return
     with (
-        mock.patch("trio_raft.store._machine.leases.MOST_LEASES", 7),
-        mock.patch("trio_raft.store._machine.schedules.MOST_SCHEDULES", 2),
+        mock.patch("trio_raft.store._machine.leases.MAX_LEASES", 7),
+        mock.patch("trio_raft.store._machine.schedules.MAX_SCHEDULES", 2),
     ):
         yield
 

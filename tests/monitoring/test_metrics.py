@@ -226,7 +226,7 @@ async def test_scrape_leaves_out_an_asyncio_node_that_hangs(tmp_path, monkeypatc
     hangs, gate = threading.Event(), threading.Event()
     async with with_asyncio.cluster(tmp_path, 1) as [node]:
         registry = registry_of(node)
-        monkeypatch.setattr(_access, "PATIENCE", 0.01)
+        monkeypatch.setattr(_access, "TIMEOUT_SECONDS", 0.01)
         read = asyncio.create_task(node.read(lambda _: (hangs.set(), gate.wait(30)), consistency="stale"))
         assert await asyncio.to_thread(hangs.wait, 30)
         text = generate_latest(registry).decode()

@@ -97,7 +97,7 @@ async def test_renewal_from_a_wrong_authority(tmp_path, monkeypatch):
     def is_renewed():
         return any(isinstance(event, trio_raft.CertificateRenewed) for _, event in nodes["n3"].recent_events())
 
-    monkeypatch.setattr(credentials, "LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(credentials, "POLL_SECONDS", 0.05)
     good = Authority(tmp_path / "good")
     async with two_of_three(tmp_path, good) as (nodes, restart):
         own = Authority(tmp_path / "own")

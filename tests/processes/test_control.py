@@ -523,7 +523,7 @@ def test_status_imports_nothing_slow_that_it_does_not_need():
 async def test_bad_requests_get_an_error(bench):
     async with bench.node() as node:
         with ExitStack() as stack:
-            for data in (b"\xff\n", b"[]\n", b"[" * 8000 + b"\n", b"x" * service.LONGEST_REQUEST):
+            for data in (b"\xff\n", b"[]\n", b"[" * 8000 + b"\n", b"x" * service.MAX_REQUEST_BYTES):
                 await (connection := await bench.connect(stack)).send(data)
                 await received_until(connection, b"cannot read the request")
             await received_until(await bench.connect(stack, "members", secret="wrong"), b"NotPermitted")
@@ -538,11 +538,11 @@ async def test_connections_are_bounded_and_idle_ones_end(bench, monkeypatch):
             monkeypatch.setattr(service, "REQUEST_SECONDS", 0.05)
             await received_until(await bench.connect(stack), b"cannot read the request")
             monkeypatch.setattr(service, "REQUEST_SECONDS", PATIENCE)
-            for _ in range(service.MOST_FOLLOWERS):
+            for _ in range(service.MAX_FOLLOWERS):
                 await received_until(await bench.connect(stack, "events", follow=True), b"LeaderChanged")
             assert "already follow the node's events" in await bench.error(1, "events")
             await bench.output("member", "list")
-            for _ in range(service.MOST_CONNECTIONS):
+            for _ in range(service.MAX_CONNECTIONS):
                 await bench.connect(stack)
             assert "already serves" in await bench.error(1, "member", "list")
         await bench.until(0, "events", "--no-follow")

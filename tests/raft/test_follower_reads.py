@@ -10,7 +10,7 @@ from trio_raft._calls.leader_calls import ReadIndex, ReadIndexInTerm, TellCommit
 from trio_raft._calls.leader_outcomes import decode_outcome, encode_result
 from trio_raft._server.raft.core.confirmations import READ_GAP
 from trio_raft._server.requests.forwarding import ask_leader, find_read_index
-from trio_raft._server.requests.leader_link import CALLS_KEPT_FROM_READS, MOST_CALLS
+from trio_raft._server.requests.leader_link import CALLS_KEPT_FROM_READS, MAX_CALLS
 from trio_raft._types.messages import ForwardedCall, ForwardedCallReply, Heartbeat, LossNotice, Purpose
 
 
@@ -126,11 +126,11 @@ async def test_reads_and_other_calls_share_one_bound(autojump_clock, nursery):
     server, peer = await make_follower(nursery)
     nursery.start_soon(find_read_index, server)
     channel = await peer.channel(Purpose.FORWARD)
-    for _ in range(2 * MOST_CALLS):
+    for _ in range(2 * MAX_CALLS):
         await trio.sleep(2 * READ_GAP)
         nursery.start_soon(find_read_index, server)
-    for _ in range(MOST_CALLS):
+    for _ in range(MAX_CALLS):
         nursery.start_soon(ask_leader, server, TellCommits())
     calls = await calls_on(channel)
-    assert len(calls) == MOST_CALLS + 1
+    assert len(calls) == MAX_CALLS + 1
     assert [*calls.values()].count(TellCommits()) == CALLS_KEPT_FROM_READS

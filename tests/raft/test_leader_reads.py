@@ -13,9 +13,14 @@ from tests.tasks.calling import WAITING, Call, fence
 from tests.tasks.parts import N1, N2, N3, about, acknowledge, lead_term, make_config, make_server, settle
 from trio_raft import NoLeader, NotLeader, Timeouts
 from trio_raft._rules.reads import ReadRounds
-from trio_raft._server.raft.core.confirmations import MOST_ROUNDS, READ_GAP
+from trio_raft._server.raft.core.confirmations import MAX_ROUNDS, READ_GAP
 from trio_raft._server.raft.reads import lease
-from trio_raft._server.raft.reads.confirming import PATIENCE, note_acknowledged, send_round, watch_rounds
+from trio_raft._server.raft.reads.confirming import (
+    WAIT_HEARTBEAT_INTERVALS,
+    note_acknowledged,
+    send_round,
+    watch_rounds,
+)
 from trio_raft._server.raft.reads.read_index import (
     begin_reads,
     confirm_applied,
@@ -103,12 +108,12 @@ async def test_a_round_goes_to_the_nearest_voter_that_can_take_it(autojump_clock
     state = server.leadership.confirmations
     far, near = Voter(server, N2), Voter(server, N3)
     server.leadership.followers[N3].round_trip = 0.001
-    for _ in range(2 * MOST_ROUNDS + 2):
+    for _ in range(2 * MAX_ROUNDS + 2):
         begin_read(server)
         begin_read(server)
         autojump_clock.jump(2 * READ_GAP)
-    assert [*near.asked, *far.asked] == list(range(1, 2 * MOST_ROUNDS + 1))
-    assert (len(near.asked), state.for_all) == (MOST_ROUNDS, 0)
+    assert [*near.asked, *far.asked] == list(range(1, 2 * MAX_ROUNDS + 1))
+    assert (len(near.asked), state.for_all) == (MAX_ROUNDS, 0)
     near.answer()
     while far.asked:
         far.answer()
@@ -137,7 +142,7 @@ async def test_a_round_waits_a_moment_for_the_answer_to_the_last(autojump_clock)
 async def test_all_are_asked_if_a_voter_stays_silent(autojump_clock, nursery):
     server = await leader_of()
     state = server.leadership.confirmations
-    patience = PATIENCE * server.config.timeouts.heartbeat_interval
+    patience = WAIT_HEARTBEAT_INTERVALS * server.config.timeouts.heartbeat_interval
     voter = Voter(server, N2)
     watch = Call(nursery, watch_rounds, server, server.leadership)
     for is_silent in (False, True, False, True):

@@ -29,7 +29,7 @@ from trio_raft._rules.state import Role
 from trio_raft._rules.window import FIRST_BYTES
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.raft.core import peers
-from trio_raft._server.raft.core.follower_progress import LONGEST_OFFER_DELAY, Follower, Offer
+from trio_raft._server.raft.core.follower_progress import MAX_OFFER_BACKOFF_SECONDS, Follower, OfferedSnapshot
 from trio_raft._server.raft.core.peers import dial_peer
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.raft.replication.follower_tasks import replicate_to
@@ -373,7 +373,7 @@ async def test_send_refused_again_and_again(lost_data: bool, autojump_clock: Moc
     assert all(gap <= 1.1 for gap in gaps[:2]), gaps
     assert gaps[2:] == sorted(gaps[2:])
     assert gaps[2] >= 2
-    assert LONGEST_OFFER_DELAY <= gaps[-1] <= LONGEST_OFFER_DELAY + 1.1
+    assert MAX_OFFER_BACKOFF_SECONDS <= gaps[-1] <= MAX_OFFER_BACKOFF_SECONDS + 1.1
     await until(lambda: not setup.store.reading)
     await until(lambda: setup.server.snapshots.pins == {})
     began = trio.current_time()
@@ -541,9 +541,9 @@ async def test_send_cancelled_while_the_snapshot_is_opened(autojump_clock: MockC
 # ------------------------------------------------------------------------------------------- what counts as contact
 
 
-def offer() -> Offer:
+def offer() -> OfferedSnapshot:
     snapshot = save(opened_store(), 20, 1, b"x")
-    return Offer(snapshot)
+    return OfferedSnapshot(snapshot)
 
 
 def reply(status: SnapshotStatus, offset: int = 0) -> InstallSnapshotReply:

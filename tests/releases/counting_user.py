@@ -17,9 +17,9 @@ from trio_raft import NoLeader, sync
 from trio_raft._client import direct as short_way
 
 # On a busy machine, no connection would be lent, and no reply would come in time.  Each fault outlasts this patience.
-short_way.LONGEST_GAP = 10
-short_way.PATIENCE = 0.5
-short_way.STUCK = 10 * short_way.PATIENCE
+short_way.MAX_GAP_SECONDS = 10
+short_way.REPLY_WAIT_SECONDS = 0.5
+short_way.STUCK = 10 * short_way.REPLY_WAIT_SECONDS
 
 
 def main(addresses, tls, history_file):

@@ -67,7 +67,7 @@ async def test_a_failure_after_another_outcome_is_a_refused_replay(raft_cluster,
     async def record_nothing(*_):
         pass
 
-    monkeypatch.setattr(record.Recorder, "_record_digest", record_nothing)
+    monkeypatch.setattr(record.ReplayRecorder, "_record_digest", record_nothing)
     monkeypatch.setattr(Stock, "runs_in_thread", in_thread)
     async with raft_cluster(SavedStock, WITH_LOG) as cluster:
         cluster.expect_divergence()

@@ -283,13 +283,13 @@ def test_counts_of_dicts_displace_no_other_trait_from_a_report(load, monkeypatch
     whole = parts(load(program("dict", "[{}, defaultdict(int, a=0)]")))
     others = without_topic(whole, Topic.COUNT)
     assert len(without_traits(whole)) < len(others) < len(whole)
-    monkeypatch.setattr(digests, "MOST_PARTS", len(others) / 2)
+    monkeypatch.setattr(digests, "MAX_PARTS", len(others) / 2)
     assert digests.Digest("1", "ab", whole).reported_parts == packed(others)
 
 
 def test_traits_displace_no_part_from_a_report(load, monkeypatch):
     whole = parts(load(program("int", "n")))
-    monkeypatch.setattr(digests, "MOST_PARTS", 4)
+    monkeypatch.setattr(digests, "MAX_PARTS", 4)
     assert digests.Digest("1", "ab", whole).reported_parts == packed(without_traits(whole))
 
 

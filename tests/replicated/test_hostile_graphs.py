@@ -12,7 +12,7 @@ from tests.replicated.graphs import World, drawn_world, restored
 from tests.replicated.node_snapshots import node_snapshot
 from tests.support.extent import extent, seeds
 from trio_raft._state.graph import BLOCK, FOURTH_HEADER, HEADER, KIND, MORE, ROOT, TYPES, Form
-from trio_raft._state.hash_costs import DEEPEST
+from trio_raft._state.hash_costs import MAX_DEPTH
 
 
 def snapshot_of(frames):
@@ -120,7 +120,7 @@ def test_it_is_refused_in_little_memory_and_without_an_import(case):
 
 def test_a_key_that_would_overflow_the_stack_is_refused():
     with pytest.raises(ValueError, match="nested too deeply"):
-        restored(World(), [snapshot_of(tuples_in_a_set("set", DEEPEST, 1))])
+        restored(World(), [snapshot_of(tuples_in_a_set("set", MAX_DEPTH, 1))])
 
 
 def test_a_snapshot_cannot_ask_for_a_constructor_that_only_stores():

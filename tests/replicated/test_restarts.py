@@ -98,10 +98,10 @@ async def test_a_replay_begins_at_a_snapshot(config, one_node):
 async def test_the_record_is_kept_without_a_close(config, monkeypatch, has_digests):
     monkeypatch.setattr(record, "RECORD_SECONDS", 0.01)
     if not has_digests:
-        monkeypatch.setattr(record.Recorder, "run_digests", lambda _: trio.Event().wait())
+        monkeypatch.setattr(record.ReplayRecorder, "run_digests", lambda _: trio.Event().wait())
     stored = []
-    store = record.Recorder._store
-    monkeypatch.setattr(record.Recorder, "_store", lambda *all: (store(*all), stored.append(all[1][:2])))
+    store = record.ReplayRecorder._store
+    monkeypatch.setattr(record.ReplayRecorder, "_store", lambda *all: (store(*all), stored.append(all[1][:2])))
     with trio.CancelScope() as crash:
         async with trio_raft.open_node(config, OLD()) as node:
             await make_past(node)
@@ -291,7 +291,7 @@ async def test_a_close_whose_time_ends_before_the_snapshot_warns_too(config, cap
     async def hang(*_):
         await trio.sleep_forever()
 
-    monkeypatch.setattr(record.Recorder, "at_close", hang)
+    monkeypatch.setattr(record.ReplayRecorder, "at_close", hang)
     config = attrs.evolve(config, timeouts=trio_raft.Timeouts(close_timeout=0.2))
     async with trio_raft.open_node(config, OLD()) as node:
         await make_past(node)

@@ -5,7 +5,7 @@ from itertools import product
 
 from tests.rules.building import N1, N2, N3, N4
 from trio_raft._errors import NO_INCARNATION
-from trio_raft._rules.bootstrap import MOST_WITNESSES, Bootstrap, incarnation_in, working_directories_differ
+from trio_raft._rules.bootstrap import MAX_WITNESSES, Bootstrap, incarnation_in, working_directories_differ
 
 
 def founder(name=N1, **fields):
@@ -28,9 +28,9 @@ def test_only_a_founder_that_has_listened_in_vain_states_its_map():
 
 def test_witnesses_are_bounded():
     server = founder()
-    for number in range(MOST_WITNESSES + 2):
+    for number in range(MAX_WITNESSES + 2):
         server.note_outsider(f"outsider{number}", is_established=True)
-    assert len(server.witnesses) == MOST_WITNESSES
+    assert len(server.witnesses) == MAX_WITNESSES
 
 
 def test_a_refusal_counts_until_its_member_has_lost_its_data_too():

@@ -3,7 +3,7 @@
 import pytest
 
 from trio_raft._rules import trust as rules
-from trio_raft._rules.trust import Condition, Finding, Opinion, Permissions, Trust
+from trio_raft._rules.trust import ApplyCondition, Finding, Opinion, Permissions, Trust
 from trio_raft._types.configuration import Configuration
 
 TRUSTED, CHOSEN, DISPUTED, COPY, WRONG, REPLACED = Trust
@@ -28,7 +28,7 @@ def voters(count):
 def test_stored_names():
     """They are on disk and on the wire, so none may change."""
     assert [each.value for each in Trust] == ["trusted", "chosen", "disputed", "copy", "wrong", "replaced"]
-    assert [each.value for each in Condition] == ["able", "waiting", "refused", "halted"]
+    assert [each.value for each in ApplyCondition] == ["able", "waiting", "refused", "halted"]
 
 
 @pytest.mark.parametrize(
@@ -51,9 +51,9 @@ def test_permissions_of_an_able_member(trust, expected):
 @pytest.mark.parametrize(
     ("condition", "withdrawn"),
     [
-        (Condition.WAITING, "lead give apply"),
-        (Condition.REFUSED, "serve lead give apply"),
-        (Condition.HALTED, "serve lead give apply"),
+        (ApplyCondition.WAITING, "lead give apply"),
+        (ApplyCondition.REFUSED, "serve lead give apply"),
+        (ApplyCondition.HALTED, "serve lead give apply"),
     ],
 )
 def test_condition_only_withdraws(trust, condition, withdrawn):
@@ -139,9 +139,9 @@ def test_leader_knows_whether_a_new_member_becomes_a_copy(giver):
     assert rules.makes_copies(giver) == (rules.after_taking(TRUSTED, giver) is COPY)
 
 
-@pytest.mark.parametrize("condition", [Condition.ABLE, Condition.WAITING, Condition.REFUSED])
+@pytest.mark.parametrize("condition", [ApplyCondition.ABLE, ApplyCondition.WAITING, ApplyCondition.REFUSED])
 @pytest.mark.parametrize("trust", Trust)
 def test_after_unfence(trust, condition):
     """It chooses a state in doubt, and does nothing to any other (V6)."""
-    is_in_doubt = (trust, condition) != (TRUSTED, Condition.ABLE)
+    is_in_doubt = (trust, condition) != (TRUSTED, ApplyCondition.ABLE)
     assert rules.after_unfence(trust, condition) is (CHOSEN if is_in_doubt else TRUSTED)

@@ -4,7 +4,7 @@ from collections import deque
 
 import pytest
 
-from trio_raft._rules.window import FIRST_BYTES, LONGEST_PATIENCE, REQUESTS, SMALLEST_BYTES, Window
+from trio_raft._rules.window import FIRST_BYTES, MAX_TIMEOUT_FACTOR, MIN_WINDOW_BYTES, REQUESTS, Window
 
 LARGEST = 8 << 20
 PATIENCE = 5.0
@@ -60,7 +60,7 @@ def test_window_fits_a_slow_link(bytes_per_second: int) -> None:
     transfer(window, bytes_per_second=bytes_per_second, requests=100)
     assert transfer(window, bytes_per_second=bytes_per_second, requests=100) < 0.75 * PATIENCE
     # The link is not idle for lack of requests, and it is not full for long.
-    assert min(bytes_per_second // 10, SMALLEST_BYTES) <= window.size <= max(10 * bytes_per_second, SMALLEST_BYTES)
+    assert min(bytes_per_second // 10, MIN_WINDOW_BYTES) <= window.size <= max(10 * bytes_per_second, MIN_WINDOW_BYTES)
 
 
 def test_window_and_a_slow_disk() -> None:
@@ -76,13 +76,13 @@ def test_window_recovers() -> None:
     window = Window(LARGEST, PATIENCE)
     for now in range(20):
         window.shrink(float(now))
-    assert window.size == SMALLEST_BYTES
-    window.answered(sent_at=5.0, now=20.0, in_flight=SMALLEST_BYTES)
-    assert window.size == SMALLEST_BYTES, "an answer to an older request says nothing"
+    assert window.size == MIN_WINDOW_BYTES
+    window.answered(sent_at=5.0, now=20.0, in_flight=MIN_WINDOW_BYTES)
+    assert window.size == MIN_WINDOW_BYTES, "an answer to an older request says nothing"
     window.answered(sent_at=20.0, now=20.1, in_flight=100)
-    assert window.size == SMALLEST_BYTES, "a link that is hardly used proves nothing"
-    window.answered(sent_at=20.0, now=20.1, in_flight=SMALLEST_BYTES)
-    assert window.size == 2 * SMALLEST_BYTES
+    assert window.size == MIN_WINDOW_BYTES, "a link that is hardly used proves nothing"
+    window.answered(sent_at=20.0, now=20.1, in_flight=MIN_WINDOW_BYTES)
+    assert window.size == 2 * MIN_WINDOW_BYTES
 
 
 def test_window_becomes_patient() -> None:
@@ -91,7 +91,7 @@ def test_window_becomes_patient() -> None:
     for factor in (1, 2, 4, 8, 16, 16):
         assert window.patience == factor * PATIENCE
         window.wait_longer()
-    assert LONGEST_PATIENCE == 16
+    assert MAX_TIMEOUT_FACTOR == 16
     window.answered(sent_at=0.0, now=70.0, in_flight=LARGEST)
     assert window.patience == 16 * PATIENCE
     window.answered(sent_at=70.0, now=70.1, in_flight=FIRST_BYTES)

@@ -305,7 +305,7 @@ async def test_submit_nowait_starves_nobody(autojump_clock):
 @pytest.mark.parametrize("successor", [soak(None), 0, 1])
 async def test_a_followers_job_completes_in_order_beyond_the_window_of_its_link(autojump_clock, successor, monkeypatch):
     """Also if the leadership goes to that follower, or to the other one (T3)."""
-    monkeypatch.setattr(leader_link, "MOST_UNANSWERED", 15)
+    monkeypatch.setattr(leader_link, "MAX_UNANSWERED_COMMANDS", 15)
     async with busy_cluster() as (cluster, leader, _):
         follower = follower_of(cluster, leader)
         await follower.barrier()
@@ -323,7 +323,12 @@ async def test_a_followers_job_completes_in_order_beyond_the_window_of_its_link(
 
 @pytest.fixture
 def small_windows(monkeypatch):
-    sizes = {"MAX_FORWARDED_COMMANDS": 5, "MOST_UNANSWERED": 20, "MOST_HELD": 25, "MOST_EXTRA": 45}
+    sizes = {
+        "MAX_FORWARDED_COMMANDS": 5,
+        "MAX_UNANSWERED_COMMANDS": 20,
+        "MAX_HELD_COMMANDS": 25,
+        "MAX_EXTRA_COMMANDS": 45,
+    }
     for module in leader_link, leader_service:
         for name in sizes.keys() & vars(module):
             monkeypatch.setattr(module, name, sizes[name])

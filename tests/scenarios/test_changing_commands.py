@@ -237,7 +237,7 @@ async def test_only_members_hear_of_the_names_and_only_once(autojump_clock):
 
 async def test_type_that_is_too_large_to_announce(autojump_clock, monkeypatch, caplog):
     """The cluster works, and each member warns."""
-    monkeypatch.setattr(member_vocabularies, "MOST_BYTES", 10)
+    monkeypatch.setattr(member_vocabularies, "MAX_BYTES", 10)
     async with running_scenario(machine=New) as cluster:
         assert await (await cluster.converged()).propose(Reset()) == 1
     assert caplog.text.count("too many names to announce") == 3

@@ -14,9 +14,9 @@ from tests.scenarios.test_clients import Store, client_of
 from tests.scenarios.test_membership_safety import versions  # noqa: F401
 from tests.support.extent import extent
 from tests.support.scenario import running_scenario
-from trio_raft._server.raft.core.confirmations import MOST_ROUNDS, READ_GAP
+from trio_raft._server.raft.core.confirmations import MAX_ROUNDS, READ_GAP
 from trio_raft._server.raft.core.server import Server
-from trio_raft._server.raft.reads.confirming import PATIENCE
+from trio_raft._server.raft.reads.confirming import WAIT_HEARTBEAT_INTERVALS
 from trio_raft._server.requests import client_queries
 from trio_raft._transport.handshake import FEATURES
 from trio_raft._types.messages import Feature
@@ -107,7 +107,7 @@ async def test_a_silent_follower_delays_one_read_briefly(autojump_clock, answere
         else:
             await cluster.kill(asked)
         durations = [await read() for _ in range(extent(30, 100))]
-        assert max(durations) < 2 * PATIENCE * INTERVAL + 0.002
+        assert max(durations) < 2 * WAIT_HEARTBEAT_INTERVALS * INTERVAL + 0.002
         assert len([each for each in durations if each > 0.002]) <= 1
 
 
@@ -191,7 +191,7 @@ async def test_a_read_right_after_another_needs_no_answer_to_that(autojump_clock
         await read()
         [asked] = [name for kind, name in answered if kind == "confirm"]
         cluster.pause(asked)
-        assert max(await overlapping(read, 2, READ_GAP / 2)) < 2 * PATIENCE * INTERVAL + 0.005
+        assert max(await overlapping(read, 2, READ_GAP / 2)) < 2 * WAIT_HEARTBEAT_INTERVALS * INTERVAL + 0.005
 
 
 @pytest.mark.parametrize("way", ["client", "follower's client"])
@@ -228,8 +228,8 @@ async def test_rounds_in_flight_are_bounded(autojump_clock, answered):
             in_flight.extend(len(each.asked) for each in confirmers.values())
             return await read()
 
-        await overlapping(read_and_look, 3 * MOST_ROUNDS, 1.1 * READ_GAP)
-        assert max(in_flight) == MOST_ROUNDS
+        await overlapping(read_and_look, 3 * MAX_ROUNDS, 1.1 * READ_GAP)
+        assert max(in_flight) == MAX_ROUNDS
 
 
 async def test_a_silent_follower_gets_no_more_rounds(autojump_clock, answered):
@@ -241,7 +241,7 @@ async def test_a_silent_follower_gets_no_more_rounds(autojump_clock, answered):
         [asked] = [name for kind, name in answered if kind == "confirm"]
         cluster.pause(asked)
         durations = await overlapping(read, 40, 2 * READ_GAP)
-        assert max(durations) < 2 * PATIENCE * INTERVAL + 0.005
+        assert max(durations) < 2 * WAIT_HEARTBEAT_INTERVALS * INTERVAL + 0.005
         assert max(durations[-20:]) < 0.005
 
 
@@ -258,7 +258,7 @@ async def test_reads_go_on_while_the_voters_change(autojump_clock):
             await leader.remove_member(name)
             await trio.sleep(0.05)
         nursery.cancel_scope.cancel()
-        assert max(durations) < 2 * PATIENCE * INTERVAL + 0.002
+        assert max(durations) < 2 * WAIT_HEARTBEAT_INTERVALS * INTERVAL + 0.002
 
 
 @pytest.mark.soak

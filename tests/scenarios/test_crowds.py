@@ -161,8 +161,8 @@ async def test_clients_that_time_out_together_come_back_apart(autojump_clock, di
 
 async def test_crowd_at_a_member_that_is_cut_off_takes_only_one_turn(autojump_clock, dials, monkeypatch):
     """The member refuses their calls while they wait.  A second turn from then on would cost leases of 10 s."""
-    monkeypatch.setattr(crowd.Crowd, "spread", crowd.LONGEST_SPREAD)
-    monkeypatch.setattr(crowd.Crowd, "draw_pause", lambda *_: 0.9 * crowd.LONGEST_SPREAD)
+    monkeypatch.setattr(crowd.Crowd, "spread", crowd.MAX_SPREAD_TIMEOUTS)
+    monkeypatch.setattr(crowd.Crowd, "draw_pause", lambda *_: 0.9 * crowd.MAX_SPREAD_TIMEOUTS)
     async with running_stores(max_clients=CLIENTS) as cluster:
         leader = await cluster.elected()
         async with crowd_of(cluster, leader.node_id) as clients:

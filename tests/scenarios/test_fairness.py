@@ -12,7 +12,7 @@ import trio.testing
 import trio_raft
 from tests.support.extent import extent
 from tests.support.scenario import limits_with, running_scenario
-from trio_raft._calls.machine_types import MOST_CLIENT_CALLS
+from trio_raft._calls.machine_types import MAX_CLIENT_CALLS
 from trio_raft._client import link
 from trio_raft._transport import handshake
 from trio_raft._types.messages import ClientCalls, Feature
@@ -160,7 +160,7 @@ async def test_urgent_command_needs_no_room_among_the_calls_in_flight(autojump_c
             for _ in range(300):
                 nursery.start_soon(leader.propose, "x" * 1000)
             await trio.sleep(0.01)
-            for _ in range(MOST_CLIENT_CALLS + 10):
+            for _ in range(MAX_CLIENT_CALLS + 10):
                 nursery.start_soon(usual, "usual")
             await trio.sleep(0.01)
             with trio.fail_after(0.3):

@@ -17,7 +17,7 @@ from trio_raft._calls.command_encoder import QUICK_BYTES
 from trio_raft._calls.session_table import encode_lifetime
 from trio_raft._client.client import settings_of
 from trio_raft._client.members import handshake_of
-from trio_raft._server.requests.client_guard import Guard
+from trio_raft._server.requests.client_guard import RightsGuard
 from trio_raft._transport.channel import dial
 from trio_raft._types.entry import OPEN_SESSION
 from trio_raft._types.messages import CLIENT, Purpose
@@ -156,7 +156,7 @@ async def test_session_of_another_looks_expired(raft_cluster, owner):
 
 async def test_command_is_applied_once_through_a_follower_that_lags(raft_cluster, monkeypatch):
     """That member does not know the session yet, and must not call it expired (C1)."""
-    in_own_session, refusals = Guard.in_own_session, []
+    in_own_session, refusals = RightsGuard.in_own_session, []
 
     def noting(guard, data):
         try:
@@ -165,7 +165,7 @@ async def test_command_is_applied_once_through_a_follower_that_lags(raft_cluster
             refusals.append(type(error))
             raise
 
-    monkeypatch.setattr(Guard, "in_own_session", noting)
+    monkeypatch.setattr(RightsGuard, "in_own_session", noting)
     async with raft_cluster(Counts, SETTINGS) as cluster:
         await caught_up(cluster)
         leader, network = cluster.leader().node_id, cluster.network

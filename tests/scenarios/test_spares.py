@@ -29,8 +29,10 @@ def _with_spares(monkeypatch, dials):
 def count_spares(monkeypatch):
     """How many all members hold."""
     members = []
-    make = peer_service.Spares
-    monkeypatch.setattr(peer_service, "Spares", lambda *arguments: members.append(make(*arguments)) or members[-1])
+    make = peer_service.SpareConnections
+    monkeypatch.setattr(
+        peer_service, "SpareConnections", lambda *arguments: members.append(make(*arguments)) or members[-1]
+    )
     return lambda: sum(len(each._held) for each in members)
 
 

@@ -218,7 +218,7 @@ async def test_changes_resume_anywhere(autojump_clock, kind):
 @pytest.mark.parametrize(("remembered", "trailing"), [(100, 8), (1, 100), (1, 8)])
 async def test_changes_omit_unapplied_commands(autojump_clock, monkeypatch, remembered, trailing):
     """The history or a whole log says which commands were applied; without both, the feed fails (C1)."""
-    monkeypatch.setattr(history, "MOST_NOT_APPLIED", remembered)
+    monkeypatch.setattr(history, "MAX_SKIPPED_INDEXES", remembered)
     async with running(LockInMemory, snapshots=Snapshots(trailing_entries=trailing)) as (cluster, _):
         node = await restarted(cluster)
         # More than one segment, because a restart finds all entries of the segments that were not deleted.

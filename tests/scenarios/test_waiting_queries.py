@@ -10,7 +10,7 @@ import trio_raft
 from tests.support.extent import extent
 from tests.support.scenario import SavedJournal, running_scenario
 from trio_raft import NoLeader, NotYet
-from trio_raft._calls.machine_types import MOST_CLIENT_CALLS
+from trio_raft._calls.machine_types import MAX_CLIENT_CALLS
 
 
 class Board(SavedJournal):
@@ -200,7 +200,7 @@ async def test_restore_wakes_all(autojump_clock):
 
 async def test_waiting_queries_hold_up_nothing(autojump_clock):
     """More queries wait than a client may have calls, and all are woken by one topic (Q6, X5)."""
-    texts = [b"%d" % number for number in range(2 * MOST_CLIENT_CALLS + 100)]
+    texts = [b"%d" % number for number in range(2 * MAX_CLIENT_CALLS + 100)]
     async with boards() as (cluster, leader), asker(cluster, "client", leader.node_id) as client:
         async with waiting(client, *texts) as answers:
             assert waiters(cluster) == len(texts)
@@ -217,7 +217,7 @@ async def test_waiting_queries_hold_up_nothing(autojump_clock):
 
 async def test_too_many_waiting_queries(autojump_clock, monkeypatch):
     """Beyond the limit a query fails, and the others go on.  The end of the connection frees them (A2)."""
-    monkeypatch.setattr("trio_raft._server.requests.client_queries.MOST_WAITING_QUERIES", 3)
+    monkeypatch.setattr("trio_raft._server.requests.client_queries.MAX_WAITING_QUERIES", 3)
     async with boards() as (cluster, leader), asker(cluster, "client", leader.node_id) as client:
         async with waiting(client, b"a", b"b", b"c") as answers:
             with pytest.raises(ValueError, match=r"has 3 waiting queries.*Cancel some"):

@@ -9,7 +9,7 @@ from tests.search.trust.search import THREE, Bounds, Counterexample, search
 from tests.search.trust.status import check_status
 from tests.support.extent import extent
 from trio_raft._rules import trust as rules
-from trio_raft._rules.trust import TABLE, Condition, Finding, Permissions, Trust
+from trio_raft._rules.trust import TABLE, ApplyCondition, Finding, Permissions, Trust
 from trio_raft._server.trust.advice import Advisor
 
 pytestmark = pytest.mark.slow
@@ -80,7 +80,9 @@ def test_wrong_cell(trust, permission, monkeypatch):
 
 
 @pytest.mark.parametrize("permission", ["serve", "lead", "give", "apply"])
-@pytest.mark.parametrize("condition", [Condition.WAITING, Condition.REFUSED, Condition.HALTED], ids=label)
+@pytest.mark.parametrize(
+    "condition", [ApplyCondition.WAITING, ApplyCondition.REFUSED, ApplyCondition.HALTED], ids=label
+)
 @pytest.mark.parametrize("trust", Trust, ids=label)
 def test_wrong_effect_of_a_condition(trust, condition, permission, monkeypatch):
     """A member that cannot apply entries serves, leads and gives nothing, but calls wait while it does (V2, V4)."""
@@ -99,7 +101,7 @@ NEVER_FOUND = [(Trust.CHOSEN, Finding.TIE), (Trust.CHOSEN, Finding.NOTHING)]
 TRANSITIONS = [
     *(("after_comparison", *pair) for pair in product(Trust, Finding) if pair not in NEVER_FOUND),
     *(("after_taking", *pair) for pair in product(Trust, GIVERS)),
-    *(("after_unfence", *pair) for pair in product(Trust, [Condition.ABLE, Condition.REFUSED])),
+    *(("after_unfence", *pair) for pair in product(Trust, [ApplyCondition.ABLE, ApplyCondition.REFUSED])),
 ]
 
 

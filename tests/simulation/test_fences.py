@@ -6,7 +6,7 @@ import trio
 from tests.simulation.hotels import INN, RIGHT, WRONG, hotel
 from tests.support.extent import extent
 from trio_raft import NoLeader, Snapshots, StateMachineError, TransferFailed
-from trio_raft._server.trust.member_trust import MemberTrust, Saved
+from trio_raft._server.trust.member_trust import MemberTrust, SavedTrust
 from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, SimulationFailed, _final_check
 from trio_raft.testing._mutants.mutant import replaced, returning
 
@@ -169,7 +169,7 @@ async def test_a_comparison_does_not_wait_for_a_halted_member(raft_cluster):
 
 
 async def test_a_fence_that_is_not_saved_fails_the_run(raft_cluster):
-    saves_nothing = replaced(Saved, "notes", returning([]))
+    saves_nothing = replaced(SavedTrust, "notes", returning([]))
     with pytest.raises(InvariantViolation, match="A fence survives a restart"), saves_nothing:
         async with raft_cluster(Hotel) as cluster:
             cluster.expect_divergence()

@@ -187,7 +187,7 @@ def test_parts_of_cycles_arrays_and_compound_keys() -> None:
 
 def test_parts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the first parts of a large state are described."""
-    monkeypatch.setattr(value_comparison, "MOST_PARTS", 3)
+    monkeypatch.setattr(value_comparison, "MAX_PARTS", 3)
     assert value_comparison.parts(list(range(10))) == {"": "10 items", "[0]": "0", "[1]": "1"}
 
 

@@ -7,7 +7,7 @@ import pytest
 from tests.simulation.simulated import simulated
 from tests.simulation.test_snapshots_cluster import SMALL, Remembered, files_of, write
 from trio_raft import LogCorrupt, SnapshotCorrupt
-from trio_raft._server.notes import Notes
+from trio_raft._server.notes import NotesFile
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import StoreIdentity
 from trio_raft.testing import InvariantViolation, NodeFailed, SimDisk, run, running_cluster
@@ -42,7 +42,7 @@ def start(member: SimulatedMember[Remembered]) -> None:
     log = store.open(identity, memory_bytes=1 << 30, snapshot=found.newest.position if found.newest else None)
     for path in member.disk.paths():
         if path.suffix == ".notes":
-            Notes(store, path.stem, log.incarnation).read()
+            NotesFile(store, path.stem, log.incarnation).read()
 
 
 def test_flip_explains_whatever_it_leads_to() -> None:

@@ -15,7 +15,7 @@ from trio_raft.testing._faults.fault_plan import FAULTS, OF_STORAGE
 from trio_raft.testing._faults.snapshots import SNAPSHOT_FAULTS
 from trio_raft.testing._swarm import seed_run
 from trio_raft.testing._swarm.counters import Counter
-from trio_raft.testing._swarm.fault_coverage import LEAST_SIZE
+from trio_raft.testing._swarm.fault_coverage import MIN_MEMBERS
 from trio_raft.testing._swarm.plan import NO_SNAPSHOTS, PROFILES, Overrides, Plan, draw_plan
 from trio_raft.testing._swarm.seed_run import FAULT_FUNCTIONS, run_seed
 
@@ -110,7 +110,7 @@ def test_every_fault_is_survived(faults: list[str], monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(seed_run, "draw_plan", draw_crowded)
     missing = list(faults)
     for seed in islice(filter(is_light, count(1)), 20):
-        size = max(3, *(LEAST_SIZE.get(fault, 1) for fault in missing))
+        size = max(3, *(MIN_MEMBERS.get(fault, 1) for fault in missing))
         report = run_seed(seed, overrides=Overrides(seconds=5.0, size=size, faults=(*missing,), damaged_disks=1))
         assert report.violation == ""
         missing = [fault for fault in missing if not report.counts.get(f"fault: {fault}")]
@@ -128,7 +128,7 @@ def is_light(seed: int) -> bool:
 @pytest.mark.parametrize("fault", extent([NEEDS_CALM], FAULTS))
 def test_fault_alone(fault: str) -> None:
     """A small cluster survives each kind of fault alone."""
-    overrides = Overrides(seconds=3.0, size=max(3, LEAST_SIZE.get(fault, 1)), faults=(fault,), damaged_disks=1)
+    overrides = Overrides(seconds=3.0, size=max(3, MIN_MEMBERS.get(fault, 1)), faults=(fault,), damaged_disks=1)
     if fault in (*SNAPSHOT_FAULTS, "wiped founders", "at install"):
         overrides = attrs.evolve(overrides, seconds=6.0, snapshots=True)
     if fault == "transfer cut":

@@ -57,7 +57,7 @@ def at_slow_follower(scene):
     in_cluster(outer)
 
 
-@pytest.mark.parametrize("size", extent([200_000], [0, 10, leader_service.LONGEST_ERROR - 6, 200_000]))
+@pytest.mark.parametrize("size", extent([200_000], [0, 10, leader_service.MAX_ERROR_BYTES - 6, 200_000]))
 def test_a_result_of_any_size_passes_a_slow_follower(size):
     async def scene(client, began):
         assert await client.propose(Echo(size), urgent=True) == bytes(number % 251 for number in range(size))

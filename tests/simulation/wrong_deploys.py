@@ -18,7 +18,7 @@ from tests.simulation.hotel_runs import VERIFY_SECONDS, HotelRun
 from tests.simulation.hotels import PROGRAMS, WRONG, changes_of
 from tests.store.simulated import main
 from trio_raft._errors import ReplayDiffers
-from trio_raft._rules.trust import Condition, Trust, permissions
+from trio_raft._rules.trust import ApplyCondition, Trust, permissions
 from trio_raft._server.applying.record import RECORD_SECONDS
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.raft.replication.exchange import Exchange
@@ -134,7 +134,7 @@ class WrongDeploy(HotelRun):
 
     def is_refused(self, member):
         if server := self.nemesis.server(member):
-            return server.trust.condition is Condition.REFUSED and permissions(server.trust.value).serve
+            return server.trust.condition is ApplyCondition.REFUSED and permissions(server.trust.value).serve
         return isinstance(self.cluster.failures.get(member), ReplayDiffers)
 
     def is_calm(self, member):

@@ -12,8 +12,8 @@ import trio
 from trio_raft import _node
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.applying.session_commands import SessionCommands
-from trio_raft._server.machine.tenancy import Tenancy
-from trio_raft._server.machine.tenant import Tenant
+from trio_raft._server.machine.tenancy import DirectoryHold
+from trio_raft._server.machine.tenant import MachineOpener
 from trio_raft._server.services import Services
 from trio_raft._sqlite.database import Database
 from trio_raft._sqlite.file.owned_file import OwnedFile
@@ -69,9 +69,9 @@ def ask_first():
         return min(await open_machine(tenant, claim), tenant.early_index)
 
     return [
-        wrapped(Tenant, "__init__", note_tenant),
+        wrapped(MachineOpener, "__init__", note_tenant),
         wrapped(_node, "open_stores", ask_and_open),
-        wrapped(Tenant, "open", use_early_index),
+        wrapped(MachineOpener, "open", use_early_index),
     ]
 
 
@@ -87,7 +87,7 @@ def keep_nothing(with_lock, stores):
     return attrs.evolve(with_lock(stores), keep_locked=nullcontext)
 
 
-@replaces("late-call-runs", "S8", Tenancy, "call")
+@replaces("late-call-runs", "S8", DirectoryHold, "call")
 def call_at_any_time(tenancy, function, /, *arguments):
     """a call that begins after the end of its node reaches the machine"""
     with tenancy._keep_locked():
@@ -98,7 +98,7 @@ def call_at_any_time(tenancy, function, /, *arguments):
                 tenancy.close_machine()
 
 
-@replaces("abandoned-machine-stays-open", "S8", Tenancy, "call")
+@replaces("abandoned-machine-stays-open", "S8", DirectoryHold, "call")
 def leave_open(tenancy, function, /, *arguments):
     """a call that outlasts its node does not close the machine"""
     with tenancy._keep_locked():

@@ -9,7 +9,7 @@ from tests.sqlite.power_cuts import BATCHES, LONG, Orders, after_each_write, run
 from tests.sqlite.test_exactly_once import kill
 from tests.support.formats import held_at
 from trio_raft import StorageFull
-from trio_raft._server.notes import Notes
+from trio_raft._server.notes import NotesFile
 
 __all__ = ["kill"]
 
@@ -79,14 +79,14 @@ async def test_outcomes_keep_to_the_programs_limit_of_length(one_node, path, lim
 @pytest.fixture
 def full_notes(monkeypatch):
     """The notes of the machine have no room, but its database has."""
-    write = Notes._write
+    write = NotesFile._write
 
     def refuse(notes, data, **options):
         if notes._name == "machine":
             raise StorageFull(notes._directory, len(data))
         return write(notes, data, **options)
 
-    monkeypatch.setattr(Notes, "_write", refuse)
+    monkeypatch.setattr(NotesFile, "_write", refuse)
 
 
 async def test_the_column_keeps_a_long_result_while_the_notes_have_no_room(one_node, path, full_notes):

@@ -20,7 +20,7 @@ import trio_raft.sync
 from tests.support.patience import TIMEOUTS
 from tests.support.ports import held_ports
 from tests.support.scenario import running_scenario
-from trio_raft._calls.machine_types import MOST_CLIENT_CALLS
+from trio_raft._calls.machine_types import MAX_CLIENT_CALLS
 from trio_raft._runtime.environment import QUERIES_AT_ONCE, Worker
 from trio_raft._types.entry import no_op_data_in
 from trio_raft.monitoring._readiness import readiness
@@ -277,7 +277,7 @@ async def test_queries_are_bounded(kind, config, words, gate):
         for _ in range(QUERIES_AT_ONCE):
             start(nursery, caller, Words.count_slowly("a"))
         await wait_for(gate.arrived, QUERIES_AT_ONCE)
-        further = [start(nursery, caller, Words.await_word("a")) for _ in range(MOST_CLIENT_CALLS + 10)]
+        further = [start(nursery, caller, Words.await_word("a")) for _ in range(MAX_CLIENT_CALLS + 10)]
         await trio.testing.wait_all_tasks_blocked()
         await caller.propose(Words.add("a"))
         assert len(gate.runs) == QUERIES_AT_ONCE

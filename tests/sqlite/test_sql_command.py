@@ -164,7 +164,7 @@ def test_changed_rows_are_those_of_this_script(shell):
 
 @pytest.mark.slow
 def test_a_failure_changes_nothing(shell, monkeypatch):
-    monkeypatch.setattr(operator_statements, "MOST_READ_BYTES", 1 << 20)
+    monkeypatch.setattr(operator_statements, "MAX_READ_BYTES", 1 << 20)
     for statement, problem in [
         ("update users set name = 'ada'", "line 3: UNIQUE constraint failed"),
         ("update or rollback users set name = 'ada'", "line 3: UNIQUE constraint failed"),

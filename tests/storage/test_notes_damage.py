@@ -9,7 +9,7 @@ from tests.scenarios.test_stored_machines import NOTES, IndexedLock, restarted, 
 from tests.simulation.test_snapshots_cluster import SMALL, Remembered, write
 from tests.support.extent import extent
 from trio_raft import LogCorrupt
-from trio_raft._server.notes import Notes, notes_in
+from trio_raft._server.notes import NotesFile, notes_in
 from trio_raft._storage.memory import MemoryLogStore
 from trio_raft.testing import run, running_cluster
 from trio_raft.testing._world.member import DIRECTORY
@@ -18,7 +18,7 @@ from trio_raft.testing._world.member import DIRECTORY
 def written(values):
     """The bytes of these notes, and the size of the file after each write."""
     store = MemoryLogStore()
-    notes = Notes(store, "machine", "aa")
+    notes = NotesFile(store, "machine", "aa")
     sizes = [notes.replace([]), *(notes.append(value, sync=False) for value in values)]
     return store.read_notes("machine"), list(accumulate(sizes))
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.golden.snapshots import META, META_WITH_SESSIONS, STATE, golden_snapshot
 from tests.storage.snapshot_support import encoded, meta
-from trio_raft._calls.session_table import Sessions, encode_lifetime, encode_sessions, take_sessions
+from trio_raft._calls.session_table import SessionTable, encode_lifetime, encode_sessions, take_sessions
 from trio_raft._storage import snapshot_format
 from trio_raft._storage.snapshot_format import (
     FOOTER,
@@ -72,7 +72,7 @@ def test_parse_golden_snapshot() -> None:
 def test_golden_snapshot_with_sessions() -> None:
     """Log time and sessions are in their own fields and in front of the state, and are read from there (N6)."""
     data, parser = golden_snapshot("snapshot_1_sessions"), SnapshotParser(keep_state=True)
-    sessions = Sessions()
+    sessions = SessionTable()
     sessions.expire(log_time(1_800_000_000))
     sessions.open(LogPosition(LogIndex(30), Term(6)), encode_lifetime(60))
     sessions.keep(CommandId(30, 6, 12), b"set x", b"\0\7")

@@ -29,12 +29,12 @@ from trio_raft import Rejected, Timeouts
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.outcome_codec import OutcomeCodec
-from trio_raft._calls.session_table import Sessions, encode_lifetime, encode_sessions
+from trio_raft._calls.session_table import SessionTable, encode_lifetime, encode_sessions
 from trio_raft._server.applying.history import MachineHistory
 from trio_raft._server.applying.machine_notes import MachineNotes
 from trio_raft._server.members.features import MemberFeatures
 from trio_raft._server.members.member_limits import MemberLimits
-from trio_raft._server.notes import Notes
+from trio_raft._server.notes import NotesFile
 from trio_raft._storage.log_format import encode_item, encode_segment_header, first_segment_header
 from trio_raft._storage.memory import MemoryLogStore
 from trio_raft._storage.snapshot_format import SnapshotEncoder
@@ -120,7 +120,7 @@ def command(kind, value):
 
 
 def sessions():
-    table = Sessions()
+    table = SessionTable()
     table.expire(TIME)
     table.open(position(2, 1), encode_lifetime(60))
     table.keep((2, 1, 1, 0), command(Pay, Pay(3)), b"short")
@@ -130,7 +130,7 @@ def sessions():
 
 def notes_after(write, *args):
     store = MemoryLogStore()
-    write(Notes(store, "notes", "aa"), *args)
+    write(NotesFile(store, "notes", "aa"), *args)
     return store.read_notes("notes")
 
 

@@ -37,7 +37,7 @@ class Comparison:
     """``driver`` is restored from its snapshots now and then, and ``replayed`` never."""
 
     def __init__(self, rng):
-        self.rng, self.driver, self.replayed, self.model = rng, Driver(), Driver(), Model(_machine.MOST_ITEMS)
+        self.rng, self.driver, self.replayed, self.model = rng, Driver(), Driver(), Model(_machine.MAX_ITEMS)
         self.is_exact = self.model.portion > 1
         """With portions of one, expired keys stay hidden for some steps.  They count then, so there is no quota."""
         self.stamps = {}

@@ -107,7 +107,7 @@ async def test_each_trouble_is_logged_whichever_task_has_it(raft_cluster, caplog
 
 async def test_an_outage_after_a_refusal_is_logged(raft_cluster, caplog, monkeypatch):
     async with two_stores(raft_cluster) as (cluster, store, _):
-        monkeypatch.setattr(leases, "MOST_LEASES", 0)
+        monkeypatch.setattr(leases, "MAX_LEASES", 0)
         async with store.singleton("report", Runs(), every=600):
             await trio.sleep(3)
             monkeypatch.undo()
@@ -121,7 +121,7 @@ async def test_an_outage_after_a_refusal_is_logged(raft_cluster, caplog, monkeyp
 
 async def test_a_refusal_ends_in_the_log_also_where_the_next_attempt_waits(raft_cluster, caplog, monkeypatch):
     async with two_stores(raft_cluster) as (_, store, other):
-        monkeypatch.setattr(leases, "MOST_LEASES", 0)
+        monkeypatch.setattr(leases, "MAX_LEASES", 0)
         async with store.singleton("report", Runs(), every=600), other.singleton("report", Runs(), every=600):
             await trio.sleep(32)
             monkeypatch.undo()
@@ -130,7 +130,7 @@ async def test_a_refusal_ends_in_the_log_also_where_the_next_attempt_waits(raft_
 
 
 async def test_a_refusal_of_some_tasks_is_one_trouble(raft_cluster, caplog, monkeypatch):
-    monkeypatch.setattr(leases, "MOST_LEASES", 2)
+    monkeypatch.setattr(leases, "MAX_LEASES", 2)
     async with one_store(raft_cluster) as store, store.worker("mail", Runs(0.5), concurrency=3):
         for number in range(extent(12, 30)):
             await store.push("mail", number)

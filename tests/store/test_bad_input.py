@@ -244,7 +244,7 @@ def test_an_error_that_is_no_text_stops_no_server(caplog):
 
 
 def test_too_many_leases_can_be_released(monkeypatch):
-    monkeypatch.setattr(_leases, "MOST_LEASES", 1)
+    monkeypatch.setattr(_leases, "MAX_LEASES", 1)
     driver = Driver()
     driver.apply(v1.StoreLeaseV1("first", 5.0))
     with pytest.raises(StoreFull):

@@ -14,7 +14,7 @@ from tests.store.test_background import Runs
 from trio_raft._client import crowd, link, members
 from trio_raft._client.probes import Probes
 from trio_raft._server.requests import client_queries, client_service
-from trio_raft._server.requests.beats import Beats
+from trio_raft._server.requests.beats import ClientHeartbeats
 from trio_raft._server.requests.waiters import Waiters
 from trio_raft._types.messages import ClientReply
 from trio_raft.store import Put, StoreMachine, Timeouts, use_store
@@ -125,7 +125,7 @@ async def test_a_mirror_that_falls_behind_holds_few_answers_and_misses_none(raft
 
 
 async def test_a_refused_open_query_is_logged_and_not_repeated_in_a_loop(raft_cluster, monkeypatch, counts, caplog):
-    monkeypatch.setattr(client_queries, "MOST_WAITING_QUERIES", 0)
+    monkeypatch.setattr(client_queries, "MAX_WAITING_QUERIES", 0)
     async with mirrored(raft_cluster):
         assert (counts["queries"] < 10, "waiting queries" in caplog.text) == (True, True)
 
@@ -258,10 +258,12 @@ async def test_a_beat_that_has_waited_in_a_buffer_says_nothing_of_the_present(au
 
 
 async def test_a_client_that_reads_nothing_gets_no_pile_of_beats(raft_cluster, monkeypatch):
-    sent, frame = [], Beats._frame
+    sent, frame = [], ClientHeartbeats._frame
     async with mirrored(raft_cluster):
-        monkeypatch.setattr(client_queries.Connection, "is_sending", True)
-        monkeypatch.setattr(Beats, "_frame", lambda *given, **named: sent.append(named) or frame(*given, **named))
+        monkeypatch.setattr(client_queries.ServedConnection, "is_sending", True)
+        monkeypatch.setattr(
+            ClientHeartbeats, "_frame", lambda *given, **named: sent.append(named) or frame(*given, **named)
+        )
         await trio.sleep(1)
         monkeypatch.undo()
     assert [each for each in sent if each["is_beat"]] == []

@@ -73,7 +73,7 @@ async def test_block_ends_connections_until_it_is_lifted(raft_cluster, caplog):
 
 @pytest.mark.slow
 async def test_calls_are_refused_before_the_connection_ends(raft_cluster, monkeypatch):
-    monkeypatch.setattr(roster, "LOOK_SECONDS", 1000)
+    monkeypatch.setattr(roster, "POLL_SECONDS", 1000)
     async with raft_cluster(StoreMachine, SETTINGS) as cluster, AsyncExitStack() as stack:
         await caught_up(cluster)
         operator = await stack.enter_async_context(use_store(cluster.nodes["n1"]))

@@ -62,7 +62,7 @@ async def test_a_backup_has_the_blocks(tmp_path, nursery, autojump_clock, monkey
 
 
 async def test_ending_the_leases_frees_locks_and_keeps_data(raft_cluster, monkeypatch):
-    monkeypatch.setattr(apply, "MOST_ITEMS", 2)
+    monkeypatch.setattr(apply, "MAX_ITEMS", 2)
     async with AsyncExitStack() as stack:
         cluster = await stack.enter_async_context(raft_cluster(StoreMachine, SETTINGS, size=1))
         operator = await stack.enter_async_context(client_store(cluster))
@@ -83,7 +83,7 @@ async def test_ending_the_leases_frees_locks_and_keeps_data(raft_cluster, monkey
 
 def test_leases_end_in_steps_and_cost_no_job_an_attempt(monkeypatch):
     """Waiters go first, so the lock is not handed from one to the next."""
-    monkeypatch.setattr(apply, "MOST_ITEMS", 3)
+    monkeypatch.setattr(apply, "MAX_ITEMS", 3)
     driver = Driver()
     jobs = push(driver, b"1", b"2", b"3", queue="shop/q")
     for lease in "shop/1", "/shop/2", "shop/3", "shop/4", "shop2/5":
@@ -120,7 +120,7 @@ async def test_a_limited_client_cannot_block_lift_or_list(raft_cluster):
 
 
 async def test_bad_names_and_too_many_blocks(raft_cluster, monkeypatch):
-    monkeypatch.setattr(namespaces, "MOST_BLOCKED", 1)
+    monkeypatch.setattr(namespaces, "MAX_BLOCKED_NAMESPACES", 1)
     async with one_store(raft_cluster) as store:
         for name in "", "shop/", "trio_raft", "a\x1b[2J", "x" * 100_000:
             for call in store.block_namespace, store.unblock_namespace:

@@ -19,7 +19,7 @@ from trio_raft.store._client.values import unpack
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format import commands_v4 as v4
-from trio_raft.store._format.run_history import MOST_SPANS, RunHistory, Span
+from trio_raft.store._format.run_history import MAX_SPANS, RunHistory, Span
 from trio_raft.store._format.schedules import Claim
 from trio_raft.testing._world.environment import EPOCH
 
@@ -304,7 +304,7 @@ def test_the_hours_that_a_wrong_clock_has_passed_get_their_runs():
 
 def test_they_get_them_also_after_many_longer_outages():
     job = Hourly()
-    for _ in range(MOST_SPANS):
+    for _ in range(MAX_SPANS):
         job.live(1)
         job.driver.advance(11 * HOUR)
     assert (job.live(1), job.set_clocks(4 * HOUR), job.set_clocks(0)) == ([97], 101, None)
@@ -400,7 +400,7 @@ def test_a_history_is_bounded_and_forgets_no_run(seed):
             assert not history.has_run(instant, 0)
         else:
             made.add(instant)
-        assert len(history.spans) <= MOST_SPANS + 1
+        assert len(history.spans) <= MAX_SPANS + 1
         assert all(history.has_run(each, 0) for each in made)
 
 

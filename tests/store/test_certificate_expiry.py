@@ -66,8 +66,8 @@ async def test_connection_ends_with_the_chain(tmp_path, monkeypatch, first_to_ex
 
 async def test_renewed_client_notices_nothing(tmp_path, monkeypatch):
     """It moves to a new connection before the old one expires, with its lock, its calls and its watch (A8)."""
-    monkeypatch.setattr(credentials, "LOOK_SECONDS", 0.05)
-    monkeypatch.setattr(renewal, "LONGEST_PAUSE", 0.1)
+    monkeypatch.setattr(credentials, "POLL_SECONDS", 0.05)
+    monkeypatch.setattr(renewal, "MAX_SPREAD_SECONDS", 0.1)
     authority = Authority(tmp_path / "tls")
     tls = authority.issue("shop", SHOP, days=(-1, 1))
     async with member(tmp_path, authority) as (operator, connect), connect(tls) as store, store.lock("job") as lock:
@@ -87,8 +87,8 @@ async def test_renewed_client_notices_nothing(tmp_path, monkeypatch):
 
 async def test_leases_are_renewed_while_the_old_connection_awaits_a_reply(tmp_path, monkeypatch):
     """After a certificate's renewal, that reply may take longer than a lease lasts (X15)."""
-    monkeypatch.setattr(credentials, "LOOK_SECONDS", 0.05)
-    monkeypatch.setattr(renewal, "LONGEST_PAUSE", 0.0)
+    monkeypatch.setattr(credentials, "POLL_SECONDS", 0.05)
+    monkeypatch.setattr(renewal, "MAX_SPREAD_SECONDS", 0.0)
     authority = Authority(tmp_path / "tls")
     tls = authority.issue("shop", SHOP, days=(-1, 1))
     async with member(tmp_path, authority) as (operator, connect), connect(tls) as store, store.lease(5) as lease:
@@ -111,8 +111,8 @@ async def test_leases_are_renewed_while_the_old_connection_awaits_a_reply(tmp_pa
 
 async def test_certificate_with_other_rights_is_no_renewal(tmp_path, monkeypatch):
     """The program keeps its connection, and so its rights, until it is restarted."""
-    monkeypatch.setattr(credentials, "LOOK_SECONDS", 0.05)
-    monkeypatch.setattr(renewal, "LONGEST_PAUSE", 0.0)
+    monkeypatch.setattr(credentials, "POLL_SECONDS", 0.05)
+    monkeypatch.setattr(renewal, "MAX_SPREAD_SECONDS", 0.0)
     authority = Authority(tmp_path / "tls")
     tls = authority.issue("shop", SHOP, days=(-1, 1))
     async with member(tmp_path, authority) as (operator, connect), connect(tls) as store:

@@ -20,7 +20,7 @@ def digest(driver):
 @pytest.mark.parametrize("seed", seeds(1, 3))
 def test_restored_store_has_the_same_digest(seed, portion, monkeypatch):
     """Also later, with a history that overflows, hidden keys, waiters and queues.  Each change shows (V1)."""
-    monkeypatch.setattr(_machine, "MOST_ITEMS", portion)
+    monkeypatch.setattr(_machine, "MAX_ITEMS", portion)
     monkeypatch.setattr(history, "BLOCK_BYTES", 4 << 10)
     monkeypatch.setattr(history, "HISTORY_BYTES", 20 << 10)
     run, states = Comparison(rng := random.Random(seed)), {}

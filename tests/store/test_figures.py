@@ -14,7 +14,7 @@ from trio_raft.store import Push, StoreFull, StoreMachine
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
-from trio_raft.store._machine.leases import MOST_LEASES
+from trio_raft.store._machine.leases import MAX_LEASES
 
 pytestmark = pytest.mark.slow
 
@@ -81,7 +81,7 @@ def test_one_large_write_does_not_make_a_store_full(used, at_once, later):
 
 def test_leases_have_a_limit():
     driver = Driver()
-    for number in range(MOST_LEASES):
+    for number in range(MAX_LEASES):
         driver.apply(v1.StoreLeaseV1(f"{number:032}", 60.0))
     assert figure(driver, "leases").is_full
     driver.apply(v1.StoreReleaseV1(f"{0:032}", 60.0, False))

@@ -20,7 +20,7 @@ from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.results import unpack_job_answer, unpack_work_result
-from trio_raft.store._machine.failure_quota import SHORT_ERROR_BYTES, SMALLEST_RESERVE
+from trio_raft.store._machine.failure_quota import MIN_RESERVED_DELIVERIES, SHORT_ERROR_BYTES
 from trio_raft.testing import ClusterSettings, MemoryStore
 
 pytestmark = pytest.mark.slow
@@ -375,7 +375,7 @@ def test_no_failure_grows_a_full_store_by_a_quarter(driver, way):
     assert size(driver) <= 75_000
     start = b"the lease expired" if way in ("expiry of a take", "deaths") else b"ConnectionError"
     if way == "late report":
-        jobs = jobs[:SMALLEST_RESERVE]  # The others have not remembered their deliveries.
+        jobs = jobs[:MIN_RESERVED_DELIVERIES]  # The others have not remembered their deliveries.
     assert {(status(driver, job)[0], shown(driver, job).error[: len(start)]) for job in jobs} == {("q/failed", start)}
 
 
@@ -390,7 +390,7 @@ def test_an_error_is_cut_to_what_fits_but_not_inside_a_character(driver, room, k
 
 def test_a_late_acknowledgement_counts_above_the_quota(driver):
     """(X12)"""
-    jobs = push(driver, *[b"1"] * SMALLEST_RESERVE)
+    jobs = push(driver, *[b"1"] * MIN_RESERVED_DELIVERIES)
     driver.apply(v2.StoreQuotaV2(0))
     worker = Worker(driver, "a-1")
     worker.say(len(jobs))

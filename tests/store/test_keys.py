@@ -49,7 +49,7 @@ async def test_an_error_between_steps_says_how_many_keys_are_gone(raft_cluster, 
         await anext(other.watch("p/", after=revision))
         await other.end_lock("lock", lock.token)
 
-    monkeypatch.setattr(_machine, "MOST_ITEMS", 2)
+    monkeypatch.setattr(_machine, "MAX_ITEMS", 2)
     async with two_stores(raft_cluster) as (_, store, other), trio.open_nursery() as nursery:
         revision = await store.commit([Put(f"p/{number}", 1) for number in range(100)])
         with pytest.raises(LeaseLost) as caught:
@@ -62,8 +62,8 @@ async def test_an_error_between_steps_says_how_many_keys_are_gone(raft_cluster, 
 
 
 def test_expired_keys_do_not_count_towards_the_limit_of_delete_prefix(monkeypatch):
-    monkeypatch.setattr(_machine, "MOST_ITEMS", 2)
-    monkeypatch.setattr(_machine, "MOST_SCANNED", 6)
+    monkeypatch.setattr(_machine, "MAX_ITEMS", 2)
+    monkeypatch.setattr(_machine, "MAX_SCANNED_KEYS", 6)
     driver = Driver()
     driver.apply(commit(put("p/0"), *(put(f"p/{number}", ttl=1.0) for number in range(1, 12)), put("p/x")))
     driver.advance(2)

@@ -182,7 +182,7 @@ async def test_many_blocks_end_quickly_in_an_outage(raft_cluster):
 
 
 async def test_without_room_for_a_place_a_singleton_takes_a_lease_of_its_own(raft_cluster, monkeypatch, caplog):
-    monkeypatch.setattr(lock_groups, "MOST_PLACES", 3)
+    monkeypatch.setattr(lock_groups, "MAX_PLACES", 3)
     function = Runs()
     async with one_store(raft_cluster) as store, singletons(store, function, 5, every=5):
         await trio.sleep(7)

@@ -39,10 +39,10 @@ def run(request, raft_store):
 @pytest.fixture
 def impatient(monkeypatch):
     """For functions that never end."""
-    monkeypatch.setattr(settling, "PATIENCE", 20)
-    monkeypatch.setattr(settling, "LATER_PATIENCE", 2)
-    monkeypatch.setattr(settling, "MOST_ROUNDS", 100)
-    monkeypatch.setattr(settling, "LONGEST_GRACE", 0.5)
+    monkeypatch.setattr(settling, "WAIT_TICKS", 20)
+    monkeypatch.setattr(settling, "LATER_WAIT_TICKS", 2)
+    monkeypatch.setattr(settling, "MAX_ROUNDS", 100)
+    monkeypatch.setattr(settling, "MAX_GRACE_SECONDS", 0.5)
 
 
 # ---------------------------------------------------------------------------------------- time
@@ -148,12 +148,12 @@ def test_the_clock_begins_at_any_date_and_then_only_goes_forward(raft_store, run
 
 def test_a_function_with_a_time_limit_gets_more_real_time(raft_store, monkeypatch):
     def work(job):
-        until = host.settling.ticks + 2 * settling.PATIENCE
+        until = host.settling.ticks + 2 * settling.WAIT_TICKS
         while host.settling.ticks < until:
             time.sleep(0.001)
         were_stopped.append(job.lost.is_set())
 
-    monkeypatch.setattr(settling, "PATIENCE", 20)
+    monkeypatch.setattr(settling, "WAIT_TICKS", 20)
     monkeypatch.setattr(settling, "LIMITED_FACTOR", 100)
     host, were_stopped = raft_store._host, []
     with raft_store.worker("mail", work, time_limit="1h"):

@@ -34,7 +34,7 @@ def disturb(run):
 )
 @seeds
 def test_machine_agrees_with_the_model(seed, upgrade_at, portion, monkeypatch):
-    monkeypatch.setattr(_machine, "MOST_ITEMS", portion)
+    monkeypatch.setattr(_machine, "MAX_ITEMS", portion)
     run = Comparison(rng := random.Random(seed))
     for number in range(500):
         disturb(run)

@@ -9,7 +9,7 @@ from tests.store.neighbours import run_seed
 from tests.store.promises import BrokenPromise
 from tests.support.extent import extent
 from trio_raft._client.crowd import FEW
-from trio_raft._server.pacing.pace import Pace
+from trio_raft._server.pacing.pace import InFlightLimit
 from trio_raft._server.requests.late_commands import LateCommands
 
 pytestmark = pytest.mark.slow
@@ -43,7 +43,7 @@ def wait_for_own_disk(patch):
 
 
 def admit_everything(patch):
-    patch.setattr(Pace, "has_room", lambda *_: True)
+    patch.setattr(InFlightLimit, "has_room", lambda *_: True)
 
 
 @pytest.mark.parametrize(

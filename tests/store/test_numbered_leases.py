@@ -182,7 +182,7 @@ async def test_a_lease_ends_with_its_keys_and_on_time(raft_cluster):
 
 
 async def test_leaked_leases_leave_room_for_the_locks_of_the_store(raft_cluster, monkeypatch):
-    monkeypatch.setattr(numbered_leases, "MOST_NUMBERED", 3)
+    monkeypatch.setattr(numbered_leases, "MAX_NUMBERED_LEASES", 3)
     async with one_store(raft_cluster) as store:
         raw = RawStore(store)
         first, *_ = [await raw.grant(60) for _ in range(3)]

@@ -123,7 +123,7 @@ async def test_a_write_that_was_sent_ends_at_the_outcome_timeout(raft_cluster, r
 @both_roles
 async def test_a_write_in_doubt_does_not_hold_up_later_ones(raft_cluster, role, monkeypatch):
     """Also when the session may number no more commands (X3)."""
-    monkeypatch.setattr(session, "MOST_IN_FLIGHT", 3)
+    monkeypatch.setattr(session, "MAX_IN_FLIGHT", 3)
     async with store_of_three(raft_cluster, role) as (cluster, store, _), trio.open_nursery() as nursery:
         await trio.sleep(2)
         for member in cluster.ids:

@@ -137,7 +137,7 @@ async def outcome_of(call):
 @pytest.mark.parametrize("seed", seeds(1, 3))
 async def test_operations_agree_with_the_model_and_the_changes(seed, portion, monkeypatch):
     """With portions of one, keys that have expired stay hidden for some steps."""
-    monkeypatch.setattr(_machine, "MOST_ITEMS", portion)
+    monkeypatch.setattr(_machine, "MAX_ITEMS", portion)
     draw, direct = random.Random(seed), Direct()
     raw = direct.raw()
     for key in KEYS * 2:

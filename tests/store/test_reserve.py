@@ -34,7 +34,7 @@ ITEM = 400
 
 
 def set_limits(monkeypatch, most):
-    for module, name in (leases, "MOST_LEASES"), (numbered_leases, "MOST_NUMBERED"), (schedules, "MOST_SCHEDULES"):
+    for module, name in (leases, "MAX_LEASES"), (numbered_leases, "MAX_NUMBERED_LEASES"), (schedules, "MAX_SCHEDULES"):
         monkeypatch.setattr(module, name, most)
         monkeypatch.setattr(figures, name, most)
 
@@ -249,7 +249,7 @@ def random_command(draw, latest_format):
 def test_the_tallies_agree_with_a_recount_and_a_restored_machine_does_the_same(seed, monkeypatch):
     """In each format, and mostly at the limits."""
     set_limits(monkeypatch, 11)
-    monkeypatch.setattr(namespaces, "MOST_KNOWN", 3)
+    monkeypatch.setattr(namespaces, "MAX_KNOWN_NAMESPACES", 3)
     draw = random.Random(seed)
     both = applies, restores = Driver(), Driver()
     for each in both:

@@ -102,7 +102,7 @@ def test_doubling_ends_at_an_hour(backoff, pauses):
     driver = Driver()
     driver.apply(commit_v2(v1.PushV1("q", b"\1")))
     for number, pause in enumerate(pauses):
-        driver.apply(take_v2(str(number), wait=False, attempts=v2.MOST_ATTEMPTS, backoff=backoff))
+        driver.apply(take_v2(str(number), wait=False, attempts=v2.MAX_ATTEMPTS, backoff=backoff))
         driver.apply(v2.StoreReleaseV2(str(number), 5.0, outcomes.FAILED, b""))
         driver.advance(pause - 1)
         with pytest.raises(Conflict):

@@ -26,7 +26,7 @@ VALUES = *map(msgpack.packb, (5, 0.5, 600.0, 0, -1, True, math.nan, math.inf, 1e
 ODD = {
     str: ("", "\0", "x" * 101, "x" * 5000, "\ud800"),
     bytes: (b"", b"\xc1", b"x" * 5000),
-    float: (0.0, -1.0, 1e-9, 0.001, float(v1.LONGEST_TTL), v3.LATEST_TIME, 1e300, math.inf, -math.inf, math.nan),
+    float: (0.0, -1.0, 1e-9, 0.001, float(v1.MAX_TTL_SECONDS), v3.LATEST_TIME, 1e300, math.inf, -math.inf, math.nan),
     int: (-1, 0, 5, 6, 1 << 62),
     bool: (False, True),
 }
@@ -106,7 +106,7 @@ def waiting(driver):
 @pytest.mark.parametrize("seed", seeds(1, 100))
 def test_random_commands_keep_the_table_sound(seed, monkeypatch):
     """The twin is restored from a snapshot now and then."""
-    monkeypatch.setattr(schedules, "MOST_SCHEDULES", MOST)
+    monkeypatch.setattr(schedules, "MAX_SCHEDULES", MOST)
     driver, twin, counts = Driver(), Driver(), Counter()
     requests, table = Requests(seed, driver), driver.machine._state.schedules
     for each in driver, twin:
@@ -145,7 +145,7 @@ def names_in(driver):
 
 
 def test_full_table_forgets_only_an_ended_period_that_nobody_runs(monkeypatch):
-    monkeypatch.setattr(schedules, "MOST_SCHEDULES", 4)
+    monkeypatch.setattr(schedules, "MAX_SCHEDULES", 4)
     driver = Driver()
     claim(driver, "cron", cron="* * * * * UTC", instant=960.0, following=1020.0)
     for name, period in ("held", 10.0), ("long", 1000.0), ("short", 50.0):

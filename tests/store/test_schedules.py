@@ -101,7 +101,7 @@ def test_a_full_store_runs_the_job_that_frees_it(memory, rule, caplog):
 
 
 def test_a_run_that_the_store_cannot_record_is_due_by_the_wall_clock(memory, monkeypatch):
-    monkeypatch.setattr("trio_raft.store._machine.schedules.MOST_SCHEDULES", 0)
+    monkeypatch.setattr("trio_raft.store._machine.schedules.MAX_SCHEDULES", 0)
     before = datetime.now(UTC)
     live(memory, "1m", runs := [], every="1h")
     [lock] = runs

@@ -130,7 +130,7 @@ def correct_no_calendar(patch):
 
 
 def correct_calendar_at_once(patch):
-    patch.setattr(calendar_watch, "PATIENCE_SECONDS", 0.0)
+    patch.setattr(calendar_watch, "CORRECT_AFTER_SECONDS", 0.0)
 
 
 def remember_no_run(patch):

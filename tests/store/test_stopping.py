@@ -143,8 +143,8 @@ def test_a_slow_thread_gets_its_grace_period_in_real_time(raft_store, monkeypatc
         has_begun.set()
         time.sleep(0.3)
 
-    monkeypatch.setattr(settling, "PATIENCE", 20)  # A tenth of a second.
-    monkeypatch.setattr(settling, "LATER_PATIENCE", 1)
+    monkeypatch.setattr(settling, "WAIT_TICKS", 20)  # A tenth of a second.
+    monkeypatch.setattr(settling, "LATER_WAIT_TICKS", 1)
     has_begun = threading.Event()
     job_id = raft_store.push("mail", 1)
     with raft_store.worker("mail", send, grace=1000):

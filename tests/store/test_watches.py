@@ -70,7 +70,7 @@ async def test_a_quiet_watch_can_always_resume(raft_cluster):
 
 
 async def test_the_first_batch_of_several_pages_is_one_state(raft_cluster, monkeypatch):
-    monkeypatch.setattr(v1, "MOST_ITEMS", 10)
+    monkeypatch.setattr(v1, "MAX_ITEMS", 10)
 
     async def write():
         for number in range(1, 39):
@@ -97,7 +97,7 @@ async def test_a_watch_begins_while_writers_replace_the_whole_history(raft_clust
         while True:
             await store.commit([Add(written), Add("w/299"), Put("a", 1), Put("b", 1)])
 
-    monkeypatch.setattr(v1, "MOST_ITEMS", 10)
+    monkeypatch.setattr(v1, "MAX_ITEMS", 10)
     async with one_store(raft_cluster) as store, trio.open_nursery() as nursery:
         for start in range(0, 300, 10):
             before = await store.commit([Put(f"w/{number:03}", 0) for number in range(start, start + 10)])
@@ -174,7 +174,7 @@ async def test_short_outages_of_a_member_do_not_add_up(autojump_clock):
 
 async def test_watches_of_many_lengths_miss_nothing(raft_cluster, monkeypatch):
     """The large commit wakes them all, and the machine forgets their lengths."""
-    monkeypatch.setattr(_machine, "MOST_NOTIFIES", 10)
+    monkeypatch.setattr(_machine, "MAX_NOTIFIES", 10)
     async with one_store(raft_cluster) as store:
         position, seen = await store.put("other", 0), {}
 

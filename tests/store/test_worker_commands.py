@@ -153,7 +153,7 @@ class RandomRun:
             "backoff": [-1.0, math.nan, 1e9],
             "holder": [b"\xc1", bytes(v3.HOLDER_BYTES + 1)],
             "seen": [-1, 0, 1 << 63],
-            "room": [-2, v1.MOST_ITEMS, v1.MOST_ITEMS + 1],
+            "room": [-2, v1.MAX_ITEMS, v1.MAX_ITEMS + 1],
             "renewed": [numbers, numbers * 1000],
             "done": [numbers, numbers * 1000],
             "returned": [
@@ -204,11 +204,11 @@ class RandomRun:
 
 
 @pytest.mark.parametrize("format_4_from", [pytest.param(None, marks=pytest.mark.soak), 100])
-@pytest.mark.parametrize("most_leases", [leases.MOST_LEASES, 12])
+@pytest.mark.parametrize("most_leases", [leases.MAX_LEASES, 12])
 @pytest.mark.parametrize("seed", seeds(1, 100))
 def test_restored_machine_does_the_same_and_no_job_is_lost(seed, most_leases, format_4_from, monkeypatch):
     """No job has two holders or changes its queue, no waiter is passed over, and a refusal changes nothing (X11)."""
-    monkeypatch.setattr(leases, "MOST_LEASES", most_leases)
+    monkeypatch.setattr(leases, "MAX_LEASES", most_leases)
     monkeypatch.setattr(workers, "DELIVERED_BYTES", 300)
     run = RandomRun(seed)
     run.apply(commit_v2())
@@ -267,7 +267,7 @@ def test_result_fits_a_frame_of_64_kib_and_the_worker_comes_for_the_rest():
 
 
 def test_one_command_refunds_a_bounded_number_of_deliveries(monkeypatch):
-    monkeypatch.setattr("trio_raft.store._machine.jobs.MOST_ITEMS", 3)
+    monkeypatch.setattr("trio_raft.store._machine.jobs.MAX_ITEMS", 3)
     driver = Driver()
     jobs = push(driver, *[b"1"] * 5)
     driver.apply(work(room=5))
@@ -287,7 +287,7 @@ def test_isolated_job_that_nobody_takes_does_not_slow_the_deal():
         gc.disable()
         try:
             began = time.process_time()
-            push(driver, *[b"2"] * v1.MOST_ITEMS)
+            push(driver, *[b"2"] * v1.MAX_ITEMS)
             return time.process_time() - began
         finally:
             gc.enable()
@@ -305,7 +305,7 @@ def test_refused_command_does_not_change_the_format():
 
 def test_worker_learns_that_it_has_no_lease_also_if_it_wants_no_job(monkeypatch):
     """Or it would find its lease missing and ask again, without a pause."""
-    monkeypatch.setattr(leases, "MOST_LEASES", 1)
+    monkeypatch.setattr(leases, "MAX_LEASES", 1)
     driver = Driver()
     driver.apply(take_v2("other"))
     assert [driver.apply(work(room=room))[0] for room in (1, 0, -1)] == [1, 1, 0]

@@ -274,9 +274,9 @@ def test_abandoned_threads_are_bounded(raft_store, monkeypatch, caplog):
     def function(job):
         may_end.wait() if job.value == "hangs" else done.append(job.value)
 
-    monkeypatch.setattr(worker, "FEWEST_ABANDONED", 1)
+    monkeypatch.setattr(worker, "MIN_ABANDONED_CALLS", 1)
     monkeypatch.setattr(worker, "at_bound", [lambda: done.append("bound")])
-    monkeypatch.setattr("trio_raft.testing._store.settling.PATIENCE", 20)
+    monkeypatch.setattr("trio_raft.testing._store.settling.WAIT_TICKS", 20)
     may_end, done = threading.Event(), []
     raft_store.commit([Push("mail", each) for each in ("hangs", 1, "hangs", 2)])
     with raft_store.worker("mail", function, attempts=1, time_limit=5):
@@ -296,7 +296,7 @@ def test_an_operator_frees_the_place_of_a_thread_that_hangs(raft_store, monkeypa
             has_begun.set()
             may_end.wait()
 
-    monkeypatch.setattr("trio_raft.testing._store.settling.PATIENCE", 20)
+    monkeypatch.setattr("trio_raft.testing._store.settling.WAIT_TICKS", 20)
     taken, has_begun, may_end = [], threading.Event(), threading.Event()
     with raft_store.worker("mail", function):
         job_id = raft_store.push("mail", 1)
@@ -622,8 +622,8 @@ async def test_takers_give_way_when_the_last_member_is_upgraded(raft_cluster, mo
 
 
 def test_the_fixture_skips_the_time_of_a_long_job(monkeypatch):
-    monkeypatch.setattr("trio_raft.testing._store.settling.PATIENCE", 10)
-    monkeypatch.setattr("trio_raft.testing._store.settling.LATER_PATIENCE", 1)
+    monkeypatch.setattr("trio_raft.testing._store.settling.WAIT_TICKS", 10)
+    monkeypatch.setattr("trio_raft.testing._store.settling.LATER_WAIT_TICKS", 1)
     taken, may_end = [], threading.Event()
     with MemoryStore() as store, store.worker("mail", lambda job: (taken.append(job), may_end.wait())):
         store.push("mail", 1)

@@ -310,7 +310,7 @@ def test_outbox_keeps_later_entries_and_nothing_of_a_trial():
 
 @pytest.mark.parametrize("count", [3, 4, 9])
 def test_step_with_too_many_messages_is_a_gap_for_all(count, monkeypatch):
-    monkeypatch.setattr("trio_raft._server.applying.outbox.MOST_MESSAGES", 5)
+    monkeypatch.setattr("trio_raft._server.applying.outbox.MAX_MESSAGES", 5)
     member = Member()
     member.publish(1, COMMAND, [("a", b"x")] * count)
     assert [each.topic for each in member.outbox.take(1)] == ([ALL_TOPICS] if count > 3 else ["a", "a", "a"])

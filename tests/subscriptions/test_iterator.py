@@ -20,7 +20,7 @@ from trio_raft._calls.subscription import subscribe
 from trio_raft._classes.publishing import publish
 from trio_raft._client.members import STATE
 from trio_raft._client.subscriber import ClientSource
-from trio_raft._server.applying.outbox import Outbox
+from trio_raft._server.applying.outbox import MessageOutbox
 
 CODEC = Ledger._raft_message_codec()
 LARGE = b"x" * (QUICK_RESULT_BYTES + 1)
@@ -183,7 +183,7 @@ def test_bounds_of_topics():
 
 
 def test_message_may_fill_half_the_buffer(caplog):
-    outbox = Outbox(make_config(limits=Limits(message_buffer_bytes=10_000)))
+    outbox = MessageOutbox(make_config(limits=Limits(message_buffer_bytes=10_000)))
     longest = 5000 - (len(CODEC.encode(bytes(1000))) - 1000)
     declaration = SimpleNamespace(name="Ledger", message_codec=CODEC)
     for size in (longest + 1, longest + 1, longest):

@@ -53,7 +53,7 @@ def drawn_step(draws):
 @pytest.mark.parametrize("remembered", [5, 1000])
 @pytest.mark.parametrize("seed", seeds(1, 20))
 def test_messages_equal_the_rows(seed, remembered, monkeypatch):
-    monkeypatch.setattr(write_connection, "MOST_STATEMENTS", remembered)
+    monkeypatch.setattr(write_connection, "MAX_STATEMENTS", remembered)
     draws = random.Random(seed)
     ledger = Scripted(":memory:")
     for _ in range(30):
@@ -64,7 +64,7 @@ def test_messages_equal_the_rows(seed, remembered, monkeypatch):
 def test_savepoints_with_new_names_are_forgotten():
     ledger = Scripted(":memory:")
     ledger.run([("executescript", f"savepoint s{number}; release s{number}") for number in range(600)])
-    assert len(ledger.db.savepoints.statements) <= write_connection.MOST_STATEMENTS
+    assert len(ledger.db.savepoints.statements) <= write_connection.MAX_STATEMENTS
 
 
 @pytest.mark.slow

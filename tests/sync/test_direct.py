@@ -39,8 +39,8 @@ BRIEF = 0.01
 @pytest.fixture(autouse=True)
 def long_loans(monkeypatch):
     monkeypatch.setattr(short_way, "LOAN", 1000)
-    monkeypatch.setattr(short_way, "LONGEST_GAP", 1000)
-    monkeypatch.setattr(short_way, "PATIENCE", PATIENCE / 2)
+    monkeypatch.setattr(short_way, "MAX_GAP_SECONDS", 1000)
+    monkeypatch.setattr(short_way, "REPLY_WAIT_SECONDS", PATIENCE / 2)
     monkeypatch.setattr(short_way, "STUCK", PATIENCE * 5)
     monkeypatch.setattr(beats, "PROBE_INTERVAL", 1000)
     monkeypatch.setattr(client_service, "FEW_CLIENTS", 0)  # As in a fleet, the member's shared reader gets the faults.
@@ -237,7 +237,7 @@ def test_calls_need_no_further_connection_or_session(scene):
 
 def test_a_loan_that_is_used_up_is_followed_by_another(scene, monkeypatch):
     for module in (short_way, loans):
-        monkeypatch.setattr(module, "MOST_TURNS", 10)
+        monkeypatch.setattr(module, "MAX_TURNS", 10)
     scene.lend()
     before = scene.direct.answered
     results = [scene.client.propose("a") for _ in range(25)]
@@ -393,7 +393,7 @@ def test_signal_handler_may_call_during_a_call(scene):
 @pytest.mark.parametrize("step", ["sent_data", "_reply_in"], ids=["sending", "reading"])
 def test_thread_that_stops_at_the_socket_holds_up_no_other(scene, monkeypatch, step):
     """As under a debugger.  The client reconnects, and finishes the call."""
-    has_stopped, may_go_on, original = threading.Event(), threading.Event(), getattr(loans.Loan, step)
+    has_stopped, may_go_on, original = threading.Event(), threading.Event(), getattr(loans.LentConnection, step)
 
     def stop(*arguments):
         if not has_stopped.is_set():
@@ -402,7 +402,7 @@ def test_thread_that_stops_at_the_socket_holds_up_no_other(scene, monkeypatch, s
         return original(*arguments)
 
     scene.lend()
-    monkeypatch.setattr(loans.Loan, step, stop)
+    monkeypatch.setattr(loans.LentConnection, step, stop)
     stopped = in_thread(scene.client.propose, "stopped")
     assert has_stopped.wait(PATIENCE)
     scene.direct._patience = BRIEF

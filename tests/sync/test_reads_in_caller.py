@@ -442,7 +442,7 @@ def test_series_of_reads_sees_each_write(node, kind, kept_for_ever):
 @pytest.fixture
 def kept_for_ever(monkeypatch):
     monkeypatch.setattr(kept_pin, "KEEP_SECONDS", PATIENCE)
-    monkeypatch.setattr(kept_pin, "LOOK_SECONDS", PATIENCE)
+    monkeypatch.setattr(kept_pin, "POLL_SECONDS", PATIENCE)
 
 
 def is_pinned(path, seconds):

@@ -3,7 +3,7 @@
 import trio
 
 from tests.tasks.parts import settle
-from trio_raft._rules.trust import Condition
+from trio_raft._rules.trust import ApplyCondition
 
 WAITING = "waiting"
 
@@ -32,6 +32,6 @@ class Call:
 
 def fence(server):
     """It serves no call any more, but still applies entries."""
-    server.trust.condition = Condition.HALTED
+    server.trust.condition = ApplyCondition.HALTED
     server.trust.may = server.trust.may._replace(serve=False)
     server.note_trust_changed()

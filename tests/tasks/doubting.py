@@ -5,7 +5,7 @@ from pathlib import Path
 from tests.tasks.parts import N1, make_config
 from trio_raft._errors import StorageFull
 from trio_raft._rules.trust import Trust
-from trio_raft._server.trust.member_trust import MemberTrust, Saved
+from trio_raft._server.trust.member_trust import MemberTrust, SavedTrust
 from trio_raft._settings.config import Timeouts
 from trio_raft.testing._world.environment import test_environment
 
@@ -29,7 +29,7 @@ class FenceNotes:
     def replace(self, notes):
         if self.is_full:
             raise StorageFull(Path("data"), 1)
-        self.saved = Saved.of(notes)
+        self.saved = SavedTrust.of(notes)
 
 
 class Member:
@@ -41,7 +41,7 @@ class Member:
     def __init__(self, value=Trust.TRUSTED, since=0, kept=0):
         self.environment = test_environment(1, latency=0.0)
         self.events = Events()
-        self.notes = FenceNotes(Saved(value, since, kept))
+        self.notes = FenceNotes(SavedTrust(value, since, kept))
         self.can_keep = True
         self.steps = []
         """What the guard has done."""

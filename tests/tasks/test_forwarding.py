@@ -50,10 +50,10 @@ from trio_raft._errors import (
     StorageFull,
     TransferFailed,
 )
-from trio_raft._server.pacing.pace import Pace
+from trio_raft._server.pacing.pace import InFlightLimit
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.forwarding import connect_to_leaders, find_read_index, submit, wait_until_current
-from trio_raft._server.requests.leader_link import MOST_UNANSWERED, RESULTS_KEPT, LeaderLink, LeaderLinks
+from trio_raft._server.requests.leader_link import MAX_UNANSWERED_COMMANDS, RESULTS_KEPT, LeaderLink, LeaderLinks
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.frames import encode_frame
 from trio_raft._transport.tcp import TCPTransport
@@ -77,7 +77,7 @@ COMMAND = EntryKind.COMMAND
 
 
 def make_link(**limits: int) -> LeaderLink:
-    return LeaderLink(N2, Limits(**limits), mock.Mock(Pace))
+    return LeaderLink(N2, Limits(**limits), mock.Mock(InFlightLimit))
 
 
 def submit_to(link: LeaderLink, data: bytes = b"x") -> Ticket[object]:
@@ -212,7 +212,7 @@ def test_reply_to_an_unknown_command() -> None:
 async def test_link_is_bounded(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """A link takes a bounded number of commands and bytes; further commands wait, and go in order (X5)."""
     link = make_link()
-    for _ in range(MOST_UNANSWERED):
+    for _ in range(MAX_UNANSWERED_COMMANDS):
         submit_to(link)
     assert link.submit_if_possible(b"x", COMMAND) is None
     small = make_link(pending_bytes=100)

@@ -8,10 +8,10 @@ import trio
 from tests.tasks.doubting import CONFIG, Member
 from tests.tasks.parts import N2, about, make_config
 from trio_raft._rules.trust import Finding, Trust
-from trio_raft._server.guard import OPENING_SECONDS, Guard, apply_before_closing
+from trio_raft._server.guard import OPENING_SECONDS, StateGuard, apply_before_closing
 from trio_raft._server.trust.digests import Digests
-from trio_raft._server.trust.member_trust import Refusal
-from trio_raft._server.trust.outcomes import Outcomes
+from trio_raft._server.trust.member_trust import RefusedReplay
+from trio_raft._server.trust.outcomes import OutcomeChecksums
 from trio_raft._settings.config import Timeouts
 
 
@@ -27,7 +27,7 @@ class Guarded(Member):
         self.journal = SimpleNamespace(overdue=lambda _now: is_disk_hung)
         self.machine_thread = None
         self.host = SimpleNamespace(copier=SimpleNamespace(snapshot_cost=3))
-        self.outcomes = Outcomes()
+        self.outcomes = OutcomeChecksums()
         self.outcomes.has_state = has_state
         self.digests = Digests()
         self.digests.capture_seconds = 2
@@ -37,7 +37,7 @@ class Guarded(Member):
     def guard(self, begins_after=0):
         """Its replay ends with entry 5."""
         replay = SimpleNamespace(last=5, accept=lambda: self.steps.append("accept"))
-        return Guard(self, None, None, self, self, replay, begins_after, "the last close")
+        return StateGuard(self, None, None, self, self, replay, begins_after, "the last close")
 
     async def begin_anew(self):
         self.steps.append("new record")
@@ -65,7 +65,7 @@ async def test_a_start_waits_only_for_a_replay_that_may_still_pass(autojump_cloc
         assert await seconds_of(guard.wait_until_checked()) == 0
     assert await seconds_of(Guarded(closed=True).guard().wait_until_checked()) == 0
     assert await seconds_of(member.guard().wait_until_checked()) == OPENING_SECONDS
-    member.trust.refuse(Refusal("entry 3 differs", last=5, can_resume=True))
+    member.trust.refuse(RefusedReplay("entry 3 differs", last=5, can_resume=True))
     assert await seconds_of(member.guard().wait_until_checked()) == OPENING_SECONDS
     member.trust.stop_waiting()
     assert await seconds_of(member.guard().wait_until_checked()) == 0

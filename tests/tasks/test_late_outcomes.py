@@ -70,7 +70,7 @@ class Follower:
 async def follower(nursery, monkeypatch):
     monkeypatch.setattr(late_outcomes, "ask_leader", Follower.ask_leader)
     monkeypatch.setattr(late_outcomes, "submit", Follower.submit)
-    monkeypatch.setattr(late_outcomes, "MOST_REQUESTS", 2)
+    monkeypatch.setattr(late_outcomes, "MAX_REQUESTS", 2)
     server = Follower()
     nursery.start_soon(late_outcomes.fetch_late_outcomes, server, CODEC)
     await trio.sleep(1)

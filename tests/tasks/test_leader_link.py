@@ -15,9 +15,9 @@ from trio_raft._calls.leader_calls import TellCommits, encode_call
 from trio_raft._calls.leader_outcomes import encode_error, encode_result
 from trio_raft._calls.tickets import EndedCalls, WaitingCommand
 from trio_raft._errors import ProtocolError
-from trio_raft._server.pacing.distance import Distance
+from trio_raft._server.pacing.distance import RoundTripEstimate
 from trio_raft._server.requests import leader_link
-from trio_raft._server.requests.leader_link import CALLS_KEPT_FROM_READS, MOST_CALLS, LeaderLink, LeaderLinks
+from trio_raft._server.requests.leader_link import CALLS_KEPT_FROM_READS, MAX_CALLS, LeaderLink, LeaderLinks
 from trio_raft._transport.frames import FrameDecoder
 from trio_raft._types.entry import COMMAND_ID_BYTES, EntryKind, record_size
 from trio_raft._types.messages import CommandsReply, ForwardedCall, ForwardedCommands
@@ -190,7 +190,7 @@ class Model:
 @pytest.mark.parametrize("seed", seeds(1, 20))
 def test_each_command_gets_its_own_outcome_or_returns_in_order(monkeypatch, seed):
     monkeypatch.setattr(leader_link, "MAX_FORWARDED_COMMANDS", IN_A_FRAME)
-    monkeypatch.setattr(leader_link, "MOST_UNANSWERED", UNANSWERED)
+    monkeypatch.setattr(leader_link, "MAX_UNANSWERED_COMMANDS", UNANSWERED)
     monkeypatch.setattr(leader_link, "RESULTS_KEPT", KEPT)
     draws = random.Random(seed)
     for _ in range(50):
@@ -229,8 +229,8 @@ async def test_reads_share_only_a_request_that_has_not_left(monkeypatch, seed):
     monkeypatch.setattr(leader_link, "READ_GAP", 2)
     draws = random.Random(seed)
     now = 0
-    distance = Distance(150)
-    link = LeaderLink(N2, Limits(), FixedPace(), now=lambda: now, distance=Distance(150))
+    distance = RoundTripEstimate(150)
+    link = LeaderLink(N2, Limits(), FixedPace(), now=lambda: now, distance=RoundTripEstimate(150))
     sent = {}
     unsent = free = None
     for step in range(600):
@@ -239,7 +239,7 @@ async def test_reads_share_only_a_request_that_has_not_left(monkeypatch, seed):
         assert ticket is unsent if unsent else ticket not in [each for each, _ in sent.values()]
         unsent = ticket
         ages = [now - time for _, time in sent.values()]
-        has_room = free not in sent or (len(sent) <= MOST_CALLS - CALLS_KEPT_FROM_READS and min(ages) >= 2)
+        has_room = free not in sent or (len(sent) <= MAX_CALLS - CALLS_KEPT_FROM_READS and min(ages) >= 2)
         frames = frames_of(link)
         assert bool(frames) == (has_room and not distance.is_late(max(ages, default=0)))
         for frame in frames:
@@ -361,9 +361,9 @@ def test_commands_of_a_crashed_node_name_the_crash():
 async def test_one_request_for_reads_fits_beside_the_most_calls(monkeypatch, nursery):
     monkeypatch.setattr(leader_link, "READ_GAP", 0)
     link = make_link()
-    for _ in range(MOST_CALLS):
+    for _ in range(MAX_CALLS):
         Call(nursery, link.ask, TellCommits())
     await settle()
-    for count in (MOST_CALLS + 1, 0):
+    for count in (MAX_CALLS + 1, 0):
         link.join_read()
         assert count == len(frames_of(link))

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.extent import seeds
 from trio_raft import StorageError, StorageFull
-from trio_raft._calls.session_table import NO_RESULT, Sessions, encode_lifetime
+from trio_raft._calls.session_table import NO_RESULT, SessionTable, encode_lifetime
 from trio_raft._errors import _no_descriptors
 from trio_raft._server.applying import machine_notes
 from trio_raft._server.applying.history import MachineHistory
@@ -25,7 +25,7 @@ ROOM = 40
 
 
 class Disk:
-    """Stands in for ``Notes``, and for the database that carries outcomes."""
+    """Stands in for ``NotesFile``, and for the database that carries outcomes."""
 
     def __init__(self, durable=(), carried=b""):
         self.durable = list(durable)
@@ -69,7 +69,7 @@ class Member:
     def __init__(self, disk=None, *, stored=0, next_expiry=math.inf, has_expiry=False):
         self.disk = disk or Disk()
         self.host = SimpleNamespace(storage=self.disk)
-        self.sessions = Sessions()
+        self.sessions = SessionTable()
         self.sessions.open(LogPosition(1, 2), encode_lifetime(60))
         self.history = MachineHistory(has_expiry=has_expiry)
         self.notes = MachineNotes(self.disk, self, self.history)
@@ -142,7 +142,7 @@ def test_outcome_survives_a_second_restart_before_its_session_is_rebuilt(carries
     member.apply(1, RESULT, carries=carries)
     member.commit()
     member = member.after_power_cut(stored=5)
-    member.sessions = Sessions()
+    member.sessions = SessionTable()
     member.notes.begin_batch(4, 5)
     if not carries:
         member.notes.rewrite()
@@ -216,7 +216,7 @@ def test_restart_notices_entries_that_were_applied_without_notes(stored, complet
 
 
 def test_restart_knows_which_expiries_are_forgotten(monkeypatch):
-    monkeypatch.setattr(machine_notes, "MOST_EXPIRIES", 2)
+    monkeypatch.setattr(machine_notes, "MAX_EXPIRIES", 2)
     member = Member(has_expiry=True)
     for index in (4, 5, 6, 7):
         member.notes.note_expiry((index, False), (index - 1, 2, 100.0), 3)

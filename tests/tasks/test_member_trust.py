@@ -11,18 +11,18 @@ from tests.simulation.simulated import Counter
 from tests.tasks.doubting import SLOW, Member
 from trio_raft._errors import CannotApply, MemberFenced, SnapshotUnavailable
 from trio_raft._rules import trust as rules
-from trio_raft._rules.trust import Condition, Finding, Trust
+from trio_raft._rules.trust import ApplyCondition, Finding, Trust
 from trio_raft._server.machine.host import MachineHost
-from trio_raft._server.trust.member_trust import MemberTrust, Refusal, Saved, trust_named
-from trio_raft._server.trust.refusal import PATIENCE, repair_refusals
+from trio_raft._server.trust.member_trust import MemberTrust, RefusedReplay, SavedTrust, trust_named
+from trio_raft._server.trust.refusal import WAIT_ELECTION_TIMEOUTS, repair_refusals
 from trio_raft._types.entry import LogPosition
 from trio_raft.events import Fenced, FenceLifted
 
 TRUSTED, CHOSEN, DISPUTED, COPY, WRONG, REPLACED = Trust
-REFUSAL = Refusal("entry 7 differs", last=9, can_resume=True)
+REFUSAL = RefusedReplay("entry 7 differs", last=9, can_resume=True)
 
 
-def check(member, saved, condition=Condition.ABLE):
+def check(member, saved, condition=ApplyCondition.ABLE):
     """The disk, the server, a caller and the operator all know of this trust."""
     trust = member.trust
     may = rules.permissions(saved.value, condition)
@@ -40,7 +40,7 @@ async def test_a_comparison_counts_only_if_it_is_newer_than_the_doubt():
         member = Member(before, since=5, kept=1)
         after = rules.after_comparison(before, found) if index > 5 else before
         assert await member.trust.conclude(found, index) is (after is not before)
-        check(member, Saved(after, 5 if after is before else index, 1))
+        check(member, SavedTrust(after, 5 if after is before else index, 1))
 
 
 @pytest.mark.parametrize(("found", "after"), [(Finding.MINORITY, WRONG), (Finding.TIE, DISPUTED)])
@@ -50,16 +50,16 @@ async def test_a_digest_from_before_a_taken_snapshot_does_not_count(found, after
     await member.trust.before_taking(TRUSTED, 20, has_state=True)
     for index in 19, 20:
         assert not await member.trust.conclude(found, index)
-        check(member, Saved())
+        check(member, SavedTrust())
     assert await member.trust.conclude(found, 21)
-    check(member, Saved(after, 21))
+    check(member, SavedTrust(after, 21))
 
 
 async def test_a_digest_from_before_a_second_snapshot_does_not_clear_a_copy():
     member = Member(COPY, since=5)
     await member.trust.before_taking(DISPUTED, 20, has_state=True)
     assert not await member.trust.conclude(Finding.MAJORITY, 19)
-    check(member, Saved(COPY, 5))
+    check(member, SavedTrust(COPY, 5))
 
 
 async def test_taking_a_snapshot_keeps_a_state_that_may_be_the_right_one():
@@ -69,14 +69,14 @@ async def test_taking_a_snapshot_keeps_a_state_that_may_be_the_right_one():
         if own is WRONG and has_state and not can_keep:
             with pytest.raises(SnapshotUnavailable):
                 await member.trust.before_taking(giver, 20, has_state=True)
-            check(member, Saved(WRONG, 5, 1))
+            check(member, SavedTrust(WRONG, 5, 1))
             continue
         await member.trust.before_taking(giver, 20, has_state=has_state)
         files = ["fenced-state-2"] if has_state and can_keep and rules.must_keep(own, giver) else []
         after = rules.after_taking(own, giver)
         is_same_doubt = after is REPLACED or (after is own and not files)
         assert member.steps == files
-        check(member, Saved(after, 5 if is_same_doubt else 20, 1 + len(files)))
+        check(member, SavedTrust(after, 5 if is_same_doubt else 20, 1 + len(files)))
 
 
 async def test_a_machine_without_a_guard_stays_trusted():
@@ -93,7 +93,7 @@ async def test_a_fence_holds_at_once_and_is_announced_when_the_disk_has_it(autoj
     assert (member.may.serve, member.events) == (False, [])
     member.notes.is_full = False
     await trio.sleep(2)
-    check(member, Saved(WRONG, 5))
+    check(member, SavedTrust(WRONG, 5))
     await member.trust.conclude(Finding.MAJORITY, 6)
     assert member.events[1:] == [FenceLifted(by_operator=False)]
 
@@ -102,7 +102,7 @@ async def test_unfence_chooses_a_state_in_doubt():
     for before in Trust:
         member = Member(before, since=5, kept=1)
         assert await member.trust.choose() is (before not in (TRUSTED, CHOSEN))
-        check(member, Saved(TRUSTED if before is TRUSTED else CHOSEN, 5, 1))
+        check(member, SavedTrust(TRUSTED if before is TRUSTED else CHOSEN, 5, 1))
         assert member.events[1:] == ([FenceLifted(by_operator=True)] if before in (WRONG, REPLACED) else [])
         assert member.steps == []
 
@@ -116,7 +116,7 @@ async def test_unfence_accepts_a_refused_replay(before):
         member = Member(before, since=5)
         member.trust.refuse(refusal)
         assert await member.trust.choose()
-        check(member, Saved(CHOSEN, 5))
+        check(member, SavedTrust(CHOSEN, 5))
         assert (member.steps, member.trust.refusal) == (steps, None)
 
 
@@ -125,7 +125,7 @@ async def test_unfence_is_refused_if_only_a_new_start_can_go_on():
     member.trust.refuse(REFUSAL._replace(can_resume=False))
     with pytest.raises(ValueError, match=r"entry 7 differs.*accept_replay=9"):
         await member.trust.choose()
-    check(member, Saved(), Condition.WAITING)
+    check(member, SavedTrust(), ApplyCondition.WAITING)
 
 
 async def test_nothing_ends_a_halt():
@@ -135,20 +135,20 @@ async def test_nothing_ends_a_halt():
     member.trust.note_restored(20)
     with pytest.raises(ValueError, match=r"no such module.*Install it.*reject 7"):
         await member.trust.choose()
-    check(member, Saved(), Condition.HALTED)
+    check(member, SavedTrust(), ApplyCondition.HALTED)
 
 
 def test_only_a_snapshot_of_the_whole_replay_ends_a_refusal():
     for value, index in product(Trust, (9, 10)):
         member = Member(value, since=5)
         member.trust.refuse(REFUSAL)
-        check(member, Saved(value, 5), Condition.WAITING)
+        check(member, SavedTrust(value, 5), ApplyCondition.WAITING)
         member.trust.stop_waiting()
         member.trust.note_restored(8)
-        check(member, Saved(value, 5), Condition.REFUSED)
+        check(member, SavedTrust(value, 5), ApplyCondition.REFUSED)
         assert ("majority" in member.trust.fence().reason) is (value in (WRONG, REPLACED))
         member.trust.note_restored(index)
-        check(member, Saved(value, 5))
+        check(member, SavedTrust(value, 5))
         assert member.trust.refusal is None
         assert FenceLifted(by_operator=True) not in member.events
 
@@ -162,17 +162,17 @@ def test_a_fence_names_the_file_with_the_members_last_own_state():
 
 def test_stored_trust():
     """Release 0.7.0 writes only the second note, and goes by it."""
-    assert Saved.of([]) == Saved(TRUSTED, 0, 0)
+    assert SavedTrust.of([]) == SavedTrust(TRUSTED, 0, 0)
     for value, old_note, old_trust in [
-        (TRUSTED, (0, False, False), Saved()),
-        (CHOSEN, (0, True, False), Saved(CHOSEN)),
-        (DISPUTED, (0, False, False), Saved()),
-        (COPY, (0, False, False), Saved()),
-        (WRONG, (5, False, False), Saved(WRONG, 5)),
-        (REPLACED, (5, False, True), Saved(REPLACED, 5)),
+        (TRUSTED, (0, False, False), SavedTrust()),
+        (CHOSEN, (0, True, False), SavedTrust(CHOSEN)),
+        (DISPUTED, (0, False, False), SavedTrust()),
+        (COPY, (0, False, False), SavedTrust()),
+        (WRONG, (5, False, False), SavedTrust(WRONG, 5)),
+        (REPLACED, (5, False, True), SavedTrust(REPLACED, 5)),
     ]:
-        assert Saved(value, 5, 2).notes() == [(0, value.value, (5, 2)), old_note]
-        assert Saved.of([old_note]) == old_trust
+        assert SavedTrust(value, 5, 2).notes() == [(0, value.value, (5, 2)), old_note]
+        assert SavedTrust.of([old_note]) == old_trust
 
 
 def test_trust_in_messages():
@@ -205,12 +205,12 @@ async def test_calls_wait_only_while_a_snapshot_is_promised(autojump_clock, memb
     member.config = SLOW
     member.snapshots.newest = snapshot_at(8)
     member.trust.refuse(REFUSAL)
-    await trio.sleep(2 * PATIENCE - 0.1)
+    await trio.sleep(2 * WAIT_ELECTION_TIMEOUTS - 0.1)
     member.snapshots.promised_at = trio.current_time()
-    await trio.sleep(2 * PATIENCE - 0.1)
-    assert (member.trust.condition, member.snapshots.asked_for) == (Condition.WAITING, 9)
+    await trio.sleep(2 * WAIT_ELECTION_TIMEOUTS - 0.1)
+    assert (member.trust.condition, member.snapshots.asked_for) == (ApplyCondition.WAITING, 9)
     await trio.sleep(0.4)
-    assert (member.trust.condition, member.snapshots.asked_for) == (Condition.REFUSED, 9)
+    assert (member.trust.condition, member.snapshots.asked_for) == (ApplyCondition.REFUSED, 9)
 
 
 @pytest.mark.parametrize(("has_snapshots", "leader"), [(False, TRUSTED), (True, DISPUTED)])
@@ -219,7 +219,7 @@ async def test_calls_fail_at_once_if_no_state_may_come(autojump_clock, member, h
     member.trust.of_leader = leader
     member.trust.refuse(REFUSAL)
     await trio.sleep(0.01)
-    assert (member.trust.condition, member.snapshots.asked_for) == (Condition.REFUSED, 0)
+    assert (member.trust.condition, member.snapshots.asked_for) == (ApplyCondition.REFUSED, 0)
 
 
 @pytest.mark.parametrize(("index", "applicable"), [(9, 9), (10, 12)])
@@ -229,8 +229,8 @@ async def test_a_snapshot_of_the_whole_replay_is_restored_once_it_is_applicable(
     member.snapshots.newest = snapshot_at(index)
     member.applicable_index = index - 1
     member.trust.refuse(REFUSAL)
-    await trio.sleep(PATIENCE + 1)
-    assert (member.trust.condition, member.snapshots.restore_index) == (Condition.WAITING, 0)
+    await trio.sleep(WAIT_ELECTION_TIMEOUTS + 1)
+    assert (member.trust.condition, member.snapshots.restore_index) == (ApplyCondition.WAITING, 0)
     member.applicable_index = applicable
     with trio.fail_after(1):
         await member.apply_lot.park()

@@ -17,7 +17,7 @@ from trio_raft._errors import LogCorrupt, Rejected
 from trio_raft._server.trust import digests, outcomes, replay_record
 from trio_raft._server.trust.digests import Digest, Digests, indexes_in, report_key
 from trio_raft._server.trust.mismatches import REMEMBERED_SECONDS, UNDECIDED_SECONDS, Mismatches
-from trio_raft._server.trust.outcomes import UNKNOWN, Outcomes
+from trio_raft._server.trust.outcomes import UNKNOWN, OutcomeChecksums
 from trio_raft._server.trust.replay_record import RecordedState, ReplayRecord, note_of_changes
 from trio_raft._types.entry import LogPosition
 from trio_raft._values.digest_parts import Part, packed
@@ -41,10 +41,10 @@ RESULTS = [
 
 
 class Machine:
-    """Applies random commands, and notes in plain dicts what ``Outcomes`` must know of them."""
+    """Applies random commands, and notes in plain dicts what ``OutcomeChecksums`` must know of them."""
 
     def __init__(self, chance, *, notes_changes):
-        self.outcomes = Outcomes()
+        self.outcomes = OutcomeChecksums()
         self.changes = {}
         self.results = {}
         self._chance = chance
@@ -98,7 +98,7 @@ def test_spans_have_each_applied_entry_once(seed, notes_changes, monkeypatch):
 
 
 def test_a_checksum_of_zero_is_reported_like_any_other():
-    kept = Outcomes()
+    kept = OutcomeChecksums()
     kept.begin_batch(1)
     result = (zlib.crc32(bytes(4)) ^ 0x6DD90A9D) - 1  # The CRC-32 of these four bytes is 0.
     kept.watching(lambda _entry: result, bytes, notes_changes=False)(Committed(1, 1, None))
@@ -159,7 +159,7 @@ def known_changes(record):
 @pytest.mark.parametrize("seed", seeds(2, 20))
 def test_the_record_matches_a_dict(seed, monkeypatch):
     """Its notes may overlap, leave gaps and change the scheme."""
-    monkeypatch.setattr(replay_record, "MOST_ENTRIES", 12)
+    monkeypatch.setattr(replay_record, "MAX_ENTRIES", 12)
     chance = random.Random(seed)
     notes = []
     expected = {}
@@ -212,7 +212,7 @@ class Leader:
     """It has the outcomes of the entries 3 to 20."""
 
     def __init__(self):
-        self.outcomes = Outcomes()
+        self.outcomes = OutcomeChecksums()
         self.outcomes.begin_after(2)
         self.outcomes.begin_batch(20)
         self.events = []
@@ -296,7 +296,7 @@ def test_a_state_that_is_being_copied_or_waits_for_its_hash_counts_as_work():
 
 
 def test_a_report_omits_too_many_parts_and_tells_their_names(monkeypatch):
-    monkeypatch.setattr(digests, "MOST_PARTS", 2)
+    monkeypatch.setattr(digests, "MAX_PARTS", 2)
     for data, types, fits in (1, 0, True), (2, 2, True), (3, 0, False), (1, 3, False):
         parts = {bytes([key]): Part(b"hashed", False, is_of_type=key >= data) for key in range(data + types)}
         digest = Digest("1", "ab", parts, "names")

@@ -14,13 +14,13 @@ import trio.testing
 
 from trio_raft._runtime import query_threads
 from trio_raft._runtime.environment import QUERIES_AT_ONCE, Worker
-from trio_raft._runtime.query_threads import MOST_LOOKS, PATIENCE_SECONDS
+from trio_raft._runtime.query_threads import MAX_POLLS, QUEUE_POLL_SECONDS
 from trio_raft._runtime.threads import WorkerThreads
 
 PATIENCE = 30
 """Real seconds after which a test that hangs fails."""
 
-PROMISED_LOOKS = int(0.006 / PATIENCE_SECONDS)
+PROMISED_LOOKS = int(0.006 / QUEUE_POLL_SECONDS)
 """The manual says that a slow query delays others by 6 ms at most."""
 
 PAGE_SECONDS = 0.002
@@ -94,7 +94,7 @@ class Readers:
         query.cost.put(cpu_seconds)
         await until(lambda: self.queries[self.queries.index(query) + 1].has_begun)
 
-    async def look(self, times=1, *, after=PATIENCE_SECONDS):
+    async def look(self, times=1, *, after=QUEUE_POLL_SECONDS):
         for _ in range(times):
             self.clock.jump(after)
             await trio.testing.wait_all_tasks_blocked()
@@ -121,12 +121,12 @@ async def readers(nursery, mock_clock, monkeypatch):
 
 async def test_pages_stay_in_one_thread_and_their_answers_wait_for_a_bounded_time(readers, mock_clock):
     pages = await readers.ask_together(16)
-    for page in pages[:MOST_LOOKS]:
+    for page in pages[:MAX_POLLS]:
         assert not pages[0].is_answered
         await readers.end(page)
         await readers.look()
         assert readers.threads == 1
-    assert all(page.is_answered for page in pages[:MOST_LOOKS])
+    assert all(page.is_answered for page in pages[:MAX_POLLS])
 
 
 async def test_query_joins_a_busy_thread(readers, mock_clock):
@@ -138,7 +138,7 @@ async def test_query_joins_a_busy_thread(readers, mock_clock):
 
 @pytest.mark.parametrize(
     ("cpu_seconds", "turn_seconds"),
-    [(0.0001, PATIENCE_SECONDS), (0.004, PATIENCE_SECONDS), (0.0001, 0.05)],
+    [(0.0001, QUEUE_POLL_SECONDS), (0.004, QUEUE_POLL_SECONDS), (0.0001, 0.05)],
     ids=["waiting", "long", "waiting beside a busy event loop"],
 )
 async def test_other_queries_spread_although_their_queue_moves(cpu_seconds, turn_seconds, readers, mock_clock):
@@ -151,7 +151,7 @@ async def test_other_queries_spread_although_their_queue_moves(cpu_seconds, turn
 
 
 @pytest.mark.parametrize("slow", [1, QUERIES_AT_ONCE - 1])
-@pytest.mark.parametrize("turn_seconds", [PATIENCE_SECONDS, 0.05], ids=["idle event loop", "busy event loop"])
+@pytest.mark.parametrize("turn_seconds", [QUEUE_POLL_SECONDS, 0.05], ids=["idle event loop", "busy event loop"])
 async def test_slow_queries_among_pages_keep_the_bound(slow, turn_seconds, readers, mock_clock):
     """For the answer before them, and for the query behind them.  A busy event loop looks once in each turn."""
     before, *_, behind = await readers.ask_together(slow + 2)

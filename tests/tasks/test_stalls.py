@@ -33,7 +33,7 @@ def cpu(monkeypatch):
     ],
 )
 def test_cause_and_remedy(cpu, has_own_machine, worked, collects, cause):
-    timer = stalls.Stalls(TrioClock(), 0.05)
+    timer = stalls.StallDiagnoser(TrioClock(), 0.05)
     timer.has_own_machine = has_own_machine
     timer.begin()
     cpu[0] += worked

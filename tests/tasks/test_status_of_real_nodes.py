@@ -61,7 +61,7 @@ async def test_disk_low(tmp_path, free):
 @pytest.mark.usefixtures("free")
 async def test_certificates(tmp_path, monkeypatch):
     """A fresh certificate is no problem, however short its life."""
-    monkeypatch.setattr(credentials, "LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(credentials, "POLL_SECONDS", 0.05)
     authority = Authority(tmp_path / "authority")
     async with two_nodes(tmp_path, authority, days=(-HOUR / 60, HOUR)) as (node, other):
         status = await until_status(node, "healthy")

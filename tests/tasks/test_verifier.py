@@ -11,10 +11,10 @@ from tests.tasks.parts import N1, N2, N3, THREE
 from trio_raft._errors import CannotApply, NoLeader
 from trio_raft._rules.trust import Trust
 from trio_raft._server.status import verifying
-from trio_raft._server.status.gathering import Answers
+from trio_raft._server.status.gathering import StatusReports
 from trio_raft._server.trust.digests import Digest, Digests, report_key
 from trio_raft._server.trust.mismatches import Mismatches
-from trio_raft._server.trust.outcomes import Outcomes
+from trio_raft._server.trust.outcomes import OutcomeChecksums
 from trio_raft._transport.channel import ChannelBroken, ConnectionRefused
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Problem, StatusReply
@@ -42,7 +42,7 @@ class Verifying(Member):
         self.state = SimpleNamespace(configuration=Configuration(THREE), commit_index=MARK, leader=N1)
         self.leadership = None
         self.digests = Digests()
-        self.mismatches = Mismatches(Outcomes(), self.environment.clock, lambda _event: None)
+        self.mismatches = Mismatches(OutcomeChecksums(), self.environment.clock, lambda _event: None)
         self.reporter = SimpleNamespace(server=self)
         self.peers = {N2: report("1:a"), N3: report("1:a")}
         self.slow_peers = {}
@@ -83,7 +83,7 @@ class Verifying(Member):
         reports = {name: each for name, each in peers.items() if isinstance(each, StatusReply)}
         failures = {name: each for name, each in peers.items() if name not in reports}
         configuration = self.state.configuration
-        return Answers(configuration, dict.fromkeys(configuration.members), {N1: own, **reports}, failures)
+        return StatusReports(configuration, dict.fromkeys(configuration.members), {N1: own, **reports}, failures)
 
 
 @pytest.fixture
@@ -93,7 +93,7 @@ async def member(nursery, monkeypatch):
     monkeypatch.setattr(verifying, "ask_leader", Verifying.append_mark)
     monkeypatch.setattr(verifying, "hash_state", Verifying.hash)
     monkeypatch.setattr(verifying, "report_unsaveable", lambda _server: False)
-    monkeypatch.setattr(verifying, "LONGEST_SECONDS", 20.0)
+    monkeypatch.setattr(verifying, "MAX_WAIT_SECONDS", 20.0)
     verifier = verifying.Verifier(member)
     member.verify = verifier.verify
     nursery.start_soon(verifier.run)
@@ -124,7 +124,7 @@ async def test_verify_waits_only_for_a_digest_or_a_conclusion_that_may_come(auto
     for third, seconds in [
         (report(None), 0),
         (report(None, MARK + 1), 0),
-        (report(""), verifying.LONGEST_SECONDS),
+        (report(""), verifying.MAX_WAIT_SECONDS),
         (report(None, MARK - 1), CONFIG.timeouts.replication_stall_timeout),
         (report(None, MARK - 1, condition="refused"), 0),
         (report(None, MARK - 1, condition="halted"), 0),

@@ -7,7 +7,7 @@ import pytest
 from tests.storage.support import commands, save
 from trio_raft import FileLogStore, RecoveryRefused, recovery
 from trio_raft.__main__ import main
-from trio_raft._server.notes import Notes
+from trio_raft._server.notes import NotesFile
 from trio_raft.abc import SaveBootstrap, SaveVote, StoreIdentity
 
 
@@ -19,7 +19,7 @@ def directory(tmp_path):
             save(store, SaveBootstrap({each: each for each in founders}, done=True), SaveVote(term, None))
             save(store, commands(1, 3, term=term))
             if problem:
-                Notes(store, "quarantine", name).replace([problem])
+                NotesFile(store, "quarantine", name).replace([problem])
         return tmp_path / name
 
     return make

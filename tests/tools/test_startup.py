@@ -212,7 +212,7 @@ assert not hasattr(trio_raft, "ClockSkew") and "trio_raft._node" not in sys.modu
 def test_a_fork_waits_while_another_thread_imports_the_server():
     program = """
 import os, signal, sys, threading, trio_raft
-trio_raft._runtime.forks.LONGEST_WAIT = 30  # The machine may be busy.
+trio_raft._runtime.forks.MAX_WAIT_SECONDS = 30  # The machine may be busy.
 began = threading.Event()
 sys.addaudithook(lambda event, given: event == "import" and given[0] == "trio_raft._node" and began.set())
 threading.Thread(target=lambda: trio_raft.Node).start()

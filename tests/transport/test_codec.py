@@ -30,7 +30,7 @@ from trio_raft._transport.frames import (
     UnknownFrame,
     encode_frame,
 )
-from trio_raft._types.entry import MOST_ENTRIES, Entry, EntryKind, make_entry
+from trio_raft._types.entry import MAX_ENTRIES, Entry, EntryKind, make_entry
 from trio_raft._types.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -624,9 +624,9 @@ def append_frame(*entries: Entry, **fields: object) -> bytes:
 def test_body_with_too_many_entries() -> None:
     """A message with so many entries that checking them would delay others is refused (A3)."""
     for kinds in ([EntryKind.NO_OP], [EntryKind.NO_OP, EntryKind.COMMAND]):
-        entries = [entry(6 + index, 2, kinds[index % len(kinds)], b"") for index in range(MOST_ENTRIES + 1)]
+        entries = [entry(6 + index, 2, kinds[index % len(kinds)], b"") for index in range(MAX_ENTRIES + 1)]
         assert isinstance(decode_message(append_frame(*entries[:-1])), AppendEntries)
-        assert f"more than {MOST_ENTRIES} records" in refusal(append_frame(*entries))
+        assert f"more than {MAX_ENTRIES} records" in refusal(append_frame(*entries))
 
 
 def test_body_where_none_belongs() -> None:

@@ -15,7 +15,7 @@ from trio_raft._errors import ConfigurationError
 from trio_raft._runtime.event_hub import EventHub, EventReceiver
 from trio_raft._settings.config import TLS, Config
 from trio_raft._transport import credentials
-from trio_raft._transport.credentials import LOOK_SECONDS, CurrentCredentials, load_credentials
+from trio_raft._transport.credentials import POLL_SECONDS, CurrentCredentials, load_credentials
 from trio_raft.events import CertificateExpires, CertificateNotLoaded, CertificateRenewed
 from trio_raft.testing._world.environment import test_environment
 
@@ -88,7 +88,7 @@ def test_intermediate_authority(tmp_path: Path) -> None:
 
 async def looks(count: int) -> None:
     """Let the node look at its files so often."""
-    await trio.sleep(count * LOOK_SECONDS)
+    await trio.sleep(count * POLL_SECONDS)
 
 
 @attrs.frozen
@@ -110,7 +110,7 @@ async def watched(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Watche
     hub = EventHub(config.node_id, stopwatch=trio.current_time, blocked_threshold=1)
     with hub.subscribe(10) as events:
         nursery.start_soon(current.keep_current, test_environment(1), hub)
-        await trio.sleep(LOOK_SECONDS / 2)
+        await trio.sleep(POLL_SECONDS / 2)
         yield Watched(authority, current, events)
 
 

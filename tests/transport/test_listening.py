@@ -133,7 +133,7 @@ async def test_loopback_name_with_a_missing_address(hosts: Hosts, tmp_path: Path
 
 async def test_no_address_exists(hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the machine has none of the addresses, the start fails after a while, and says what helps."""
-    monkeypatch.setattr(listening, "OWN_NAME_PATIENCE", 0.0)
+    monkeypatch.setattr(listening, "OWN_LOOKUP_SECONDS", 0.0)
     hosts.hosts["me.example"] = (MISSING, ELSEWHERE)
     with nothing_left(), pytest.raises(trio_raft.ConfigurationError, match="No network interface") as caught:
         async with started(tmp_path, "me.example"):
@@ -318,7 +318,7 @@ async def test_own_name_becomes_known(
 
 async def test_own_name_stays_unknown(hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a while the start fails, and names the setting that needs no lookup."""
-    monkeypatch.setattr(listening, "OWN_NAME_PATIENCE", 0.0)
+    monkeypatch.setattr(listening, "OWN_LOOKUP_SECONDS", 0.0)
     hosts.hosts["me.example"] = ()
     with pytest.raises(trio_raft.ConfigurationError) as caught:
         async with started(tmp_path, "me.example"):

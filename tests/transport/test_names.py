@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from trio_raft import TCPTransport
-from trio_raft._transport.names import PATIENCE_IF_KNOWN, HostName, ask_system, host_name
+from trio_raft._transport.names import KNOWN_LOOKUP_SECONDS, HostName, ask_system, host_name
 
 OLD, NEW = "192.0.2.1", "192.0.2.2"
 
@@ -56,7 +56,7 @@ async def test_ordinary_lookup_is_not_delayed(autojump_clock: MockClock) -> None
     assert server.lookups == 2
 
 
-@pytest.mark.parametrize(("seconds", "waits"), [(0.0, 0.0), (0.05, 0.05), (40.0, PATIENCE_IF_KNOWN)])
+@pytest.mark.parametrize(("seconds", "waits"), [(0.0, 0.0), (0.05, 0.05), (40.0, KNOWN_LOOKUP_SECONDS)])
 async def test_known_address_while_names_fail(seconds: float, waits: float, autojump_clock: MockClock) -> None:
     """If a lookup fails or takes long, the address that worked last is tried, soon (A6)."""
     server = NameServer()

@@ -19,7 +19,7 @@ from typing import Any
 
 PAUSE_SECONDS = 0.05
 
-LONGEST_REQUEST_SECONDS = 3600
+MAX_REQUEST_SECONDS = 3600
 """The longest time that a request is assumed to take if gunicorn's ``timeout`` is turned off."""
 
 
@@ -36,7 +36,7 @@ def pauses_for_old_worker() -> Iterator[float]:
     if old:
         logging.getLogger("trio_raft").warning("the node starts when gunicorn's old worker, %d, has ended", old[-1])
     # After this time, gunicorn has killed the old workers.
-    seconds = (len(old) + 1) * (worker.cfg.graceful_timeout + (worker.cfg.timeout or LONGEST_REQUEST_SECONDS))
+    seconds = (len(old) + 1) * (worker.cfg.graceful_timeout + (worker.cfg.timeout or MAX_REQUEST_SECONDS))
     for _ in range(int(seconds / PAUSE_SECONDS)):
         if not any(map(_is_running, old)):
             return

@@ -20,7 +20,7 @@ from trio_raft._values.plain import Budget, Exhausted
 
 T = TypeVar("T")
 
-MOST_STEPS = 1 << 19
+MAX_STEPS = 1 << 19
 """The most encoding steps (about one per value) of a command, per second of ``max(heartbeat_timeout, 1)``."""
 
 QUICK_STEPS = 10_000
@@ -29,17 +29,17 @@ QUICK_STEPS = 10_000
 QUICK_BYTES = 32 << 10
 """The size in bytes above which a command may take long to decode."""
 
-_SHORTEST_PAUSE = 0.001
+_MIN_PAUSE_SECONDS = 0.001
 """The shortest pause between slow calls, in seconds.  No sleep is shorter."""
 
 NoteBlocked = Callable[[str, float], object]
 """A callback that is told which call has blocked the event loop, and for how many seconds (``Server.note_blocked``)."""
 
 Begin = Callable[[], object]
-"""A callback that marks the start of a call that may block the event loop (``Stalls.begin``)."""
+"""A callback that marks the start of a call that may block the event loop (``StallDiagnoser.begin``)."""
 
 
-class Turns:
+class SlowCallQueue:
     """Runs slow calls on the event loop, one at a time, with a pause before and after each."""
 
     def __init__(self, clock: Clock, timeouts: Timeouts, note_blocked: NoteBlocked | None, begin: Begin) -> None:
@@ -59,7 +59,7 @@ class Turns:
 
     async def run_light(self, function: Callable[[Any], T], argument: object) -> T:
         """Like ``run``, but skip the queue if the last call was quick.  It may not yield, so the caller must."""
-        return await (self.run if self._pause > _SHORTEST_PAUSE else self._run_now)(function, argument)
+        return await (self.run if self._pause > _MIN_PAUSE_SECONDS else self._run_now)(function, argument)
 
     async def _run_now(self, function: Callable[[Any], T], argument: object) -> T:
         self.begin()
@@ -86,7 +86,7 @@ class Turns:
             self._note_blocked("conversion of a large command", seconds)
 
     async def _rest(self) -> None:
-        if self._pause > _SHORTEST_PAUSE:
+        if self._pause > _MIN_PAUSE_SECONDS:
             # If another slow call takes up the pause, this sleeps once more.
             ends = self._clock.now() + self._pause
             await sleep_until_due(self._clock, lambda: ends, interval=self._timeouts.heartbeat_interval)
@@ -108,8 +108,8 @@ class CommandEncoder:
         self._codec = codec
         self._clock = clock
         self._most_bytes = most_bytes
-        self._most_steps = int(MOST_STEPS * max(timeouts.heartbeat_timeout, 1))
-        self._turns = Turns(clock, timeouts, note_blocked, begin)
+        self._most_steps = int(MAX_STEPS * max(timeouts.heartbeat_timeout, 1))
+        self._turns = SlowCallQueue(clock, timeouts, note_blocked, begin)
 
     def if_quick(self, command: object, steps: int = QUICK_STEPS) -> bytes | None:
         """Encode the command; return None if that takes more than ``steps`` units of work (about one per value)."""

@@ -16,19 +16,19 @@ from trio_raft._errors import RaftError, one_line
 from trio_raft._types.entry import LogIndex
 
 if TYPE_CHECKING:
-    from trio_raft._server.notes import Notes
+    from trio_raft._server.notes import NotesFile
 
 NOTES_NAME = "failed-switch"
 
 RECORD = b"switch failed "
 """The prefix of the no-op entry that records a failed migration.  The migrations' hash and the error follow."""
 
-LONGEST_PROBLEM = 300
+MAX_PROBLEM_CHARS = 300
 """The most characters of a failed migration's error that are written to the Raft log."""
 
 
 def record_of_failure(scripts: str, problem: str) -> bytes:
-    return RECORD + f"{scripts} {one_line(problem, longest=LONGEST_PROBLEM)}".encode(errors="replace")
+    return RECORD + f"{scripts} {one_line(problem, longest=MAX_PROBLEM_CHARS)}".encode(errors="replace")
 
 
 class FailureMemory:
@@ -37,7 +37,7 @@ class FailureMemory:
     ``scripts`` is the hash of these migrations.  The methods block, and never raise.
     """
 
-    def __init__(self, notes: "Notes", scripts: str, *, outlasts_restart: bool) -> None:
+    def __init__(self, notes: "NotesFile", scripts: str, *, outlasts_restart: bool) -> None:
         self._notes = notes
         self._scripts = scripts
         self._read_through = 0

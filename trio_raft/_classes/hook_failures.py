@@ -13,12 +13,12 @@ import logging
 import math
 from collections.abc import Iterator
 
-from trio_raft._classes.failures import MOST_LOGGED
+from trio_raft._classes.failures import MAX_LOGGED_EXCEPTIONS
 from trio_raft._log_text import foreign_log_text
 from trio_raft._types.messages import Problem, ServerId
 
-SHORTEST_PAUSE = 1.0
-LONGEST_PAUSE = 10.0
+MIN_BACKOFF_SECONDS = 1.0
+MAX_BACKOFF_SECONDS = 10.0
 """The most seconds between the entries that an idle leader appends to retry a failed ``expire``."""
 
 _EXPIRY_REMEDY = (
@@ -84,7 +84,7 @@ class HookFailures:
         """
         if not self.of_expire:
             return -math.inf
-        return time + min(max(time - self._stuck_since, SHORTEST_PAUSE), LONGEST_PAUSE)
+        return time + min(max(time - self._stuck_since, MIN_BACKOFF_SECONDS), MAX_BACKOFF_SECONDS)
 
     def problems(self, member: ServerId) -> Iterator[Problem]:
         """Yield the failures of hooks as problems for the member's status.
@@ -99,7 +99,7 @@ class HookFailures:
     def _report(self, hook: str, error: Exception, effect: str) -> str:
         self.last_error = error
         text = f"{hook} has raised {foreign_log_text(error)}. {effect}"
-        if text not in self._logged and len(self._logged) < MOST_LOGGED:
+        if text not in self._logged and len(self._logged) < MAX_LOGGED_EXCEPTIONS:
             self._logged.add(text)
             logging.getLogger("trio_raft").error("%s", text)
         return text

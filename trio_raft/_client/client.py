@@ -58,7 +58,7 @@ AnswerT_co = TypeVar("AnswerT_co", covariant=True)
 MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
 MachineT_co = TypeVar("MachineT_co", covariant=True)
 
-LARGEST_COMMAND = 1 << 30
+MAX_COMMAND_BYTES = 1 << 30
 """The most bytes of a command that a client encodes.  The members apply their own limit, unknown to the client."""
 
 Addresses = Mapping[str, str] | Sequence[str]
@@ -76,7 +76,7 @@ class Client(Generic[MachineT_co]):
         self._outage = members.outage
         self._codecs = codecs
         self._run_blocking = members.run_blocking
-        encoder = CommandEncoder(codecs.commands, members.clock, members.timeouts, most_bytes=LARGEST_COMMAND)
+        encoder = CommandEncoder(codecs.commands, members.clock, members.timeouts, most_bytes=MAX_COMMAND_BYTES)
         self._encoder = encoder
 
         def session(*, urgent: bool) -> Session[Any, Any]:

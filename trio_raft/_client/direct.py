@@ -38,7 +38,7 @@ from trio_raft._calls.method_results import for_caller
 from trio_raft._client.client import Client
 from trio_raft._client.lendable import LendableStream
 from trio_raft._client.link import Link
-from trio_raft._client.loan import MOST_TURNS, DirectCall, Loan
+from trio_raft._client.loan import MAX_TURNS, DirectCall, LentConnection
 from trio_raft._client.members import COMMAND
 from trio_raft._errors import OutcomeUnknown
 from trio_raft._transport.tcp import TCPStream
@@ -55,23 +55,23 @@ The count restarts after a loan that served fewer than two calls.
 LOAN = 0.2
 """The most seconds for which the client lends its socket to callers' threads at a time.
 
-Like ``LONGEST_GAP``, ``PATIENCE`` and ``STUCK``, it shrinks in proportion if ``heartbeat_timeout`` is under a second.
+Like ``MAX_GAP_SECONDS``, ``REPLY_WAIT_SECONDS`` and ``STUCK``, it shrinks in proportion if ``heartbeat_timeout`` is under a second.
 """
 
-LONGEST_GAP = 0.05
+MAX_GAP_SECONDS = 0.05
 """The most seconds between the ends of two calls that still count as back-to-back."""
 
-PATIENCE = 0.025
+REPLY_WAIT_SECONDS = 0.025
 """Seconds that a thread waits on the borrowed socket for its reply, and that the client waits for that thread."""
 
 STUCK = 0.25
 """Seconds that the client waits for a thread that has stalled in a send or a read, before it reconnects."""
 
-LONGEST_TIMEOUT = 1e9
+MAX_TIMEOUT_SECONDS = 1e9
 """The bound on a direct call's timeout, in seconds.  Calls with larger ones go through Trio, which validates them."""
 
 
-class Way(enum.Enum):
+class Fallback(enum.Enum):
     """A sentinel returned in place of a result, when a call was not sent and must go through Trio's thread."""
 
     USUAL = "nothing was sent: make the call in the usual way"
@@ -89,7 +89,7 @@ class Hooks:
     """Called when a directly sent command was interrupted, so that its outcome is unknown."""
 
 
-class Direct:
+class DirectCaller:
     """Makes the calls of non-Trio threads for one client in one process, directly on its socket when possible."""
 
     def __init__(self, client: Client[Any], bridge: Bridge, hooks: Hooks) -> None:
@@ -101,8 +101,8 @@ class Direct:
         self._bridge = bridge
         self._hooks = hooks
         self._scale = min(self._members.timeouts.heartbeat_timeout, 1)
-        self._patience = PATIENCE * self._scale
-        self._loan: Loan | None = None
+        self._patience = REPLY_WAIT_SECONDS * self._scale
+        self._loan: LentConnection | None = None
         self._until_recall = trio.CancelScope()
         self._callers = 0
         """How many calls are in progress in Trio's thread."""
@@ -117,20 +117,20 @@ class Direct:
         """Might a call with this timeout use the socket directly now?  Invalid calls are left to the normal path."""
         if self._loan is None or trio.lowlevel.in_trio_run():
             return False
-        return timeout is None or (isinstance(timeout, int | float) and self._patience < timeout < LONGEST_TIMEOUT)
+        return timeout is None or (isinstance(timeout, int | float) and self._patience < timeout < MAX_TIMEOUT_SECONDS)
 
     def attempt(self, asks: int, data: bytes, timeout: float | None) -> Any:
-        """Make an encoded call directly on the socket, with the usual result or errors; ``Way.USUAL`` if not sent."""
+        """Make an encoded call directly on the socket, with the usual result or errors; ``Fallback.USUAL`` if not sent."""
         loan = self._loan
         if loan is None:
-            return Way.USUAL
+            return Fallback.USUAL
         running = threading.Lock()
         running.acquire()
         rest = BridgedCall(self._finish, (), lambda _: running.release(), must_begin=True)
         made = DirectCall(asks, data, rest, timeout, self._clock.stopwatch())
         try:
             if not loan.take_turn(made):
-                return Way.USUAL
+                return Fallback.USUAL
             reply = loan.exchange(made, self._patience)
             if reply is None or loan.is_closed:
                 self._bridge.soon(self._note_left, loan, made)
@@ -164,7 +164,7 @@ class Direct:
             self._streak = 0
             return result
         now = self._clock.now()
-        self._streak = self._streak + 1 if now < self._last_call_at + LONGEST_GAP * self._scale else 1
+        self._streak = self._streak + 1 if now < self._last_call_at + MAX_GAP_SECONDS * self._scale else 1
         self._last_call_at = now
         if self._streak >= STREAK:
             await self._lend(link)
@@ -179,13 +179,13 @@ class Direct:
             stream.resume()
             return
         self._until_recall = trio.CancelScope()
-        numbers = self._session._reserve(MOST_TURNS) if self._hooks.may_write() else None
-        loan = Loan(link, stream, link.lend(self._until_recall.cancel), numbers)
+        numbers = self._session._reserve(MAX_TURNS) if self._hooks.may_write() else None
+        loan = LentConnection(link, stream, link.lend(self._until_recall.cancel), numbers)
         stream.before_close = partial(self._take_back, loan, by_force=True)
         self._loan = loan
         self._bridge.nursery.start_soon(self._keep, loan, self._until_recall)
 
-    async def _keep(self, loan: Loan, until_recall: trio.CancelScope) -> None:
+    async def _keep(self, loan: LentConnection, until_recall: trio.CancelScope) -> None:
         """Take the lent socket back when the loan expires or is recalled, by force if a thread is stuck on it.
 
         This counts sleeps instead of elapsed time, so that a suspension of the whole process does not count as stuck.
@@ -194,7 +194,7 @@ class Direct:
             with until_recall:
                 await self._clock.sleep(LOAN * self._scale)
             if loan.close() is not None:
-                for _ in range(round(STUCK / PATIENCE)):
+                for _ in range(round(STUCK / REPLY_WAIT_SECONDS)):
                     if self._loan is not loan:
                         break
                     await self._clock.sleep(self._patience)
@@ -202,14 +202,14 @@ class Direct:
         finally:
             self._take_back(loan, by_force=True)
 
-    def _note_left(self, loan: Loan, made: DirectCall) -> None:
+    def _note_left(self, loan: LentConnection, made: DirectCall) -> None:
         """Recall the lent socket, because a thread has stopped using it.  The thread may never have sent its call."""
         if self._loan is loan:
             self._until_recall.cancel()
             if loan.close() in (made, None):
                 self._take_back(loan, by_force=True)
 
-    def _take_back(self, loan: Loan, *, by_force: bool) -> None:
+    def _take_back(self, loan: LentConnection, *, by_force: bool) -> None:
         """Take the lent socket back from callers' threads.
 
         If a thread is sending or reading, that happens only with ``by_force``, which also ends the connection.
@@ -239,7 +239,7 @@ class Direct:
 
     # ------------------------------------------------------------------------------------ taking a call over
 
-    def _take_over(self, loan: Loan, made: DirectCall) -> int | None:
+    def _take_over(self, loan: LentConnection, made: DirectCall) -> int | None:
         """Take over a thread's unanswered call.  Returns its session sequence number, if that stays in use."""
         if made.rest.must_end:
             # At once, so that the thread's next command tells the cluster to refuse a late copy of this one.

@@ -34,13 +34,13 @@ from trio_raft._transport.tls import RECORD_BYTES
 from trio_raft._types.entry import COMMAND_ID_BYTES, encode_command_id
 from trio_raft._types.messages import DONE, ClientCalls, ClientReplies
 
-MOST_TURNS = 1000
+MAX_TURNS = 1000
 """The most calls that threads may make during one loan of the client's socket.
 
-Each has a sequence number of the session, which may not get more than ``MOST_IN_FLIGHT`` ahead.
+Each has a sequence number of the session, which may not get more than ``MAX_IN_FLIGHT`` ahead.
 """
 
-LARGEST_CALL = 8 << 10
+MAX_CALL_BYTES = 8 << 10
 """The most bytes of a call that a thread sends directly.  An empty socket buffer accepts that many at once."""
 
 
@@ -67,7 +67,7 @@ class DirectCall:
     unread: bytes = b""
 
 
-class Loan:
+class LentConnection:
     """A client's connection while it is lent to non-Trio threads, which make one blocking call on it at a time."""
 
     def __init__(self, link: Link, stream: LendableStream, ticket: PendingCall, numbers: Reservation | None) -> None:
@@ -80,10 +80,10 @@ class Loan:
         self.ticket = ticket
         self.numbers = numbers
         self.next_turn = 0
-        self._turns: dict[int, DirectCall | Turn] = {MOST_TURNS: Turn.CLOSED}
+        self._turns: dict[int, DirectCall | Turn] = {MAX_TURNS: Turn.CLOSED}
         self._socket = stream.inner.socket
         self._descriptor = self._socket.fileno()
-        self._largest = min(LARGEST_CALL, link.largest_batched - COMMAND_ID_BYTES)
+        self._largest = min(MAX_CALL_BYTES, link.largest_batched - COMMAND_ID_BYTES)
         self._decoder = FrameDecoder(peer=link.member, max_body=RECORD_BYTES)
 
     # ------------------------------------------------------------------------------------ for plain threads

@@ -2,7 +2,7 @@
 
 The new connection opens first, so no renewal of a lease waits for a handshake.  The old one normally ends after its
 last reply (``Link.retire_for_move``).  It ends earlier if its member has no leader, or if urgent calls sent during the
-move are still unanswered ``URGENT_PATIENCE`` after the last earlier call's reply.  Unanswered calls are then sent again
+move are still unanswered ``URGENT_HEARTBEAT_TIMEOUTS`` after the last earlier call's reply.  Unanswered calls are then sent again
 on the new connection.
 """
 
@@ -14,7 +14,7 @@ from trio_raft._transport.credentials import Credentials, CurrentCredentials
 from trio_raft._transport.identity import certificate_names, rights_in
 from trio_raft._types.rights import Rights
 
-LONGEST_PAUSE = 30.0
+MAX_SPREAD_SECONDS = 30.0
 """The most seconds over which clients that share a renewed certificate spread their reconnections."""
 
 RETRY_SECONDS = 1.0
@@ -37,7 +37,7 @@ async def dial_when_renewed(
             await credentials.renewed_lot.park()
         left = old.certificate_ends - clock.wall_time()
         # A member of an earlier version does not end the connection, so there is no hurry after the expiry.
-        spread = min(left / 2, LONGEST_PAUSE) if left > 0 else LONGEST_PAUSE
+        spread = min(left / 2, MAX_SPREAD_SECONDS) if left > 0 else MAX_SPREAD_SECONDS
         await clock.sleep(spread * environment.random.random())
         if (channel := await dial()) is not None:
             return channel

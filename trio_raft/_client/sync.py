@@ -20,7 +20,7 @@ from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._client.client import Addresses, Client, open_client, take_command, take_question
-from trio_raft._client.direct import Direct, Hooks, Way
+from trio_raft._client.direct import DirectCaller, Fallback, Hooks
 from trio_raft._client.members import COMMAND, QUERY
 from trio_raft._settings.config import TLS, Timeouts
 from trio_raft._values.method_calls import Command, Query
@@ -62,7 +62,7 @@ class SyncClient(Generic[MachineT_co]):
         members, kind = copy_of(members), cast("type[StateMachine[Any, Any]]", machine)
         opening = partial(open_client, members, cluster_id, kind, tls=tls, insecure=insecure, timeouts=timeouts)
         self._client = OpenOnDemand[Client[Any]]("client", opening)
-        self._direct: tuple[Opened[Client[Any]], Direct] | None = None
+        self._direct: tuple[Opened[Client[Any]], DirectCaller] | None = None
 
     def __enter__(self) -> "SyncClient[MachineT_co]":
         """Start the client's thread, and return the client.  Raises ConfigurationError for wrong arguments."""
@@ -121,7 +121,7 @@ class SyncClient(Generic[MachineT_co]):
             return cast("ResultT", self._call(lambda client: client.propose(taken, key=key, urgent=urgent), timeout))
         if direct.is_open_to(timeout) and (data := client._encoder.if_quick(taken)) is not None:  # noqa: SLF001
             result = direct.attempt(COMMAND, data, timeout)
-            if result is not Way.USUAL:
+            if result is not Fallback.USUAL:
                 return cast("ResultT", result)
         return cast("ResultT", direct.usual(timeout, lambda: client.propose(taken)))
 
@@ -170,7 +170,7 @@ class SyncClient(Generic[MachineT_co]):
         if direct.is_open_to(timeout):
             data = taken.data if isinstance(taken, Encoded) else client._codecs.questions.encode(taken)  # noqa: SLF001
             answer = direct.attempt(QUERY, data, timeout)
-            if answer is not Way.USUAL:
+            if answer is not Fallback.USUAL:
                 return answer
         return direct.usual(timeout, lambda: client.query(taken))
 
@@ -196,11 +196,11 @@ class SyncClient(Generic[MachineT_co]):
         """End the client's thread, within a second or two.  Calls of other threads end.  Closing twice does no harm."""
         self._client.close()
 
-    def _open(self) -> tuple[Client[Any], Direct]:
+    def _open(self) -> tuple[Client[Any], DirectCaller]:
         opened = self._client.get()
         known = self._direct
         if known is None or known[0] is not opened:
-            known = opened, Direct(opened.value, opened.bridge, Hooks())
+            known = opened, DirectCaller(opened.value, opened.bridge, Hooks())
             self._direct = known
         return opened.value, known[1]
 

@@ -21,13 +21,13 @@ from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._runtime.forks import close_socket_in_children
 from trio_raft.events import CommandsUnavailable, Event
 
-MOST_CONNECTIONS = 32
-MOST_FOLLOWERS = 8
+MAX_CONNECTIONS = 32
+MAX_FOLLOWERS = 8
 """The most control connections that may follow events.  They stay long, and must leave slots for other commands."""
 
-LONGEST_REQUEST = 8192
+MAX_REQUEST_BYTES = 8192
 """The size limit of a request line, in bytes."""
-LONGEST_ARGUMENTS = 32 << 20
+MAX_ARGUMENTS_BYTES = 32 << 20
 """The size limit, in bytes, of the line with the script of ``trio-raft sql``.  JSON makes it up to 6 times as long."""
 REQUEST_SECONDS = 5.0
 
@@ -68,7 +68,7 @@ class ControlService:
                 address.prepare()
                 stack.callback(address.remove)
                 await listener.bind(address.path)
-                listener.listen(4 * MOST_CONNECTIONS)
+                listener.listen(4 * MAX_CONNECTIONS)
             except (OSError, RuntimeError) as error:  # RuntimeError if the system allows no further thread.
                 self._publish(CommandsUnavailable(str(error)))
                 return
@@ -98,8 +98,8 @@ class ControlService:
         # Check the user first, so that other users take up no connection slots.
         if not caller.is_trusted(address):
             caller.end(_failure(NotPermitted()))
-        elif self._connections >= MOST_CONNECTIONS:
-            caller.end(_failure(Refused(f"the node already serves {MOST_CONNECTIONS} commands; stop one of them")))
+        elif self._connections >= MAX_CONNECTIONS:
+            caller.end(_failure(Refused(f"the node already serves {MAX_CONNECTIONS} commands; stop one of them")))
         else:
             self._connections += 1
             nursery.start_soon(self._serve, caller, address)
@@ -115,10 +115,10 @@ class ControlService:
 
     async def _answer(self, caller: "_Caller", address: Address) -> Plain:
         try:
-            verb, arguments = _parsed(await self._receive(caller, LONGEST_REQUEST), address)
+            verb, arguments = _parsed(await self._receive(caller, MAX_REQUEST_BYTES), address)
             if verb == "sql":  # Only a caller with the secret may send a long script.
                 await caller.send({"go_on": True})
-                arguments |= _long_arguments(await self._receive(caller, LONGEST_ARGUMENTS))
+                arguments |= _long_arguments(await self._receive(caller, MAX_ARGUMENTS_BYTES))
         except RaftError as error:
             return _failure(error)
         wall_time = self._environment.clock.wall_time
@@ -146,10 +146,8 @@ class ControlService:
         follows = verb == "events"
         self._followers += follows
         try:
-            if follows and self._followers > MOST_FOLLOWERS:
-                return _failure(
-                    Refused(f"{MOST_FOLLOWERS} commands already follow the node's events; stop one of them")
-                )
+            if follows and self._followers > MAX_FOLLOWERS:
+                return _failure(Refused(f"{MAX_FOLLOWERS} commands already follow the node's events; stop one of them"))
             return {"result": await getattr(request, verb)(**arguments)}
         except (trio.ClosedResourceError, trio.EndOfChannel):
             return {}  # The node is closing.

@@ -30,7 +30,7 @@ from trio_raft._types.places import RESERVE_DIVISOR, Places
 
 logger = logging.getLogger("trio_raft.etcd")
 
-LOOK_SECONDS = 0.25
+POLL_SECONDS = 0.25
 HALF_CLOSED_SECONDS = 1.0
 """Seconds before a request is abandoned if its client has closed its side.  That client may still read, like ``nc``."""
 
@@ -178,7 +178,7 @@ class Connections:
     async def close_late_and_abandoned(self) -> None:
         """Periodically close connections that have timed out, or whose client has hung up.  Never returns."""
         while True:
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
             now, poll, waiting = trio.current_time(), select.poll(), dict[int, Connection]()
             for each in list(self.open):
                 if now - each.since > each.phase.value[1]:

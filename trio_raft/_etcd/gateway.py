@@ -23,7 +23,7 @@ from trio_raft._etcd.replies import FAILURES, Code, Refusal, Reply, Send, blocke
 from trio_raft._etcd.requests import Fields, Layout
 from trio_raft._etcd.rights import WITH_ALL_RIGHTS, Caller
 from trio_raft._etcd.turns import Line
-from trio_raft._etcd.watches import MOST_WATCHES, Watches
+from trio_raft._etcd.watches import MAX_WATCHES, Watches
 from trio_raft._types.places import RESERVE_DIVISOR, Places
 from trio_raft.store import Conflict, InvalidArgument, LeaseLost, Store, StoreFull
 from trio_raft.store.raw import RawStore, Read
@@ -41,10 +41,10 @@ REPEAT_SECONDS = 1200.0
 
 That keeps open the session that lease keepalives use.  Opening it again would wait for this member's disk.
 """
-SHORTEST_TTL, LONGEST_TTL = 2, 10**9
+MIN_TTL_SECONDS, MAX_TTL_SECONDS = 2, 10**9
 REVISION_SECONDS = 0.1
 """How long the response to a lease grant or keepalive waits to read the store's revision for its header."""
-MOST_KEEPALIVES = 1000
+MAX_KEEPALIVES = 1000
 """The most lease keepalives in one request body."""
 AT_ONCE = {"one value": 32, "large": 3}
 """How many requests may run concurrently, for each size class (``Translation.size``).  Small ones have no limit."""
@@ -63,7 +63,7 @@ _LEFT_OUT = {
 class Gateway:
     """Answers requests of etcd's JSON API from one member's store.  ``url`` is where clients reach this member."""
 
-    def __init__(self, store: Store[Any], url: str, most_watches: int = MOST_WATCHES) -> None:
+    def __init__(self, store: Store[Any], url: str, most_watches: int = MAX_WATCHES) -> None:
         if store.node is None:
             raise ValueError("only the store of a member can serve etcd's clients")
         self._raw, self._node, self._url = RawStore(store), store.node, url
@@ -224,7 +224,7 @@ class Gateway:
     async def _grant(self, body: bytes, caller: Caller) -> Reply:
         request = requests.GRANT.parse(body)
         caller.require_lease(request["ID"], writes=True)
-        if (ttl := max(request["TTL"], SHORTEST_TTL)) > LONGEST_TTL:
+        if (ttl := max(request["TTL"], MIN_TTL_SECONDS)) > MAX_TTL_SECONDS:
             raise Refusal(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
         await self._make_known(caller)
         try:
@@ -236,9 +236,9 @@ class Gateway:
         return Reply((await self._answer_holder(number("ID", lease) + number("TTL", ttl))).encode())
 
     async def _keep_alive(self, body: bytes, caller: Caller) -> Reply:
-        leases = [request["ID"] for request in requests.LEASE.parse_stream(body, MOST_KEEPALIVES + 1)]
-        if len(leases) > MOST_KEEPALIVES:
-            raise Refusal(Code.INVALID_ARGUMENT, f"trio-raft: a request has at most {MOST_KEEPALIVES} keepalives")
+        leases = [request["ID"] for request in requests.LEASE.parse_stream(body, MAX_KEEPALIVES + 1)]
+        if len(leases) > MAX_KEEPALIVES:
+            raise Refusal(Code.INVALID_ARGUMENT, f"trio-raft: a request has at most {MAX_KEEPALIVES} keepalives")
         for lease in leases:
             caller.require_lease(lease, writes=True)
         first = await self._renew(leases[0]) if leases else b""

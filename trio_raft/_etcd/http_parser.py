@@ -8,7 +8,7 @@ import httptools
 
 from trio_raft._etcd.replies import Code, Refusal
 
-LARGEST_HEAD, LARGEST_BODY = 16 << 10, 2 << 20
+MAX_HEAD_BYTES, MAX_BODY_BYTES = 16 << 10, 2 << 20
 """The size limits of a request's headers and body, in bytes.  The headers are measured only to within one read."""
 
 SMALL_READ, LARGE_READ = 4 << 10, 64 << 10
@@ -26,7 +26,7 @@ class Request(NamedTuple):
     is_http_1_0: bool
 
 
-class Requests:
+class RequestParser:
     """An incremental parser for the HTTP requests of one connection.
 
     ``check`` is called with the headers of each request before its body is parsed, and may raise Refusal.
@@ -64,8 +64,8 @@ class Requests:
             cause = error.__context__
             malformed = Refusal(Code.INVALID_ARGUMENT, f"this is no request of HTTP/1.1: {error}")
             self.complete.append(cause if isinstance(cause, Refusal) else malformed)
-        if self._head_bytes > LARGEST_HEAD:
-            self.complete.append(Refusal(Code.INVALID_ARGUMENT, f"the headers exceed {LARGEST_HEAD >> 10} KiB", 431))
+        if self._head_bytes > MAX_HEAD_BYTES:
+            self.complete.append(Refusal(Code.INVALID_ARGUMENT, f"the headers exceed {MAX_HEAD_BYTES >> 10} KiB", 431))
 
     def _parse(self, data: bytes) -> bytes:
         """Feed ``data`` to the parser.  Returns b"", or the bytes to parse again after ignoring an ``Upgrade``."""
@@ -119,5 +119,5 @@ class Requests:
 
 
 def _check_size(body_bytes: int) -> None:
-    if body_bytes > LARGEST_BODY:
+    if body_bytes > MAX_BODY_BYTES:
         raise Refusal(Code.INVALID_ARGUMENT, "etcdserver: request is too large", 413)

@@ -8,12 +8,12 @@ from trio_raft._etcd.replies import Code, Refusal, unsupported
 from trio_raft._etcd.requests import Fields
 from trio_raft.store.raw import Compare, Erase, Read, Transaction, Write
 
-MOST_OPERATIONS = 128
+MAX_OPERATIONS = 128
 """The most comparisons in a transaction, and the most operations in each branch; etcd's default.
 
 A nested transaction may have only what the enclosing ones leave of this limit.
 """
-MOST_PARTS, DEEPEST = 1000, 32
+MAX_PARTS, MAX_DEPTH = 1000, 32
 """The store's limits on a transaction: its total of comparisons and operations, and its nesting depth."""
 
 Operation: TypeAlias = Read | Write | Erase | Transaction
@@ -51,7 +51,7 @@ class Translation:
         self._parts = self._values = 0
         self._ranges: list[Fields] = []
         self.writes = self._has_end = False
-        self.operation = self._operation(kind, request, MOST_OPERATIONS, DEEPEST)
+        self.operation = self._operation(kind, request, MAX_OPERATIONS, MAX_DEPTH)
         if isinstance(self.operation, Transaction):
             _check_overlaps(self.operation)
             # It would be known only after the write whether that revision is the present one.
@@ -84,7 +84,9 @@ class Translation:
         if most < 0:
             raise _invalid("too many operations in txn request")
         if not depth:
-            raise Refusal(Code.INVALID_ARGUMENT, f"trio-raft: transactions are nested more than {DEEPEST} levels deep")
+            raise Refusal(
+                Code.INVALID_ARGUMENT, f"trio-raft: transactions are nested more than {MAX_DEPTH} levels deep"
+            )
         comparisons = [self._comparison(each) for each in request["compare"]]
         success, failure = (
             [self._operation(*kind_of(each), most, depth - 1) for each in request[branch]]
@@ -116,8 +118,8 @@ class Translation:
 
     def _count_part(self) -> None:
         self._parts += 1
-        if self._parts > MOST_PARTS:
-            problem = f"a transaction has at most {MOST_PARTS} comparisons and operations in all: split it"
+        if self._parts > MAX_PARTS:
+            problem = f"a transaction has at most {MAX_PARTS} comparisons and operations in all: split it"
             raise Refusal(Code.INVALID_ARGUMENT, f"trio-raft: {problem}")
 
 

@@ -13,7 +13,7 @@ from typing import Any, NoReturn, TypeAlias
 
 from trio_raft._etcd.replies import Code, Refusal
 
-MOST_PARTS = 20_000
+MAX_PARTS = 20_000
 """The most commas and opening brackets in a request body.  Each JSON element costs time and memory, however small."""
 
 Fields: TypeAlias = dict[str, Any]
@@ -82,8 +82,8 @@ class Layout:
 
     def _parse_each(self, body: bytes) -> Iterator[Fields]:
         """Yield each JSON request in ``body``.  Raises Refusal at the first one that is malformed."""
-        if len(body) > MOST_PARTS and sum(map(body.count, b",[{")) > MOST_PARTS:
-            _malformed(f"trio-raft: the JSON of the request has more than {MOST_PARTS} parts")
+        if len(body) > MAX_PARTS and sum(map(body.count, b",[{")) > MAX_PARTS:
+            _malformed(f"trio-raft: the JSON of the request has more than {MAX_PARTS} parts")
         text, end = body.decode(errors="replace"), 0
         while (start := _after_space(text, end)) < len(text):
             try:

@@ -18,7 +18,7 @@ from trio_raft._types.places import Places
 from trio_raft.store import HistoryGone
 from trio_raft.store.raw import RawStore, Read
 
-MOST_WATCHES = 1000
+MAX_WATCHES = 1000
 PIECE_BYTES = 32 << 10
 PROGRESS_SECONDS = 600.0
 """The interval between progress notifications on an idle watch that asks for them.  This is etcd's default."""

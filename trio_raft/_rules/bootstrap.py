@@ -36,7 +36,7 @@ from trio_raft._types.entry import LogIndex, LogPosition
 from trio_raft._types.lineage import Lineage, origin_of
 from trio_raft._types.messages import Incarnation, ServerId
 
-MOST_WITNESSES = 100
+MAX_WITNESSES = 100
 """The most servers kept in ``Bootstrap.witnesses``, so that peers with ever new ids cannot fill the memory."""
 
 
@@ -119,7 +119,7 @@ class Bootstrap:
         """
         if not is_established:
             self.witnesses.discard(peer)
-        elif not self.done and len(self.witnesses) < MOST_WITNESSES:
+        elif not self.done and len(self.witnesses) < MAX_WITNESSES:
             self.witnesses.add(peer)
 
     def join(self, settled: Mapping[ServerId, Incarnation]) -> bool:

@@ -14,12 +14,12 @@ from trio_raft._rules.progress import NEVER
 FIRST_BYTES = 256 << 10
 """The initial limit on the bytes in flight to a follower, before the link's speed is known."""
 
-SMALLEST_BYTES = 16 << 10
+MIN_WINDOW_BYTES = 16 << 10
 
 REQUESTS = 4
 """Roughly how many requests a send window is split into, so that each part gets its own reply."""
 
-LONGEST_PATIENCE = 16
+MAX_TIMEOUT_FACTOR = 16
 """The longest timeout for a follower's reply, as a multiple of the initial timeout."""
 
 
@@ -72,8 +72,8 @@ class Window:
 
     def shrink(self, now: float) -> None:
         """Halve the window, because a send took too long or the connection ended with requests unanswered."""
-        self.size, self._changed_at = max(self.size // 2, min(SMALLEST_BYTES, self.largest)), now
+        self.size, self._changed_at = max(self.size // 2, min(MIN_WINDOW_BYTES, self.largest)), now
 
     def wait_longer(self) -> None:
         """Double the reply timeout, up to its limit, after a request has timed out."""
-        self.patience = min(2 * self.patience, LONGEST_PATIENCE * self.first_patience)
+        self.patience = min(2 * self.patience, MAX_TIMEOUT_FACTOR * self.first_patience)

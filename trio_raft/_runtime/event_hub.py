@@ -50,7 +50,7 @@ OBSERVED_HOSTS = 32
 
 RECENT_EVENTS = 100
 
-LONGEST_LINE = 4000
+MAX_LINE_CHARS = 4000
 """The most characters of an event's text that are logged."""
 
 
@@ -99,7 +99,7 @@ class EventHub:
     def log(self, event: Event) -> None:
         """Only log the event.  Any thread may call this."""
         try:
-            line = one_line(f"{self._node_id}: {event}", longest=LONGEST_LINE)
+            line = one_line(f"{self._node_id}: {event}", longest=MAX_LINE_CHARS)
             logging.getLogger(event.logger).log(
                 event.level, "%s", line, extra={"node_id": self._node_id, "event": event}
             )

@@ -21,7 +21,7 @@ from typing import Any, Protocol, TypeVar
 
 OwnerT = TypeVar("OwnerT")
 
-LONGEST_WAIT = 1.0
+MAX_WAIT_SECONDS = 1.0
 """The most seconds for which a fork waits for other threads to open or close a file, as their disk may hang."""
 
 
@@ -95,7 +95,7 @@ def _close_all() -> None:
 
 def _before_fork() -> None:
     _gate.acquire()
-    _gate.wait_for(lambda: not _steps, LONGEST_WAIT)
+    _gate.wait_for(lambda: not _steps, MAX_WAIT_SECONDS)
 
 
 def _in_child() -> None:

@@ -14,20 +14,20 @@ import trio
 
 from trio_raft._runtime.environment import TrioClock
 
-LONGEST_STEP = 0.3
+MAX_STEP_SECONDS = 0.3
 """The most seconds that are counted between two checks of a blocked event loop or a long call.
 
 So a suspension of the process or a garbage collection adds hardly anything.
 """
 
-LOOK_SECONDS = 0.25
+POLL_SECONDS = 0.25
 """The longest interval between two checks of whether the event loop is blocked."""
 
 GRACE_SECONDS = 0.5
 """How long the event loop must be blocked before a timed-out caller stops waiting.  That takes at least two polls."""
 
 
-class Lapse:
+class ConditionTimer:
     """Measures by polling how long a condition lasts, while hardly counting any suspension of the process."""
 
     def __init__(self) -> None:
@@ -39,13 +39,13 @@ class Lapse:
         now = TrioClock.stopwatch()
         step = now - self._looked_at
         self._looked_at = now
-        self._seconds += min(step, LONGEST_STEP)
+        self._seconds += min(step, MAX_STEP_SECONDS)
         return self._seconds
 
 
 @attrs.define
 class _Ping:
-    lapse: Lapse = attrs.field(factory=Lapse)
+    lapse: ConditionTimer = attrs.field(factory=ConditionTimer)
     is_answered: bool = False
 
     def answer(self) -> None:
@@ -53,7 +53,7 @@ class _Ping:
 
 
 @attrs.frozen
-class Patience:
+class BlockedLoopTimeouts:
     """Seconds for which the event loop may be blocked before a thread stops waiting.  Unlimited without a node."""
 
     after_timeout: float = math.inf
@@ -65,13 +65,13 @@ class Patience:
     """
 
 
-class Pulse:
+class LoopPinger:
     """Pings the event loop of one Trio run, so that other threads can tell whether it is blocked.  Thread-safe."""
 
     def __init__(self, token: trio.lowlevel.TrioToken) -> None:
         self._token = token
         self._ping = _Ping(is_answered=True)
-        self.patience = Patience()
+        self.patience = BlockedLoopTimeouts()
         self.holder: int | None = None
         """The id of another thread that is keeping the event loop paused in order to read the state, if any."""
         self.why_held: Callable[[], str] = str
@@ -104,11 +104,11 @@ class Pulse:
         return True
 
 
-_pulse = trio.lowlevel.RunVar[Pulse | None]("pulse", None)
+_pulse = trio.lowlevel.RunVar[LoopPinger | None]("pulse", None)
 
 
-def current_pulse() -> Pulse:
-    """The ``Pulse`` that monitors the current Trio run, created on first use.  Call this in a Trio task."""
-    pulse = _pulse.get() or Pulse(trio.lowlevel.current_trio_token())
+def current_pulse() -> LoopPinger:
+    """The ``LoopPinger`` that monitors the current Trio run, created on first use.  Call this in a Trio task."""
+    pulse = _pulse.get() or LoopPinger(trio.lowlevel.current_trio_token())
     _pulse.set(pulse)
     return pulse

@@ -16,7 +16,7 @@ from trio_raft._runtime.environment import QUERIES_AT_ONCE
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 """The interval at which a waiting worker checks again for a free slot, in case it has missed the end of a read."""
 
 
@@ -52,7 +52,7 @@ class QueryPlaces:
                 self._waiting.add(thread)
                 self._holders.remove(thread)
                 with suppress(Empty):
-                    self._freed.get(timeout=LOOK_SECONDS)
+                    self._freed.get(timeout=POLL_SECONDS)
                 self._holders.add(thread)
             self._waiting.discard(thread)
             return function(*args)

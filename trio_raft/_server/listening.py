@@ -30,7 +30,7 @@ from trio_raft._settings.names import canonical_host, is_wildcard
 from trio_raft._transport.names import host_name
 from trio_raft.events import AddressesMissing, FamilyMissing, OnlyLoopback, OwnNameUnknown
 
-OWN_NAME_PATIENCE = 10.0
+OWN_LOOKUP_SECONDS = 10.0
 """Seconds to wait for the node's own host name to resolve.  Platforms publish it a few seconds after the start."""
 
 NAME_PAUSE = 0.5
@@ -43,10 +43,10 @@ REFRESH_SECONDS = 30.0
 async def listen(server: Server) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
     """Listen on this node's address.  Raises ConfigurationError if that fails; the text says what to do.
 
-    If the host name is not known, or not as one of this machine, this tries again for OWN_NAME_PATIENCE.
+    If the host name is not known, or not as one of this machine, this tries again for OWN_LOOKUP_SECONDS.
     """
     address, clock, events = server.config.listen_address, server.environment.clock, server.events
-    ends, reported = clock.now() + OWN_NAME_PATIENCE, False
+    ends, reported = clock.now() + OWN_LOOKUP_SECONDS, False
     while True:
         try:
             listeners = await server.transport.listen(address)

@@ -20,7 +20,7 @@ from trio_raft._types.messages import ServerId
 SAMPLES = 2
 """How many round trips are timed per measurement.  The shortest counts, as one may include a process pause."""
 
-PATIENCE = 10
+PROBE_DIAL_TIMEOUTS = 10
 """The timeout for a dial that measures a round trip, as a multiple of ``dial_timeout``."""
 
 PAUSE_SECONDS = 3.0
@@ -49,7 +49,7 @@ async def _measure(server: Server, peer: ServerId) -> None:
 async def _slow_round_trip(server: Server, peer: ServerId) -> float | None:
     """Measure the round trip to ``peer`` in seconds; None if it is short enough for the timeouts, or the dial fails."""
     usual = server.config.timeouts
-    patient = attrs.evolve(usual, dial_timeout=PATIENCE * usual.dial_timeout)
+    patient = attrs.evolve(usual, dial_timeout=PROBE_DIAL_TIMEOUTS * usual.dial_timeout)
     shortest = math.inf
     for _ in range(SAMPLES):
         try:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from trio_raft._sqlite.connections.write_connection import WriteConnection
     from trio_raft._sqlite.database import Database
 
-MOST_ITEMS = 1000
+MAX_ITEMS = 1000
 """The most figures that are taken from a ``status_figures`` generator.  A node uses far fewer."""
 
 
@@ -104,7 +104,7 @@ def _read_ahead(figures: object) -> object:
         return figures
     found: list[object] = []
     try:
-        for figure in islice(cast("Iterator[object]", figures), MOST_ITEMS):
+        for figure in islice(cast("Iterator[object]", figures), MAX_ITEMS):
             found.append(figure)  # noqa: PERF402
     except Exception as error:
         return _ending_with(found, error)

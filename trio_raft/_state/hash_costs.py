@@ -11,7 +11,7 @@ from itertools import compress
 from trio_raft._state.graph import Block, Column, Damaged, Graph
 from trio_raft._state.layouts import Layout
 
-DEEPEST = 20_000
+MAX_DEPTH = 20_000
 """The deepest nesting allowed in a dict or set key.  Python hashes tuples on the C stack, without a limit."""
 
 FREE_VISITS = 100_000_000
@@ -66,9 +66,9 @@ class _Costs:
                 parts = list(self._parts(~number))
                 visits[~number] = 1 + sum(map(visits.__getitem__, parts))
                 depths[~number] = 1 + max(map(depths.__getitem__, parts), default=0)
-                _require_quick(visits[~number] <= self._most_visits and depths[~number] <= DEEPEST)
+                _require_quick(visits[~number] <= self._most_visits and depths[~number] <= MAX_DEPTH)
             elif not depths[number]:
-                depths[number] = DEEPEST  # Reaching this object again before it is done means a cycle.
+                depths[number] = MAX_DEPTH  # Reaching this object again before it is done means a cycle.
                 stack += ~number, *self._parts(number)
         return visits[key]
 

@@ -18,10 +18,10 @@ from trio_raft._state.topology import View
 from trio_raft._state.type_sorts import CONVERTIBLE, exact_sort
 from trio_raft._values.digest_parts import Topic, Trait
 
-DEEPEST = 100
+MAX_DEPTH = 100
 """How many nesting levels of an attribute are searched for the types of value that it holds."""
 
-LONGEST_WAY = 12
+MAX_PATH_DEPTH = 12
 """The longest path through nested collections that is told apart.  Deeper values are counted together."""
 
 _Way = tuple[str | int, ...]
@@ -57,7 +57,7 @@ class HeldSorts:
     def run(self, value: Column) -> Generator[None, None, set[Trait]]:
         self._note(frozenset(), (), value, is_counted=True)
         classes = set[tuple[str, ...]]()  # Each class as its field names: a new field may add dicts to equal data.
-        for _ in range(DEEPEST):
+        for _ in range(MAX_DEPTH):
             level = self._pending.copy()
             self._pending.clear()
             for (above, way, block), rows in level.items():
@@ -65,7 +65,7 @@ class HeldSorts:
                 classes.add(block.kind.fields)
                 is_counted = (above, way) not in self._uneven
                 for further, values in self._parts(way, block, rows):
-                    self._note(owners, further[:LONGEST_WAY], values, is_counted=is_counted)
+                    self._note(owners, further[:MAX_PATH_DEPTH], values, is_counted=is_counted)
                     if self._view.pace.is_due(20 + len(values.values) // 10 + len(values.mask) // 2):
                         yield
         for place, counts in self._counts.items():

@@ -18,7 +18,7 @@ from trio_raft._state.layouts import Layout
 from trio_raft._state.pieces import Pieces
 from trio_raft._values.classes import are_alike, type_of
 
-MOST_SEARCHED = 2000
+MAX_SEARCHED_VALUES = 2000
 """The most values that are examined when a record's attribute is searched for a value that cannot be saved.
 
 Without a limit, the search might walk the whole state for each record.
@@ -104,7 +104,7 @@ class Rebuilding:
             ):
                 return each
             parts = paths.parts_in(layout, each, lambda layout, name, _: layout.is_rebuildable(name))
-            objects += [part for _, _, part in islice(parts, MOST_SEARCHED - len(objects))]
+            objects += [part for _, _, part in islice(parts, MAX_SEARCHED_VALUES - len(objects))]
         return None
 
     def _is_factory(self, value: object) -> bool:

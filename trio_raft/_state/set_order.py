@@ -11,7 +11,7 @@ from typing import Any
 from trio_raft._state.graph import Graph, Number, new_packer
 from trio_raft._state.layouts import CACHED
 
-MOST_PARTS = 100
+MAX_PARTS = 100
 """The most values within one item of a set that go into its sort key."""
 
 
@@ -26,7 +26,7 @@ def _first_parts(item: Any, graph: Graph, is_set: Callable[[str], bool]) -> list
     """Return the first primitives and class names within ``item``, breadth first, for use as its sort key."""
     found: list[Any] = []
     pending = deque([item])
-    while pending and len(found) < MOST_PARTS:
+    while pending and len(found) < MAX_PARTS:
         value = pending.popleft()
         if value.__class__ is not Number:
             found.append(value)
@@ -36,7 +36,7 @@ def _first_parts(item: Any, graph: Graph, is_set: Callable[[str], bool]) -> list
             found.append(block.kind.label)
         if not is_set(block.kind.label):
             for column in block.content:
-                pending += islice(column.part(block.places(row)), MOST_PARTS)
+                pending += islice(column.part(block.places(row)), MAX_PARTS)
         columns = dict(zip(block.kind.names, block.fields, strict=True))
         pending += [columns[name].at(row) for name in sorted(columns) if not name.endswith(CACHED)]
     return found

@@ -36,7 +36,7 @@ from trio_raft._types.term_runs import TermRun
 CHUNK_BYTES = 64 << 10
 """The most bytes read from a segment at a time, except that a read is extended to the end of its last record."""
 
-LEAST_BYTES = 4 << 10
+MIN_READ_BYTES = 4 << 10
 """The fewest bytes to read for the last record of a chunk, whose length is not known yet."""
 
 _ONE_BY_ONE = 64
@@ -138,7 +138,7 @@ class _Reader:
         known = offsets[stop] if stop < end else start + last
         records: list[bytes] = []
         try:
-            chunk = self._chunk(start, last, max(known - start, last + LEAST_BYTES))
+            chunk = self._chunk(start, last, max(known - start, last + MIN_READ_BYTES))
             while place < stop:
                 found = self._decode(chunk, start, place, stop)
                 records += found

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from trio_raft._errors import RaftError, SnapshotCorrupt
 
-LONGEST_BEGINNING = 512
+MAX_MAGIC_BYTES = 512
 """How many of a file's first bytes suffice to recognise each known compression or archive format."""
 
 

@@ -13,7 +13,7 @@ from trio_raft._errors import one_line
 from trio_raft._storage.files import OsFiles, removed_after_failure
 
 NAME = "trio-raft.stalled"
-LONGEST_NOTE = 16 << 10
+MAX_NOTE_BYTES = 16 << 10
 """The most bytes that are read from the note's file."""
 
 
@@ -38,10 +38,10 @@ def read_stall_note(directory: Path) -> str:
     try:
         descriptor = files.open(directory / NAME, write=False)
         try:
-            data = files.read(descriptor, size=min(files.size(descriptor), LONGEST_NOTE), offset=0)
+            data = files.read(descriptor, size=min(files.size(descriptor), MAX_NOTE_BYTES), offset=0)
         finally:
             files.close(descriptor)
     except OSError:
         return ""
     # An incomplete note is ignored: a command that is cut short might name another entry.
-    return one_line(data[:-1].decode(errors="replace"), longest=LONGEST_NOTE) if data.endswith(b"\n") else ""
+    return one_line(data[:-1].decode(errors="replace"), longest=MAX_NOTE_BYTES) if data.endswith(b"\n") else ""

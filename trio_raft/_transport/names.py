@@ -25,11 +25,11 @@ import trio
 from trio_raft._errors import ConfigurationError
 from trio_raft._settings.config import split_address
 
-PATIENCE = 0.75
+LOOKUP_SECONDS = 0.75
 """Seconds to wait for a lookup, counted from its start, if no address is known.  Less than the default of
 ``dial_timeout``, so that the error names the name server."""
 
-PATIENCE_IF_KNOWN = 0.1
+KNOWN_LOOKUP_SECONDS = 0.1
 """Seconds to wait for a DNS lookup if an address of the host is already known.  Most lookups take less."""
 
 LookUp = Callable[[str, int], Awaitable[Iterable[str]]]
@@ -71,7 +71,7 @@ class HostName:
         """Is the host an IP address, which needs no lookup?"""
         return _is_ip_address(self.host)
 
-    async def addresses(self, *, patience: float = PATIENCE) -> tuple[str, ...]:
+    async def addresses(self, *, patience: float = LOOKUP_SECONDS) -> tuple[str, ...]:
         """The IP addresses of the host, from a lookup whose result no earlier call has used.
 
         Raises ``socket.gaierror`` if there are none, or if the lookup has taken ``patience`` seconds and still runs;
@@ -99,7 +99,7 @@ class HostName:
     async def addresses_to_dial(self) -> tuple[str, ...]:
         """The IP addresses to try, in this order.  Raises ``socket.gaierror`` if none is known."""
         try:
-            await self.addresses(patience=PATIENCE_IF_KNOWN if self.found else PATIENCE)
+            await self.addresses(patience=KNOWN_LOOKUP_SECONDS if self.found else LOOKUP_SECONDS)
         except socket.gaierror:
             if not self.found:
                 raise

@@ -5,7 +5,7 @@ import attrs
 NEARLY_FULL = 0.8
 """The fraction of a limit from which the status reports ``nearly_full``.  ``monitoring/alerts.yml`` has it, too."""
 
-MOST_SHARES = 20
+MAX_SHARES = 20
 """The most namespaces that ``Figure.shares`` may list."""
 
 

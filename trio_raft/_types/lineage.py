@@ -17,7 +17,7 @@ import attrs
 
 from trio_raft._types.messages import Incarnation, ServerId
 
-MOST_FORMER_IDS = 8
+MAX_FORMER_IDS = 8
 """The most ids of ancestor clusters that a restored cluster remembers.  The first and the newest ones are kept."""
 
 _FAMILY_DIGITS, _ID_DIGITS = 16, 8
@@ -69,7 +69,7 @@ class Lineage:
         ``own_id`` is the id of the old cluster.
         """
         ids = tuple(dict.fromkeys((*self.former_ids, _digest(own_id))))
-        return Lineage(self.family, term, ids[:1] + ids[1:][1 - MOST_FORMER_IDS :])
+        return Lineage(self.family, term, ids[:1] + ids[1:][1 - MAX_FORMER_IDS :])
 
     def founder_incarnation(self, number: str) -> Incarnation:
         """The data directory id for a restored cluster's first member: the random ``number``, then this lineage."""

@@ -16,7 +16,7 @@ from trio_raft._types.entry import Entry, EntryKind, LogIndex, LogTime, Term, ma
 PLACEHOLDERS = 1 << 16
 """How many no-op entries pad a recovered log: as many as the surviving member may have missed.  They take 2.5 MiB."""
 
-MOST_KNOWN_LOST = 1 << 22
+MAX_KNOWN_LOST_ENTRIES = 1 << 22
 """The most extra no-op entries that stand in for entries which a damaged log is known to have lost (224 MiB)."""
 
 INDEXES_PER_SECOND = 1_000_000
@@ -53,7 +53,7 @@ def lost_after(last: int, highest_lost: int = 0) -> range:
 
     ``highest_lost`` is the highest index that the log is known to have reached, or 0.
     """
-    known = min(max(highest_lost - last, 0), MOST_KNOWN_LOST)
+    known = min(max(highest_lost - last, 0), MAX_KNOWN_LOST_ENTRIES)
     return range(last + 1, last + 1 + known + PLACEHOLDERS)
 
 

@@ -18,7 +18,7 @@ import sys
 from collections import Counter
 
 RESERVE_DIVISOR = 8
-LEAST_RESERVE = 32
+MIN_RESERVED_PLACES = 32
 
 LITTLE_DIVISOR = 16
 """A namespace counts as small while it holds at most the reserve (the capacity beyond the limit) divided by this.
@@ -39,7 +39,7 @@ class Places:
 
     @property
     def reserve(self) -> int:
-        return min(max(self.limit // RESERVE_DIVISOR, LEAST_RESERVE), self._most_reserve)
+        return min(max(self.limit // RESERVE_DIVISOR, MIN_RESERVED_PLACES), self._most_reserve)
 
     def has_room(self, namespace: str, amount: int = 1) -> bool:
         """May this namespace use ``amount`` more, within the limit or its part of the reserve beyond the limit?"""

@@ -13,7 +13,7 @@ import attrs
 from trio_raft import ClusterStatus, events
 from trio_raft._errors import one_line
 
-LONGEST_TEXT = 600
+MAX_TEXT_CHARS = 600
 
 _SEE_LOG = "; the log has the details"
 
@@ -56,5 +56,5 @@ def _text_of(event: events.Event) -> str:
         case events.ReplicationStalled():
             text = str(attrs.evolve(event, problem=""))
         case _:
-            return one_line(str(event), longest=LONGEST_TEXT)
-    return one_line(text, longest=LONGEST_TEXT) + _SEE_LOG
+            return one_line(str(event), longest=MAX_TEXT_CHARS)
+    return one_line(text, longest=MAX_TEXT_CHARS) + _SEE_LOG

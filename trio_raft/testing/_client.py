@@ -16,7 +16,7 @@ from typing import Any, Generic, Never, TypeVar, cast, overload
 import attrs
 import trio
 
-from trio_raft._calls.machine_types import Answers, Asking
+from trio_raft._calls.machine_types import Answers, QueryRead
 from trio_raft._calls.method_results import for_caller
 from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._calls.session import Session
@@ -427,7 +427,7 @@ def _hashable(value: object) -> bool:
     return True
 
 
-class _AskingForCaller(Asking):
+class _AskingForCaller(QueryRead):
     """A read function that runs a query and decodes its answer, so that the history records the decoded value."""
 
     def __call__(self, machine: Any) -> Any:

@@ -4,9 +4,9 @@ import enum
 from types import SimpleNamespace
 
 from trio_raft._rules import trust as rules
-from trio_raft._rules.trust import Condition
+from trio_raft._rules.trust import ApplyCondition
 from trio_raft._server.trust.advice import problems_of_trust
-from trio_raft._server.trust.member_trust import MemberTrust, Refusal, Saved
+from trio_raft._server.trust.member_trust import MemberTrust, RefusedReplay, SavedTrust
 
 
 class Broken(enum.Enum):
@@ -44,12 +44,12 @@ def require(holds, broken):
 
 
 def check_member(trust, past):
-    for condition in Condition:
+    for condition in ApplyCondition:
         may = rules.permissions(trust, condition)
-        is_able = condition is Condition.ABLE
+        is_able = condition is ApplyCondition.ABLE
         require(is_able or not may.apply, Broken.UNABLE_APPLIES)
         # Calls wait at a waiting member, which answers none before it applies entries again.
-        if past.is_outvoted or condition in (Condition.REFUSED, Condition.HALTED):
+        if past.is_outvoted or condition in (ApplyCondition.REFUSED, ApplyCondition.HALTED):
             require(not may.serve, Broken.FENCED_SERVES)
         else:
             require(may.serve, Broken.NO_SERVICE)
@@ -62,7 +62,7 @@ def check_member(trust, past):
             require(may.give, Broken.NO_RETURN)
         # An outvoted member that applied nothing would have no digest for a majority to confirm.
         require(may.apply or not is_able, Broken.MAJORITY_IGNORED)
-    is_reported = any(each.code == "diverged" for each in problems_of("n1", trust, Condition.ABLE))
+    is_reported = any(each.code == "diverged" for each in problems_of("n1", trust, ApplyCondition.ABLE))
     if (past.knows_difference or past.is_copy) and not past.is_outvoted:
         require(is_reported, Broken.DIFFERENCE_FORGOTTEN)
     else:
@@ -73,10 +73,10 @@ def problems_of(name, trust, condition):
     """What a real member reports of itself."""
     events = SimpleNamespace(publish=lambda event: None, publish_finding=lambda event: None)
     member = MemberTrust(SimpleNamespace(node_id=name, events=events, note_trust_changed=lambda: None))
-    member.begin(Saved(trust, since=1), notes=None, parts=None)
-    if condition is Condition.HALTED:
+    member.begin(SavedTrust(trust, since=1), notes=None, parts=None)
+    if condition is ApplyCondition.HALTED:
         member.halt(SimpleNamespace(problem="it lacks a command", remedy="Deploy that command"), "")
-    elif condition is Condition.REFUSED:
-        member.refuse(Refusal("its replay differs", last=1, can_resume=True))
+    elif condition is ApplyCondition.REFUSED:
+        member.refuse(RefusedReplay("its replay differs", last=1, can_resume=True))
         member.stop_waiting()
     return tuple(problems_of_trust(name, member))

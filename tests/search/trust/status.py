@@ -12,17 +12,17 @@ from tests.search.trust.properties import Broken, Violation, problems_of, requir
 from tests.search.trust.search import Counterexample
 from tests.search.trust.steps import name
 from trio_raft._rules import trust as rules
-from trio_raft._rules.trust import Condition, Trust
+from trio_raft._rules.trust import ApplyCondition, Trust
 from trio_raft._server.trust.advice import Advisor
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import StatusReply
 
-CONDITIONS = (Condition.ABLE, Condition.REFUSED, Condition.HALTED)
+CONDITIONS = (ApplyCondition.ABLE, ApplyCondition.REFUSED, ApplyCondition.HALTED)
 
 
 class Running(NamedTuple):
     trust: Trust
-    condition: Condition
+    condition: ApplyCondition
     is_behind: bool
     """It lacks entries that the others have compacted, so it wins no election and needs a snapshot."""
 
@@ -62,7 +62,7 @@ def _check(running, configuration):
         require(advisor.standstill() is None, Broken.FALSE_STANDSTILL)
         return
     # No command cures a halt.  Other code does, and then a command may still be needed.
-    needs_code = all(each.is_behind or each.condition is Condition.HALTED for each in running.values())
+    needs_code = all(each.is_behind or each.condition is ApplyCondition.HALTED for each in running.values())
     for _ in range(2 if needs_code else 1):
         running = _after_following(_advisor(running, configuration).standstill(), running)
         if _serves(running):
@@ -79,11 +79,11 @@ def _after_following(standstill, running):
     require(standstill is not None, Broken.NO_COMMAND)
     member = re.findall(r"\bn\d\b", standstill.remedy)[-1]
     trust, condition, is_behind = running[member]
-    if condition is Condition.HALTED:
+    if condition is ApplyCondition.HALTED:
         require("trio-raft unfence" not in standstill.remedy, Broken.NO_COMMAND)
     else:
         trust = rules.after_unfence(trust, condition)
-    return running | {member: Running(trust, Condition.ABLE, is_behind)}
+    return running | {member: Running(trust, ApplyCondition.ABLE, is_behind)}
 
 
 def _advisor(running, configuration):

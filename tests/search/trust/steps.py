@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from tests.search.trust.properties import Broken, require
 from trio_raft._rules import trust as rules
-from trio_raft._rules.trust import Condition, Finding, Opinion, Trust
-from trio_raft._server.trust.member_trust import Saved
+from trio_raft._rules.trust import ApplyCondition, Finding, Opinion, Trust
+from trio_raft._server.trust.member_trust import SavedTrust
 
 
 class Past(NamedTuple):
@@ -39,8 +39,8 @@ def steps(cluster, states):
             yield place, f"computes state {state}", (_computes, member, state)
         yield place, "restarts", (_restarts, member)
         yield place, "loses its disk, and replays the log", (Member, member.state)
-        yield place, "is unfenced", (_is_unfenced, member, Condition.ABLE)
-        yield place, "refuses its replay, and is unfenced", (_is_unfenced, member, Condition.REFUSED)
+        yield place, "is unfenced", (_is_unfenced, member, ApplyCondition.ABLE)
+        yield place, "refuses its replay, and is unfenced", (_is_unfenced, member, ApplyCondition.REFUSED)
         for count in range(len(cluster)):
             for reached in combinations(others, count):
                 seen = (member, *(cluster[each] for each in reached))
@@ -61,11 +61,11 @@ def _computes(member, state):
 
 
 def _restarts(member):
-    return member._replace(trust=Saved.of(Saved(member.trust, since=1).notes()).value)
+    return member._replace(trust=SavedTrust.of(SavedTrust(member.trust, since=1).notes()).value)
 
 
 def _is_unfenced(member, condition):
-    is_in_doubt = member.past != CLEAN or condition is Condition.REFUSED
+    is_in_doubt = member.past != CLEAN or condition is ApplyCondition.REFUSED
     return Member(member.state, rules.after_unfence(member.trust, condition), Past(is_chosen=is_in_doubt))
 
 

@@ -16,7 +16,7 @@ from trio_raft._storage.snapshot_files import newest_first
 from trio_raft._types.lineage import Lineage, origin_of
 from trio_raft._types.messages import Incarnation, ServerId
 
-PATIENCE = 5.0
+TIMEOUT_SECONDS = 5.0
 """Seconds to wait for the node's answer on its control socket."""
 
 _LOG_READS = 3
@@ -45,7 +45,7 @@ class Identity:
 
 def ask_node(directory: Path, verb: str) -> dict[str, Any]:
     """Send the request ``verb`` to the node that runs in ``directory``, and return the result.  Raises Failure."""
-    return ask(directory, verb, {}, silence=PATIENCE, limit=PATIENCE, hear=lambda _: None)
+    return ask(directory, verb, {}, silence=TIMEOUT_SECONDS, limit=TIMEOUT_SECONDS, hear=lambda _: None)
 
 
 def identity_of(directory: Path) -> Identity:

@@ -13,7 +13,7 @@ from trio_raft._cli.store.output import cell, counted, value_cell, write_items, 
 from trio_raft._cli.store.values import to_json
 from trio_raft.store import Conflict, Holder, LockInfo
 
-MOST_NAMED = 3
+MAX_NAMED_HOLDERS = 3
 """The most holders of a semaphore that one message names."""
 
 
@@ -23,8 +23,10 @@ def run(options: argparse.Namespace) -> int:
 
 def named(holders: Sequence[Holder]) -> str:
     """Describe a lock's first few holders and their tokens, for use in a message."""
-    first = [f"{who(holder.value)} with the token {holder.token}" for holder in holders[:MOST_NAMED]]
-    return ", ".join(first) + (f" and {len(holders) - MOST_NAMED} more" if len(holders) > MOST_NAMED else "")
+    first = [f"{who(holder.value)} with the token {holder.token}" for holder in holders[:MAX_NAMED_HOLDERS]]
+    return ", ".join(first) + (
+        f" and {len(holders) - MAX_NAMED_HOLDERS} more" if len(holders) > MAX_NAMED_HOLDERS else ""
+    )
 
 
 async def _locks(connection: Connection, options: argparse.Namespace) -> None:

@@ -11,7 +11,7 @@ from trio_raft._cli.store.connection import Connection
 from trio_raft._cli.store.output import cell
 from trio_raft.store._format.commands_v3 import SEPARATORS, StoreSharesV3
 
-MOST_ROWS = 20
+MAX_ROWS = 20
 
 
 class Share(NamedTuple):
@@ -31,10 +31,10 @@ async def read_shares(connection: Connection, prefix: str, total: int | None) ->
     for of_jobs in (False, True):
         async for page in _pages(connection, prefix, of_jobs=of_jobs):
             largest = sorted(largest + page, key=lambda share: -share.size)
-            for share in largest[MOST_ROWS:]:
+            for share in largest[MAX_ROWS:]:
                 kind, _, items, size = others["other-job" if share.kind == "queue" else "other-key"]
                 others[kind] = Share(kind, None, items + share.items, size + share.size)
-            del largest[MOST_ROWS:]
+            del largest[MAX_ROWS:]
     shares = largest + [share for share in others.values() if share.items]
     if not prefix and total is not None and (change := total - sum(share.size for share in shares)):
         shares.append(Share("changed", None, 0, change))  # The pages are not from one state of the store.

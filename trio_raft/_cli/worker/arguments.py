@@ -10,7 +10,7 @@ from trio_raft._cli.store.arguments import add_connection
 from trio_raft._settings.mistakes import shown
 from trio_raft._settings.units import as_seconds
 
-MOST_PROCESSES = 256
+MAX_PROCESSES = 256
 """The upper limit of ``--processes``.  The parent has two pipes for each child, and often may open only 1024 files."""
 
 
@@ -57,9 +57,9 @@ def add_worker(verbs: Verbs) -> None:
 
 def _processes(text: str) -> int:
     with suppress(ValueError):
-        if 1 <= int(text) <= MOST_PROCESSES:
+        if 1 <= int(text) <= MAX_PROCESSES:
             return int(text)
-    raise argparse.ArgumentTypeError(f"must be a whole number from 1 to {MOST_PROCESSES}, not {shown(text)}")
+    raise argparse.ArgumentTypeError(f"must be a whole number from 1 to {MAX_PROCESSES}, not {shown(text)}")
 
 
 def _reference(text: str) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, cast
 
-from trio_raft._cli.console import LONGEST_LINE
+from trio_raft._cli.console import MAX_LINE_CHARS
 from trio_raft._cli.serve.arguments import LOG_FORMATS, LOG_LEVELS
 from trio_raft._cli.serve.log import line_handler
 
@@ -28,7 +28,7 @@ class _Log:
         self._format = log_format
         self._level = level
         # A traceback names its error at its end, so lines may be long.
-        self.handler = line_handler(log_format or LOG_FORMATS[0], None, longest=LONGEST_LINE)
+        self.handler = line_handler(log_format or LOG_FORMATS[0], None, longest=MAX_LINE_CHARS)
         self.handler.emit = self._emit  # type: ignore[method-assign]  # Its filters are all the module's.
         self._formatter = self.handler.formatter
         logging.basicConfig(level=(level or LOG_LEVELS[0]).upper(), handlers=[self.handler], force=True)

@@ -63,8 +63,8 @@ def _check_limits(options: argparse.Namespace) -> None:
     """Validate the queue names and numeric options as ``Store.worker`` does, but without needing a connection."""
     for queue in options.queue:
         v2.StoreTakeV2("any", options.ttl, queue, True, options.attempts, options.backoff).validate()
-    if not 1 <= options.concurrency <= v1.MOST_ITEMS:
-        raise InvalidArgument(f"--concurrency must be from 1 to {v1.MOST_ITEMS}")
+    if not 1 <= options.concurrency <= v1.MAX_ITEMS:
+        raise InvalidArgument(f"--concurrency must be from 1 to {v1.MAX_ITEMS}")
     v1.check_seconds("value of --grace", options.grace, 0)
     if options.time_limit is not None:
         v1.check_seconds("value of --time-limit", options.time_limit, 0.001)

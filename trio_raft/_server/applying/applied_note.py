@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from trio_raft._errors import LogCorrupt, RaftError, StateMachineError
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.notes import Notes
+from trio_raft._server.notes import NotesFile
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex, Term
 
@@ -20,14 +20,14 @@ PAUSE_SECONDS = 0.1
 CLOSING_SECONDS = 0.25
 """The longest time for which a stopping node waits to write its last applied index."""
 
-MOST_APPENDED = 10_000
+MAX_APPENDED_RECORDS = 10_000
 """The most records that are appended to the file before it is rewritten with only the newest."""
 
 
 class AppliedNote:
     """A background task that writes the last applied index to disk, so that no command waits for that write."""
 
-    def __init__(self, server: Server, notes: Notes) -> None:
+    def __init__(self, server: Server, notes: NotesFile) -> None:
         self._server = server
         self._notes = notes
         self._noted = LogIndex(0)
@@ -82,4 +82,4 @@ class AppliedNote:
             self._notes.append(self._newest, sync=False)
         else:
             self._notes.replace([self._newest])
-        self._room = room - 1 if room else MOST_APPENDED
+        self._room = room - 1 if room else MAX_APPENDED_RECORDS

@@ -12,13 +12,13 @@ from functools import partial
 
 import attrs
 
-from trio_raft._server.notes import Notes
+from trio_raft._server.notes import NotesFile
 from trio_raft._types.entry import LogIndex, Term
 
-MOST_NOT_APPLIED = 10_000
+MAX_SKIPPED_INDEXES = 10_000
 """The most indexes of skipped commands (duplicates, or from expired sessions) that the history keeps."""
 
-MOST_EXPIRIES = 10_000
+MAX_EXPIRIES = 10_000
 """The most calls of ``StateMachine.expire`` that the history keeps."""
 
 
@@ -43,7 +43,7 @@ ExpiryArguments = tuple[LogIndex, Term, float]
 class MachineHistory:
     """The apply task notes skipped commands and expiries here, and readers of changes look them up.  It is bounded."""
 
-    def __init__(self, notes: Notes | None = None, *, has_expiry: bool = False) -> None:
+    def __init__(self, notes: NotesFile | None = None, *, has_expiry: bool = False) -> None:
         self._notes = notes
         self.has_expiry = has_expiry
         self.has_sessions = False
@@ -60,7 +60,7 @@ class MachineHistory:
         self.has_sessions = True
         if index > self.commands_after:
             self.not_applied[index] = None
-        if len(self.not_applied) > MOST_NOT_APPLIED:
+        if len(self.not_applied) > MAX_SKIPPED_INDEXES:
             oldest = next(iter(self.not_applied))
             self.commands_after = max(self.commands_after, oldest)
             del self.not_applied[oldest]
@@ -69,7 +69,7 @@ class MachineHistory:
         """Record a call of the machine's ``expire``, and forget the oldest call if there are too many."""
         if place[0] >= self.expiries_after:
             self.expiries[place] = arguments
-        if len(self.expiries) > MOST_EXPIRIES:
+        if len(self.expiries) > MAX_EXPIRIES:
             self.forget_expiry(next(iter(self.expiries)))
 
     def forget_expiry(self, place: ExpiryPlace) -> None:

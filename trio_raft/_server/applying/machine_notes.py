@@ -29,8 +29,8 @@ import msgpack
 from trio_raft._calls.outcome_codec import is_rejection
 from trio_raft._calls.session_table import NO_RESULT
 from trio_raft._errors import StorageError, StorageFull, is_about_descriptors
-from trio_raft._server.applying.history import MOST_EXPIRIES, ExpiryArguments, ExpiryPlace, MachineHistory
-from trio_raft._server.notes import Notes
+from trio_raft._server.applying.history import MAX_EXPIRIES, ExpiryArguments, ExpiryPlace, MachineHistory
+from trio_raft._server.notes import NotesFile
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex
 
@@ -46,7 +46,7 @@ class MachineNotes:
     Methods that write raise StorageError.
     """
 
-    def __init__(self, notes: Notes, server: Server, history: MachineHistory) -> None:
+    def __init__(self, notes: NotesFile, server: Server, history: MachineHistory) -> None:
         self._notes = notes
         self._server = server
         self._history = history
@@ -202,7 +202,7 @@ class MachineNotes:
 
     def _keep_expiry(self, place: ExpiryPlace, arguments: ExpiryArguments, changed_at: LogIndex) -> None:
         self._expiries[place] = arguments, changed_at
-        if len(self._expiries) > MOST_EXPIRIES:
+        if len(self._expiries) > MAX_EXPIRIES:
             oldest = next(iter(self._expiries))
             self._history.forget_expiry(oldest)
             del self._expiries[oldest]

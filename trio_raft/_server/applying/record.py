@@ -15,7 +15,7 @@ from trio_raft._errors import StorageError, StorageFull
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.machine.copying import check_saveable, let_commands_pass, machines_turn
 from trio_raft._server.machine.hashing import capture_now, hash_state
-from trio_raft._server.notes import Notes
+from trio_raft._server.notes import NotesFile
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.trust.digests import Digest
 from trio_raft._server.trust.replay_record import RecordedState, ReplayRecord, note_of_changes
@@ -33,10 +33,10 @@ SPARE_BYTES = 256 << 10
 """The notes file is compacted once it has doubled in size and grown by this many bytes more."""
 
 
-class Recorder:
+class ReplayRecorder:
     """Saves checksums and state digests to verify the next replay.  A failed write only means fewer checks."""
 
-    def __init__(self, server: Server, notes: Notes, earlier: ReplayRecord, *, has_digests: bool) -> None:
+    def __init__(self, server: Server, notes: NotesFile, earlier: ReplayRecord, *, has_digests: bool) -> None:
         """``earlier``: the checksums and the digest from before the start that are still valid."""
         self._server = server
         self._notes = notes

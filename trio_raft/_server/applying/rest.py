@@ -3,7 +3,7 @@
 from trio_raft._server.raft.core.server import Server
 
 
-class Rest:
+class ApplyThrottle:
     """The pause that the apply task takes before its next batch.  A batch is synchronous, so it cannot sleep itself."""
 
     def __init__(self, server: Server) -> None:

@@ -10,11 +10,11 @@ from trio_raft._errors import RaftInternalError, SnapshotCorrupt, StateMachineEr
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.applying.batches import Batches
 from trio_raft._server.applying.machine_time import MachineTime
-from trio_raft._server.applying.switches import Switches
+from trio_raft._server.applying.switches import VersionSwitches
 from trio_raft._server.machine.copying import machines_turn
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.restoring import ClosingSnapshot, restore_machine
-from trio_raft._server.machine.tenancy import Tenancy
+from trio_raft._server.machine.tenancy import DirectoryHold
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex
 from trio_raft.events import StateRestored
@@ -27,9 +27,9 @@ class Restorer:
         self,
         server: Server,
         host: MachineHost,
-        tenancy: Tenancy,
+        tenancy: DirectoryHold,
         closing: ClosingSnapshot | None,
-        switches: Switches,
+        switches: VersionSwitches,
         time: MachineTime,
         batches: Batches,
         stored_through: LogIndex,

@@ -27,7 +27,7 @@ class ErrorOutcome(Exception):
         self.outcome = outcome
 
 
-class Results:
+class OutcomeDelivery:
     """Delivers the outcomes of commands to their callers, and raises fatal errors.  Runs on the event loop."""
 
     def __init__(

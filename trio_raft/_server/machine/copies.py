@@ -9,7 +9,7 @@ from trio_raft.events import SnapshotFailed
 
 
 @attrs.define
-class Copies:
+class CopyTracker:
     """Tracks whether the machine's state is being copied, and how long the last copy took."""
 
     running: int = 0

@@ -21,7 +21,7 @@ from trio_raft._log_text import foreign_log_text
 from trio_raft._rules.log import Log
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._server.machine.reject_command import reject_command
-from trio_raft._server.notes import Notes, encode_notes, notes_in
+from trio_raft._server.notes import NotesFile, encode_notes, notes_in
 from trio_raft._types.entry import LogIndex, LogPosition, Term
 from trio_raft._types.messages import Incarnation
 from trio_raft.abc import Committed
@@ -53,7 +53,9 @@ def refuse(entry: Committed[Any]) -> NoReturn:
 class RejectedEntries:
     """This holds the entries that the operator has marked on one server, so that the apply task rejects them."""
 
-    def __init__(self, notes: Notes | None = None, marks: Marks | None = None, directory: Path | None = None) -> None:
+    def __init__(
+        self, notes: NotesFile | None = None, marks: Marks | None = None, directory: Path | None = None
+    ) -> None:
         """``directory``: the data directory; None if the application supplies its own log store."""
         self._notes = notes
         self._directory = directory

@@ -7,7 +7,7 @@ from pathlib import Path
 import attrs
 
 from trio_raft._calls.machine_types import latest_state_version
-from trio_raft._calls.session_table import Sessions, take_sessions
+from trio_raft._calls.session_table import SessionTable, take_sessions
 from trio_raft._errors import IncompatibleVersion, SnapshotCorrupt, StorageError
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import machine_failure
@@ -30,7 +30,7 @@ def restore_machine(
     *,
     stored_through: int = 0,
     in_force: int | None = None,
-) -> Sessions:
+) -> SessionTable:
     """Replace the machine's state by a snapshot, and return its table of sessions.  Runs in a thread.
 
     A machine that has stored the entries up to ``stored_through`` itself keeps its state if it is not older.
@@ -47,7 +47,7 @@ def restore_machine(
         raise IncompatibleVersion(what, found=version, supported=supported, code=type(machine).__name__)
     with _pieces_of(store, snapshot) as pieces:
         try:
-            sessions = Sessions()
+            sessions = SessionTable()
             if snapshot.meta.has_sessions:
                 sessions, pieces = _with_sessions(snapshot.name, pieces)  # noqa: PLW2901
             sessions.time = snapshot.meta.time
@@ -72,7 +72,7 @@ def _pieces_of(store: SnapshotStore, snapshot: StoredSnapshot | ClosingSnapshot)
             yield reader.state()
 
 
-def _with_sessions(name: str, pieces: Iterator[bytes]) -> tuple[Sessions, Iterator[bytes]]:
+def _with_sessions(name: str, pieces: Iterator[bytes]) -> tuple[SessionTable, Iterator[bytes]]:
     try:
         return take_sessions(pieces)
     except ValueError as error:

@@ -17,7 +17,7 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 
-class Tenancy:
+class DirectoryHold:
     """This keeps the directory locked during each call of the machine.  Any thread may use it."""
 
     def __init__(

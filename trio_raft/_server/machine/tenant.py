@@ -10,12 +10,12 @@ from trio_raft._server.machine.claims import release_machine
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.stored_data import Claim
-from trio_raft._server.machine.tenancy import Tenancy
+from trio_raft._server.machine.tenancy import DirectoryHold
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import StateMachine
 
 
-class Tenant:
+class MachineOpener:
     """This opens and closes the machine of one node, in the right thread and only once."""
 
     def __init__(
@@ -30,7 +30,7 @@ class Tenant:
         self._machine = host.machine
         self._environment = environment
         self._close_timeout = close_timeout
-        self.tenancy = Tenancy(keep_locked, self._close)
+        self.tenancy = DirectoryHold(keep_locked, self._close)
         self.is_opened = not _may_have_storage(host.machine)
         """Was the machine's storage opened, if it has one?  Before that, ``node_closed`` may find it missing."""
         self.failure: Exception | None = None

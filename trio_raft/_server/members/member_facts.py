@@ -7,12 +7,12 @@ import trio
 
 from trio_raft._errors import RaftError, StorageError, StorageFull
 from trio_raft._runtime.environment import Environment, Worker
-from trio_raft._server.notes import Notes
+from trio_raft._server.notes import NotesFile
 from trio_raft._types.messages import ServerId
 
 T = TypeVar("T")
 
-MOST_KEPT = 256
+MAX_KEPT_MEMBERS = 256
 """The most members, present and former, whose handshake values are saved across a restart."""
 
 
@@ -37,12 +37,12 @@ class MemberFacts(Generic[T]):
         if self._change_lot and self.told != self._saved:
             self._change_lot.unpark_all()
 
-    async def keep(self, notes: Notes, environment: Environment, interval: float) -> None:
+    async def keep(self, notes: NotesFile, environment: Environment, interval: float) -> None:
         """Load the members' saved values, and then save every change until cancelled."""
         await self.load(notes, environment)
         await self.save_changes(notes, environment, interval)
 
-    async def load(self, notes: Notes, environment: Environment) -> None:
+    async def load(self, notes: NotesFile, environment: Environment) -> None:
         """Load the members' values that were saved before the start.  Values reported since then take precedence."""
         # Safety does not need the notes: without them a command may be refused, or a member may need a snapshot.
         with suppress(RaftError):
@@ -50,7 +50,7 @@ class MemberFacts(Generic[T]):
         for member, value in (self._saved | self.told).items():
             self.note(member, value)
 
-    async def save_changes(self, notes: Notes, environment: Environment, interval: float) -> None:
+    async def save_changes(self, notes: NotesFile, environment: Environment, interval: float) -> None:
         """Write the members' values to disk whenever they change, until cancelled."""
         failed = False
         while True:
@@ -60,5 +60,5 @@ class MemberFacts(Generic[T]):
                 await environment.clock.sleep(interval)
             told, failed = self.told.copy(), True
             with suppress(StorageError, StorageFull):
-                await environment.run_blocking(Worker.READ, notes.replace, list(told.items())[-MOST_KEPT:])
+                await environment.run_blocking(Worker.READ, notes.replace, list(told.items())[-MAX_KEPT_MEMBERS:])
                 self._saved, failed = told, False

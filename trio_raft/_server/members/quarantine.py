@@ -13,7 +13,7 @@ from typing import Any
 
 from trio_raft._errors import StorageFull
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.notes import Notes
+from trio_raft._server.notes import NotesFile
 from trio_raft._server.raft.core.server import Server
 from trio_raft.abc import LogStore
 
@@ -22,7 +22,7 @@ NOTES_NAME = "quarantine"
 
 async def load_quarantine(server: Server, store: LogStore[Any, Any, Any], directory: Path | None) -> None:
     """Continue a quarantine from before this start.  Raises LogCorrupt, StorageError."""
-    notes = Notes(store, NOTES_NAME, server.state.incarnation, directory)
+    notes = NotesFile(store, NOTES_NAME, server.state.incarnation, directory)
     for problem in await server.environment.run_blocking(Worker.JOURNAL, notes.read):
         server.standing.quarantine(problem)
 
@@ -31,7 +31,7 @@ async def save_quarantine(server: Server, store: LogStore[Any, Any, Any]) -> Non
     """Wait until this server is quarantined, and make that durable.  Raises StorageError."""
     while not server.standing.quarantined_for:
         await server.membership_lot.park()
-    notes = Notes(store, NOTES_NAME, server.state.incarnation)
+    notes = NotesFile(store, NOTES_NAME, server.state.incarnation)
     while True:
         with suppress(StorageFull):
             await server.environment.run_blocking(Worker.PREPARE, notes.replace, [server.standing.quarantined_for])

@@ -9,7 +9,7 @@ import attrs
 
 
 @attrs.define(eq=False)
-class Distance:
+class RoundTripEstimate:
     """Remembers the shortest round trip to one peer, to tell a late reply from a far one.  Times are in seconds."""
 
     _tolerance: float

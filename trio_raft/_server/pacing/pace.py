@@ -25,7 +25,7 @@ It can be short, because the leader answers without waiting for a disk.
 """
 
 
-class Pace:
+class InFlightLimit:
     """Limits the bytes in flight in a leader's log, or on a connection to the leader, by the recent throughput."""
 
     def __init__(self, clock: Clock, config: Config, period: float) -> None:

@@ -14,7 +14,7 @@ from typing import Any
 import trio
 
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._calls.command_encoder import MOST_STEPS, QUICK_BYTES, QUICK_STEPS, Turns
+from trio_raft._calls.command_encoder import MAX_STEPS, QUICK_BYTES, QUICK_STEPS, SlowCallQueue
 from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.frames import MAX_CLIENT_BATCH
 from trio_raft._values.plain import Exhausted
@@ -26,7 +26,7 @@ LIGHT_BYTES = 8 * QUICK_BYTES
 """The size in bytes up to which the values in an encoded command or query can always be counted quickly."""
 
 
-class Share:
+class TurnBudget:
     """One connection's work budget for one turn of the event loop: a full batch of calls, or ``SLICE_SECONDS``.
 
     It counts calls and not frames, so a client whose calls begin one by one gets as much as one that sends batches.
@@ -47,7 +47,7 @@ class Share:
         self._calls, self._ends = 0, self._stopwatch() + SLICE_SECONDS
 
 
-class Bounds:
+class LargeCallChecker:
     """Checks and decodes large commands and queries one at a time, so that they delay no heartbeat.
 
     All methods raise ValueError for data that they refuse.
@@ -56,8 +56,8 @@ class Bounds:
     def __init__(self, server: Server) -> None:
         timeouts = server.config.timeouts
         self._node_id = server.node_id
-        self._most_steps = int(MOST_STEPS * max(timeouts.heartbeat_timeout, 1))
-        self._turns = Turns(server.environment.clock, timeouts, server.note_blocked, server.stalls.begin)
+        self._most_steps = int(MAX_STEPS * max(timeouts.heartbeat_timeout, 1))
+        self._turns = SlowCallQueue(server.environment.clock, timeouts, server.note_blocked, server.stalls.begin)
 
     async def check_command(self, codec: CommandCodec[Any], data: bytes) -> None:
         """Raise ValueError if the encoded command has more values than this member's own ``propose`` allows."""

@@ -15,7 +15,7 @@ from trio_raft._types.entry import CommandId, in_session, split_session_command
 from trio_raft._types.rights import Rights
 
 
-class Guard:
+class RightsGuard:
     """Checks the calls of one connection against the rights in its client's certificate."""
 
     def __init__(self, server: Server, machine: Any, rights: Rights) -> None:

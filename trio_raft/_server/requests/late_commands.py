@@ -22,7 +22,7 @@ A healthy follower has applied the command long before.
 """
 
 
-class Watched(NamedTuple):
+class WatchedCommand(NamedTuple):
     """An urgent forwarded command, with the time at which to ask the leader for its outcome."""
 
     ticket: ForwardedTicket
@@ -42,7 +42,7 @@ class LateCommands:
     def __init__(self, clock: Clock, timeouts: Timeouts) -> None:
         self._clock = clock
         self._patience = LATE * timeouts.heartbeat_timeout
-        self._watched = deque[Watched]()
+        self._watched = deque[WatchedCommand]()
         """The urgent forwarded commands that are watched for an overdue outcome, oldest first."""
         self._lot = trio.lowlevel.ParkingLot()
         self.newest_fetched = LogIndex(0)
@@ -51,14 +51,14 @@ class LateCommands:
     def watch(self, ticket: Ticket[Any] | None, data: bytes) -> None:
         """Watch a forwarded session command, so that its outcome is fetched from the leader if it is overdue.
 
-        A command that opens a session is left out, because a client's ``Guard`` looks the session up on this server.
+        A command that opens a session is left out, because a client's ``RightsGuard`` looks the session up on this server.
         """
         if isinstance(ticket, ForwardedTicket) and sequence_of(data):
             ticket.is_watched = True
-            self._watched.append(Watched(ticket, data, self._clock.now() + self._patience))
+            self._watched.append(WatchedCommand(ticket, data, self._clock.now() + self._patience))
             self._lot.unpark_all()
 
-    async def next_late(self) -> Watched:
+    async def next_late(self) -> WatchedCommand:
         """Wait until a watched command's outcome is overdue; remove and return it.  Only one task may call this."""
         while True:
             while self._watched and not self._watched[0].is_awaited:

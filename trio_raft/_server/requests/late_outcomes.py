@@ -20,11 +20,11 @@ from trio_raft._calls.tickets import Ticket
 from trio_raft._errors import RaftError
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.forwarding import ask_leader, submit
-from trio_raft._server.requests.late_commands import Watched
-from trio_raft._server.requests.leader_link import MOST_CALLS
+from trio_raft._server.requests.late_commands import WatchedCommand
+from trio_raft._server.requests.leader_link import MAX_CALLS
 from trio_raft._types.entry import EntryKind, split_session_command
 
-MOST_REQUESTS = MOST_CALLS // 2
+MAX_REQUESTS = MAX_CALLS // 2
 """The most requests for outcomes in flight, so that they neither crowd out other calls nor burden a slow leader."""
 
 
@@ -44,9 +44,9 @@ async def submit_watched(server: Server, data: bytes, kind: EntryKind) -> Ticket
 
 async def fetch_late_outcomes(server: Server, results: OutcomeCodec[Any]) -> None:
     """Ask the leader for the outcome of each urgent command that this server is slow to apply, until cancelled."""
-    places = trio.Semaphore(MOST_REQUESTS)
+    places = trio.Semaphore(MAX_REQUESTS)
 
-    async def fetch(late: Watched) -> None:
+    async def fetch(late: WatchedCommand) -> None:
         await _fetch(server, results, late)
         places.release()
 
@@ -56,7 +56,7 @@ async def fetch_late_outcomes(server: Server, results: OutcomeCodec[Any]) -> Non
             nursery.start_soon(fetch, await server.late_commands.next_late())
 
 
-async def _fetch(server: Server, results: OutcomeCodec[Any], late: Watched) -> None:
+async def _fetch(server: Server, results: OutcomeCodec[Any], late: WatchedCommand) -> None:
     if not late.ticket.index:  # The leader has not appended it yet.
         server.late_commands.watch(late.ticket, late.data)
         return
@@ -73,7 +73,7 @@ async def _fetch(server: Server, results: OutcomeCodec[Any], late: Watched) -> N
         late.ticket.fail(error)
 
 
-async def _ask_for_parts(server: Server, late: Watched) -> bytes | None:
+async def _ask_for_parts(server: Server, late: WatchedCommand) -> bytes | None:
     command_id, command = split_session_command(late.data)
     outcome = b""
     while late.is_awaited:

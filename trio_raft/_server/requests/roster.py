@@ -21,7 +21,7 @@ from trio_raft._types.places import Places
 
 NATIVE = "native"
 
-LOOK_SECONDS = 0.25
+POLL_SECONDS = 0.25
 
 ENDED_PER_TURN = 16
 """The most blocked or expired connections that are closed in one turn of the event loop (X5).
@@ -38,7 +38,7 @@ that is set aside for unauthenticated connections, which keep most of that quart
 
 
 @attrs.define(eq=False)
-class Listed:
+class RosterEntry:
     """This is the roster's entry for one connection, with the means to end it."""
 
     namespace: str
@@ -52,7 +52,7 @@ class Listed:
     """Returns the connection's current number of watches.  Whoever serves the connection may set this."""
 
 
-class Roster:
+class ClientRoster:
     """Admits and lists the clients of one member, and ends the connections that may no longer be served."""
 
     def __init__(
@@ -64,9 +64,9 @@ class Roster:
         self._most_clients = most_clients
         self._places = Places(0, most_reserve=open_file_limit() // RESERVE_FILES_DIVISOR)
         self._gateway_limits: dict[str, Places] = {}
-        self._listed: dict[Listed, None] = {}
+        self._listed: dict[RosterEntry, None] = {}
         """All client connections that are being served, oldest first."""
-        self._watched: dict[Listed, None] = {}
+        self._watched: dict[RosterEntry, None] = {}
         """The connections to check regularly, as their namespace may be blocked or their certificate may expire."""
         self._first_lot = trio.lowlevel.ParkingLot()
 
@@ -113,12 +113,12 @@ class Roster:
     @contextmanager
     def listed(
         self, namespace: str, address: str, *, protocol: str, expires: float = math.inf, end: Callable[[], object]
-    ) -> Iterator[Listed]:
+    ) -> Iterator[RosterEntry]:
         """Keep a client's connection in this member's list of clients for the duration of a ``with`` block.
 
         ``end`` is called to close the connection, at most once, and must not block.
         """
-        entry = Listed(namespace, address, protocol, self._clock.now(), expires, end)
+        entry = RosterEntry(namespace, address, protocol, self._clock.now(), expires, end)
         self._listed[entry] = None
         if namespace or expires < math.inf:
             self._watched[entry] = None
@@ -136,7 +136,7 @@ class Roster:
         while True:
             while not self._watched:
                 await self._first_lot.park()
-            await self._clock.sleep(LOOK_SECONDS)
+            await self._clock.sleep(POLL_SECONDS)
             now = self._clock.wall_time()
             due = [each for each in self._watched if each.expires <= now or self.is_blocked(each.namespace)]
             for number, entry in enumerate(due, start=1):

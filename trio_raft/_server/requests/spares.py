@@ -21,7 +21,7 @@ from trio_raft._types.messages import ClientAsks, ClientCall, ClientReply
 from trio_raft._types.rights import namespace_of
 
 
-class Spares:
+class SpareConnections:
     """Holds clients' idle failover connections to this member until they are activated, or their slots are needed."""
 
     def __init__(self, server: Server, free_places: Callable[[], int]) -> None:

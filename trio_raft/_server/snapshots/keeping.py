@@ -4,7 +4,7 @@ The state goes into notes of its own, as a snapshot file that ``snapshot restore
 snapshot store, which would soon remove it.  A member that is halted or has refused its replay keeps what its machine
 has reached.
 
-House rule: no kept state is overwritten.  ``Saved.kept`` counts them, and the next name holds only unfinished work.
+House rule: no kept state is overwritten.  ``SavedTrust.kept`` counts them, and the next name holds only unfinished work.
 """
 
 from collections.abc import Callable, Iterator
@@ -17,27 +17,27 @@ from trio_raft._errors import StorageError, StorageFull
 from trio_raft._rules.trust import permissions
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.machine.copying import Capture, let_commands_pass, machines_turn
-from trio_raft._server.notes import FENCE_NOTES, Notes, kept_state_name
+from trio_raft._server.notes import FENCE_NOTES, NotesFile, kept_state_name
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.snapshots.capturing import UnreadPieces, capture_pieces, meta_at, next_step
-from trio_raft._server.trust.member_trust import Saved
+from trio_raft._server.trust.member_trust import SavedTrust
 from trio_raft._storage.snapshot_format import FOOTER, FOOTER_MAGIC, HEADER_MAGIC, SnapshotEncoder
 from trio_raft._types.entry import LogIndex
 
 
-def read_trust(notes: Callable[[str], Notes], *, is_alone: bool) -> Saved:
+def read_trust(notes: Callable[[str], NotesFile], *, is_alone: bool) -> SavedTrust:
     """Load the saved verdict on this member's state, and remove any half-written backup of that state.
 
     Blocks.  Raises LogCorrupt and StorageError.
     """
-    saved = Saved.of(notes(FENCE_NOTES).read())
+    saved = SavedTrust.of(notes(FENCE_NOTES).read())
     kept = saved.kept
     # Release 0.7.0 has not counted its file.
     while _is_whole(data := notes(kept_state_name(kept)).read_parts()):
         kept += 1
     present = saved._replace(kept=kept)
     if is_alone and permissions(saved.value).serve:
-        present = Saved(kept=kept)  # The only voter is its own majority, as after a recovery.  A fence stays.
+        present = SavedTrust(kept=kept)  # The only voter is its own majority, as after a recovery.  A fence stays.
     with suppress(StorageFull):
         if data:
             notes(kept_state_name(kept)).clear()
@@ -53,7 +53,7 @@ def _is_whole(data: bytes) -> bool:
     return bool(data)
 
 
-async def keep_state(server: Server, notes: Notes) -> bool:
+async def keep_state(server: Server, notes: NotesFile) -> bool:
     """Back up the machine's state into ``notes``, as a snapshot file.  False if the log store has no such files.
 
     Raises SnapshotUnavailable, StorageError and StorageFull.
@@ -100,7 +100,7 @@ async def _next_step(server: Server, pieces: Iterator[bytes]) -> list[bytes]:
 class _File:
     """Writes a backup of the state into a file, and clears the file if that fails.  Its methods block."""
 
-    _notes: Notes
+    _notes: NotesFile
     _encoder: SnapshotEncoder
 
     def begin(self) -> bool:

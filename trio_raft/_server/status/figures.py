@@ -23,17 +23,17 @@ import trio
 from trio_raft._errors import one_line
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.raft.core.server import Server
-from trio_raft._types.figure import MOST_SHARES, NEARLY_FULL, Figure, amount_text, percent_text, words_of
+from trio_raft._types.figure import MAX_SHARES, NEARLY_FULL, Figure, amount_text, percent_text, words_of
 from trio_raft._types.messages import Problem, ServerId
 
-MOST_FIGURES = 32
-LONGEST_TEXT = 300
+MAX_FIGURES = 32
+MAX_TEXT_CHARS = 300
 
-LONGEST_NAMESPACE = 63
-MOST_WITH_SHARES = 5
+MAX_NAMESPACE_CHARS = 63
+MAX_FIGURES_WITH_SHARES = 5
 """The most gauges that keep their breakdown by namespace, so that a status report fits into a message."""
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 
 TURN_SECONDS = 0.1
 """How many seconds a status report waits for the state machine's thread, before it uses the previous gauges."""
@@ -105,7 +105,7 @@ class Figures:
             self._has_looked.set()
             self._has_looked = trio.Event()
             self._is_wanted = trio.Event()
-            with self._clock.move_on_after(LOOK_SECONDS):
+            with self._clock.move_on_after(POLL_SECONDS):
                 await self._is_wanted.wait()
 
     async def _ask_thread(self) -> None:
@@ -143,14 +143,14 @@ class Figures:
         began = self._clock.stopwatch()
         try:
             for place, item in enumerate(self._hook(time), start=1):
-                if place > MOST_FIGURES + len(self._server.host.uncounted_figures.intersection(found)):
-                    failure = f"gave more than {MOST_FIGURES} figures"
+                if place > MAX_FIGURES + len(self._server.host.uncounted_figures.intersection(found)):
+                    failure = f"gave more than {MAX_FIGURES} figures"
                     break
                 if (figure := _checked(item)) is None or figure.name in found:
                     failure = (
                         f"gave an item, number {place}, that is no Figure with a valid, new name and a finite value"
                     )
-                elif figure.shares and sum(1 for each in found.values() if each.shares) == MOST_WITH_SHARES:
+                elif figure.shares and sum(1 for each in found.values() if each.shares) == MAX_FIGURES_WITH_SHARES:
                     found[figure.name] = attrs.evolve(figure, shares=())
                 else:
                     found[figure.name] = figure
@@ -191,7 +191,7 @@ def _checked(item: Any) -> Figure | None:
                 is_full = bool(item.is_full) or (limit is not None and bool(value >= limit))
                 limit = None if limit is None else float(limit)
                 name = _text(item.name)
-                shares = tuple(_checked_share(*each) for each in islice(item.shares, MOST_SHARES))
+                shares = tuple(_checked_share(*each) for each in islice(item.shares, MAX_SHARES))
                 return Figure(name, float(value), _text(item.meaning), limit, is_full, _text(item.remedy), shares)
     return None
 
@@ -199,12 +199,12 @@ def _checked(item: Any) -> Figure | None:
 def _checked_share(namespace: str, amount: float) -> tuple[str, float]:
     if not math.isfinite(amount):
         raise ValueError("a share must be finite")
-    return _text(namespace)[:LONGEST_NAMESPACE], float(amount)
+    return _text(namespace)[:MAX_NAMESPACE_CHARS], float(amount)
 
 
 def _text(text: str) -> str:
     """Cut ``text`` to one short line, and return it as a plain ``str`` even if it was a subclass."""
-    return "".join([*one_line(text, longest=LONGEST_TEXT)[: LONGEST_TEXT + 1]])
+    return "".join([*one_line(text, longest=MAX_TEXT_CHARS)[: MAX_TEXT_CHARS + 1]])
 
 
 def problems_of(figures: Iterable[Figure], host: MachineHost) -> Iterator[Problem]:

@@ -24,7 +24,7 @@ FRESH_SECONDS = 60.0
 """The age after which a log entry's request for a digest is ignored, as in a replay: nobody waits for it any more."""
 
 
-MOST_PARTS = 400
+MAX_PARTS = 400
 """The most partial hashes of data that one digest may have in a status report.
 
 As many again are allowed for declared types.  Its traits (facts about how data is held) get the space that is left.
@@ -53,16 +53,16 @@ class Digest(NamedTuple):
     @property
     def reported_parts(self) -> bytes:
         parts = self.parts
-        if len(parts) > 2 * MOST_PARTS:
+        if len(parts) > 2 * MAX_PARTS:
             parts = without_topic(parts, Topic.COUNT)  # These go first, because the others excuse sound members.
-        if len(parts) > 2 * MOST_PARTS:
+        if len(parts) > 2 * MAX_PARTS:
             parts = without_traits(parts)
         return b"" if self._is_large else packed(parts)
 
     @property
     def _is_large(self) -> bool:
         counts = Counter(part.is_of_type for part in self.parts.values() if not part.is_trait)
-        return any(count > MOST_PARTS for count in counts.values())
+        return any(count > MAX_PARTS for count in counts.values())
 
 
 def report_key(index: int) -> str:

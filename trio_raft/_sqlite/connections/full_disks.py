@@ -15,10 +15,10 @@ from typing import NamedTuple
 from trio_raft._sqlite.connections import temporary_directory
 from trio_raft._sqlite.connections.connection import Connection
 
-LEAST_FREE_BYTES = 1 << 20
+MIN_FREE_BYTES = 1 << 20
 """A disk with fewer free bytes than this counts as full."""
 
-MOST_PAGES_IN_MEMORY = 100_000
+MAX_PAGES_IN_MEMORY = 100_000
 """The most changed pages that stay in memory while a method is retried after SQLite has reported a full disk.
 
 Further pages go to the write-ahead log.  A rollback does not shrink that, so its disk would still be full.
@@ -32,7 +32,7 @@ def has_room(database: Path) -> bool:
     """Is there free disk space both in the database's directory and in SQLite's temporary directory?"""
     try:
         directories = filter(None, [str(database.parent), temporary_directory.current()])
-        return all(shutil.disk_usage(each).free >= LEAST_FREE_BYTES for each in directories)
+        return all(shutil.disk_usage(each).free >= MIN_FREE_BYTES for each in directories)
     except (OSError, sqlite3.Error):
         return False
 
@@ -51,7 +51,7 @@ def keep_in_memory(db: Connection) -> Settings:
     """
     [(temp_store,)] = db.run("pragma temp_store")
     [(cache_spill,)] = db.run("pragma cache_spill")
-    configure(db, Settings(_MEMORY, MOST_PAGES_IN_MEMORY))
+    configure(db, Settings(_MEMORY, MAX_PAGES_IN_MEMORY))
     return Settings(temp_store, cache_spill)
 
 

@@ -28,10 +28,10 @@ RANDOM_BYTES_PER_STEP = 10
 _PERIODS_OF_BUDGET = 1000
 """How often SQLite reports progress within one step budget.  More would be more exact, but each waits for the GIL."""
 _PERIODS_OF_HANDLER = 10
-_LONGEST_PERIOD = 1_000_000
+_MAX_PERIOD_STEPS = 1_000_000
 
 
-class Steps:
+class StepCounter:
     """Counts the steps of the method that runs on one connection, and says when SQLite must interrupt it."""
 
     def __init__(self, db: sqlite3.Connection, on_progress: Callable[[], bool], budget: int | None) -> None:
@@ -56,7 +56,7 @@ class Steps:
 
     def install(self) -> None:
         """Become the progress handler of the connection, if there is anything to count."""
-        self._period = min(self._choose_period(), _LONGEST_PERIOD)
+        self._period = min(self._choose_period(), _MAX_PERIOD_STEPS)
         sqlite3.Connection.set_progress_handler(self._db, self._on_progress, self._period)
 
     def _choose_period(self) -> int:

@@ -13,7 +13,7 @@ from trio_raft._sqlite.connections.write_connection import WriteConnection
 from trio_raft._sqlite.file import compaction, room
 
 
-class Erasing:
+class SecureDelete:
     """Manages ``pragma secure_delete`` on the connection of the commands.  Its methods raise sqlite3.Error."""
 
     def __init__(self, db: WriteConnection) -> None:

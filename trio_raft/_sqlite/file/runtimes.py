@@ -16,10 +16,10 @@ from typing import NamedTuple
 from trio_raft._errors import ConfigurationError, StorageFull
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.machine.stored_data import StoredData
-from trio_raft._server.trust.member_trust import Refusal
+from trio_raft._server.trust.member_trust import RefusedReplay
 from trio_raft._types.entry import LogIndex
 
-MOST_PERIODS = 16
+MAX_PERIODS = 16
 
 
 class Period(NamedTuple):
@@ -34,7 +34,7 @@ def present_runtime() -> str:
     return f"SQLite {sqlite3.sqlite_version} and Python {sys.version_info.major}.{sys.version_info.minor}"
 
 
-async def note_start(stored: StoredData) -> LogIndex | Refusal:
+async def note_start(stored: StoredData) -> LogIndex | RefusedReplay:
     """Record this start's SQLite and Python versions, and return the last index that other versions applied, or 0.
 
     Returns a refusal instead if an empty database would have to apply such entries again.  Raises on read errors.
@@ -46,7 +46,7 @@ async def note_start(stored: StoredData) -> LogIndex | Refusal:
     if not applied and (refusal := await _refusal(stored, earlier, present)):
         forget = partial(stored.run_blocking, Worker.PREPARE, notes.replace, [Period(0, present)])
         return refusal._replace(forget=forget)
-    periods = [each for each in earlier if each.after < (applied or 0)][-MOST_PERIODS:]
+    periods = [each for each in earlier if each.after < (applied or 0)][-MAX_PERIODS:]
     if not periods:  # Release 0.6.0 has kept no notes.
         periods = [Period(0, present)]
     elif periods[-1].runtime != present:
@@ -57,7 +57,7 @@ async def note_start(stored: StoredData) -> LogIndex | Refusal:
     return LogIndex(periods[-1].after)
 
 
-async def _refusal(stored: StoredData, periods: list[Period], present: str) -> Refusal | None:
+async def _refusal(stored: StoredData, periods: list[Period], present: str) -> RefusedReplay | None:
     covered = 0 if stored.snapshot is None else stored.snapshot.position.index
     ends = [*(each.after for each in periods[1:]), stored.recovered.last_index]
     others = [
@@ -76,10 +76,10 @@ async def _refusal(stored: StoredData, periods: list[Period], present: str) -> R
         f"the database is missing or was not whole, and must be built again from entries {first} to {last}. They were "
         f"applied with {runtimes}, but this process has {present}, which may compute other rows"
     )
-    return Refusal(finding, last, can_resume=True)
+    return RefusedReplay(finding, last, can_resume=True)
 
 
-def error_of(refusal: Refusal) -> ConfigurationError:
+def error_of(refusal: RefusedReplay) -> ConfigurationError:
     """The error that stops a node which refuses to rebuild its database, and cannot get a leader's state instead."""
     return ConfigurationError(
         "",

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable
 from types import FrameType
 
-from trio_raft._sqlite.connections.write_connection import MOST_STATEMENTS, WriteConnection
+from trio_raft._sqlite.connections.write_connection import MAX_STATEMENTS, WriteConnection
 
 _OWN_FRAMES = 4
 """How many innermost stack frames are certainly trio_raft's own, up to the caller of ``end_statement``."""
@@ -52,7 +52,7 @@ class RepeatedWrites:
         outermost = inspect.currentframe()
 
         def note(checksum: int) -> None:
-            if len(keys) < MOST_STATEMENTS:
+            if len(keys) < MAX_STATEMENTS:
                 site = _site_of(self._db.statement, outermost)
                 if (key := keys.get(site)) is None:
                     key = keys[site] = _callers(), self._db.statement

@@ -4,7 +4,7 @@ That *pin* costs half as much as the rest of a point read.  But it keeps the wri
 
     a kept pin                   when
     serves no further read       an entry is committed, or it is ``KEEP_SECONDS`` old
-    is released                  a batch of commands begins, the node closes, or no read has come for ``LOOK_SECONDS``
+    is released                  a batch of commands begins, the node closes, or no read has come for ``POLL_SECONDS``
 
 House rule: only the thread that has the ``turn`` touches the connection.  No signal's handler runs in that thread.
 """
@@ -16,21 +16,23 @@ from typing import Any, TypeVar
 
 import trio
 
-from trio_raft._runtime.pulse import Pulse
+from trio_raft._runtime.pulse import LoopPinger
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.in_caller import UsualWay, release_if_owned
-from trio_raft._sqlite.queries.readers import Pin, Readers
+from trio_raft._sqlite.queries.readers import ReaderPool, ReadTransaction
 
 T = TypeVar("T")
 
 KEEP_SECONDS = 0.001
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 
 
 class KeptPin:
     """Holds the connection on which plain threads read in turn, and keeps its read transaction open between reads."""
 
-    def __init__(self, server: Server, pulse: Pulse, readers: Readers, view: Callable[[Pin], object]) -> None:
+    def __init__(
+        self, server: Server, pulse: LoopPinger, readers: ReaderPool, view: Callable[[ReadTransaction], object]
+    ) -> None:
         """``readers`` is a connection pool for this object alone.  ``view`` makes a read-only copy of the machine."""
         self._server = server
         self._pulse = pulse
@@ -40,7 +42,7 @@ class KeptPin:
         self.began = -math.inf
         """When the last read began, on the stopwatch."""
         self._is_watched = False
-        self._pin: Pin | None = None
+        self._pin: ReadTransaction | None = None
         self._index = 0
         """A log index that the pinned database state is known to include."""
         self._pinned_at = 0.0
@@ -93,11 +95,11 @@ class KeptPin:
         self._readers.close()
         self.release_unless_read()
 
-    def _pin_anew(self, now: float) -> Pin:
+    def _pin_anew(self, now: float) -> ReadTransaction:
         self._index = self._server.state.last_applied
         self._pinned_at = now
         self._time = self._server.log_clock.estimate()
-        pin = self._pin = Pin(self._readers)
+        pin = self._pin = ReadTransaction(self._readers)
         if self._server.closed:  # ``close`` may have found nothing to interrupt.
             raise UsualWay
         return pin
@@ -114,7 +116,7 @@ class KeptPin:
 
     async def _watch(self) -> None:
         while True:
-            await self._server.environment.clock.sleep(LOOK_SECONDS)
+            await self._server.environment.clock.sleep(POLL_SECONDS)
             if self.turn.acquire(blocking=False):
                 break
         self._is_watched = False

@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import NoReturn
 
 from trio_raft._sqlite.connections.connection import code_of
-from trio_raft._sqlite.connections.steps import DATE_STEPS, Steps
+from trio_raft._sqlite.connections.steps import DATE_STEPS, StepCounter
 from trio_raft._sqlite.file.owned_file import OwnedFile
-from trio_raft._sqlite.queries.readers import ReadConnection, Readers
+from trio_raft._sqlite.queries.readers import ReadConnection, ReaderPool
 
 QUICK_STEPS = 20_000
 """The most SQLite steps of a query on the event loop: about 1 ms, enough to fetch 400 rows or to scan 4,000."""
@@ -45,7 +45,7 @@ class NeedsThread(BaseException):
         """The limit that the query has exceeded, in words; empty if the query is not to blame."""
 
 
-class _QuickSteps(Steps):
+class _QuickSteps(StepCounter):
     """Limits each query to ``QUICK_STEPS`` steps of SQLite, even if the program has set its own progress handler."""
 
     def _choose_period(self) -> int:
@@ -96,10 +96,10 @@ class QuickConnection(ReadConnection):
         raise self.failure
 
 
-class QuickReaders(Readers):
+class QuickReaders(ReaderPool):
     """Holds the event loop's one connection, which a thread opens, because opening blocks.
 
-    A ``Pin`` on this pool raises NeedsThread instead of blocking.
+    A ``ReadTransaction`` on this pool raises NeedsThread instead of blocking.
     """
 
     def __init__(self, connect: Callable[[], ReadConnection], file: OwnedFile, least_index: Callable[[], int]) -> None:

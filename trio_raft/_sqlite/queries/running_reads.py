@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
-from trio_raft._calls.machine_types import Asking
+from trio_raft._calls.machine_types import QueryRead
 from trio_raft._runtime.environment import QUERIES_AT_ONCE
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.in_caller import name_of_reader
@@ -74,7 +74,7 @@ class RunningReads:
 def _name_of(subject: object) -> str:
     if isinstance(subject, StateRead):
         subject = subject.ask
-    if isinstance(subject, Asking):
+    if isinstance(subject, QueryRead):
         subject = subject.question
     kind = type(subject)
     if issubclass(kind, Query):

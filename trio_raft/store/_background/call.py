@@ -33,7 +33,7 @@ from trio_raft.store._log import log_error
 ABANDON_SECONDS = 1.0
 """How long an interrupted call may run beyond its time limit before it is abandoned (no longer waited for)."""
 
-FEWEST_ABANDONED = 16
+MIN_ABANDONED_CALLS = 16
 """The number of hung (abandoned) calls at which a singleton or worker stops calling its function.
 
 A worker's limit is twice its concurrency, if that is more.

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from trio_raft.store._background.cron import Cron
 from trio_raft.store._log import logger
 
-MOST_REMEMBERED = 20_000
+MAX_REMEMBERED_WARNINGS = 20_000
 """How many logged warnings are remembered before each may be repeated: as many as a store can have schedules."""
 
 SECOND_BLOCK = (
@@ -45,7 +45,7 @@ class SingletonWarnings:
     def _warn_once(self, line: str) -> None:
         if line in self._logged:
             return
-        if len(self._logged) >= MOST_REMEMBERED:
+        if len(self._logged) >= MAX_REMEMBERED_WARNINGS:
             self._logged.clear()
         self._logged.add(line)
         logger.warning("%s", line)

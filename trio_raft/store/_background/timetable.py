@@ -35,7 +35,7 @@ from trio_raft.store._format.run_history import WEEK
 from trio_raft.store._format.schedules import SHORT_PERIOD, Claim
 from trio_raft.store._log import logger
 
-LEAST_PAUSE = 0.01
+MIN_WAIT_SECONDS = 0.01
 """The least wait, in seconds, after asking the store for a run too early.  The cluster's clock moves in steps."""
 
 REPORT_SECONDS = 0.5
@@ -112,7 +112,7 @@ class Timetable:
         if not self._claim.next:
             return
         if isinstance(self.rule, float) and self.rule <= SHORT_PERIOD:
-            pause = 0.0 if self._claim.due else LEAST_PAUSE
+            pause = 0.0 if self._claim.due else MIN_WAIT_SECONDS
             await trio.sleep_until(max(self.next_at, self._claim_received + pause))
             return
         if self._place is not None:

@@ -22,7 +22,7 @@ import trio
 
 from trio_raft import RaftError, lease_clock
 from trio_raft.store._background.attempt import UNUSED, Attempt
-from trio_raft.store._background.call import FEWEST_ABANDONED, Caller
+from trio_raft.store._background.call import MIN_ABANDONED_CALLS, Caller
 from trio_raft.store._background.function import UserFunction
 from trio_raft.store._background.long_jobs import LongJobs
 from trio_raft.store._background.process import Process, this_process
@@ -67,7 +67,7 @@ class Worker:
 
     def __init__(self, holding: HeldLeases, process: Process, function: UserFunction, options: Options) -> None:
         queue = options.request.queue
-        most_abandoned = max(FEWEST_ABANDONED, 2 * options.concurrency)
+        most_abandoned = max(MIN_ABANDONED_CALLS, 2 * options.concurrency)
         self._name = f"the worker of {queue!r}"
         self._options = options
         self._nursery = holding.calls.nursery

@@ -13,7 +13,7 @@ from trio_raft.store._client.calls import RETRY_SECONDS, Calls
 from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.run_history import RunHistory, Span
 
-MOST_REMEMBERED = 20_000
+MAX_REMEMBERED_SCHEDULES = 20_000
 """The most schedules whose runs are remembered: as many as a store can have.  The least recently run is evicted."""
 
 _BYTES_OF_SPAN = 28
@@ -42,7 +42,7 @@ class LastRuns:
         before = self._by_name.pop(name, None)
         if runs is not None:
             self._by_name[name] = runs
-        if len(self._by_name) > MOST_REMEMBERED:
+        if len(self._by_name) > MAX_REMEMBERED_SCHEDULES:
             del self._by_name[next(iter(self._by_name))]
         return before
 

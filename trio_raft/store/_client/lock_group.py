@@ -24,7 +24,7 @@ from trio_raft import NoLeader, OutcomeUnknown, PermissionDenied, RaftError, Rej
 from trio_raft._errors import is_in_doubt, twin_of
 from trio_raft.store._client.calls import RETRY_SECONDS, Calls
 from trio_raft.store._client.leases import Lock
-from trio_raft.store._client.renewers import MOST_REFRESHES, Renewers, safe_seconds
+from trio_raft.store._client.renewers import MAX_REFRESHES, Renewers, safe_seconds
 from trio_raft.store._errors import InvalidArgument, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
@@ -80,7 +80,7 @@ class LockGroup:
         """The group's request for each lock, by the lock's name, until its release is ready to be sent."""
         self._entering: dict[Place, None] = {}
         self._leaving: dict[Place, None] = {}
-        self._most_changes = v1.MOST_ITEMS
+        self._most_changes = v1.MAX_ITEMS
         """The most locks to request or release in one command."""
 
         self.is_open = True
@@ -136,7 +136,7 @@ class LockGroup:
             place.block.deadline = math.inf
         await place.has_news.wait()
         await self._calls.catch_up()  # The block may read what the last holder wrote from the member's own state.
-        for _ in range(MOST_REFRESHES):
+        for _ in range(MAX_REFRESHES):
             if trio.current_time() >= self._renew_at:
                 await self._confirmed.park()
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -255,7 +255,7 @@ class LockGroup:
         elif not self._number:
             self._note_refusal(error)
         elif may_be_about_names and entered:
-            self._most_changes = v1.MOST_ITEMS
+            self._most_changes = v1.MAX_ITEMS
             self._entering.pop(entered[0], None)
             entered[0].refuse()
         else:

@@ -9,7 +9,7 @@ from typing import Protocol
 
 import trio
 
-MOST_REFRESHES = 3
+MAX_REFRESHES = 3
 """The most renewals of a new lease before its work starts, if each is so slow that the next is already due.
 
 In so slow a cluster, more are of no use.

@@ -137,7 +137,7 @@ class Watch(Generic[ValueT]):
         records = parts[1::3]
         prefixes_size = len(keys) * len(self._calls.prefix)  # The store has counted them, and ``Calls`` removed them.
         size = prefixes_size + sum(map(len, keys)) + sum(map(len, records))
-        is_complete = len(keys) < v1.MOST_ITEMS and size < v1.ANSWER_BYTES
+        is_complete = len(keys) < v1.MAX_ITEMS and size < v1.ANSWER_BYTES
         return _Changes(reached, batches, is_complete)
 
     async def _present_items(self) -> _Changes:
@@ -153,7 +153,7 @@ class Watch(Generic[ValueT]):
         start = ""
         reached = b""  # The revision of ``items``; empty before the first page.
         while start or not reached:
-            page = unpack_page(await self._calls.query(v1.StoreListV1(self._prefix, start, v1.MOST_ITEMS)))
+            page = unpack_page(await self._calls.query(v1.StoreListV1(self._prefix, start, v1.MAX_ITEMS)))
             if page.revision < reached:
                 raise HistoryGone("the store was restored while this watch began. Watch again")
             start = page.next

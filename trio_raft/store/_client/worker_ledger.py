@@ -66,7 +66,7 @@ class WorkerLedger:
         """Return the oldest unconfirmed job outcomes, as many as fit into one command."""
         reports: list[Report] = []
         size = 0
-        for report in islice(self.reports, v1.MOST_ITEMS):
+        for report in islice(self.reports, v1.MAX_ITEMS):
             size += REPORT_BYTES + len(report.error)
             if size > v2.BATCH_BYTES:
                 break

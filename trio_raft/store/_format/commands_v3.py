@@ -68,8 +68,8 @@ class StoreWorkV3:
         v2.StoreTakeV2(self.worker, self.ttl, self.queue, True, self.attempts, self.backoff).validate()
         v1.check_size("id of a worker", len(self.worker), 100)
         v1.check_size("holder", len(self.holder), HOLDER_BYTES)
-        if self.room < -1 or max(self.room, len(self.done), len(self.returned), len(self.renewed) // 2) > v1.MOST_ITEMS:
-            raise InvalidArgument(f"a worker has at most {v1.MOST_ITEMS} jobs")
+        if self.room < -1 or max(self.room, len(self.done), len(self.returned), len(self.renewed) // 2) > v1.MAX_ITEMS:
+            raise InvalidArgument(f"a worker has at most {v1.MAX_ITEMS} jobs")
         for _, outcome, error in self.returned:
             v1.check_size("error", len(error), v2.ERROR_BYTES)
             if outcome not in (JobOutcome.UNUSED, JobOutcome.CANCELLED, JobOutcome.FAILED, JobOutcome.LOST):

@@ -20,7 +20,7 @@ from trio_raft._settings.names import is_namespace
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v3 as v3
-from trio_raft.store._format.run_history import MOST_SPANS
+from trio_raft.store._format.run_history import MAX_SPANS
 
 GROUP_BYTES = 24 << 10
 """The size in bytes at which a lock group's command takes no more lock names, and its result no more notifications.
@@ -46,8 +46,8 @@ class StoreNamespacesV4:
     namespaces: list[str]
 
     def validate(self) -> None:
-        if len(self.namespaces) > v1.MOST_ITEMS:
-            raise InvalidArgument(f"a command names at most {v1.MOST_ITEMS} namespaces")
+        if len(self.namespaces) > v1.MAX_ITEMS:
+            raise InvalidArgument(f"a command names at most {v1.MAX_ITEMS} namespaces")
         for namespace in self.namespaces:
             check_namespace(namespace)
 
@@ -58,7 +58,7 @@ class StoreBlockV4:
 
     namespace: str
     end_leases: bool
-    """Whether to also end the namespace's leases, up to ``MOST_ITEMS``.  Repeat the command to end more."""
+    """Whether to also end the namespace's leases, up to ``MAX_ITEMS``.  Repeat the command to end more."""
 
     def validate(self) -> None:
         check_namespace(self.namespace)
@@ -99,8 +99,8 @@ class StoreLockGroupV4:
         v1.check_lease(self.lease, self.ttl)
         v1.check_size("id of a lease", len(self.lease), 100)
         v1.check_size("holder", len(self.holder), v3.HOLDER_BYTES)
-        if len(self.left) + len(self.entered) > v1.MOST_ITEMS:
-            raise InvalidArgument(f"a command names at most {v1.MOST_ITEMS} locks")
+        if len(self.left) + len(self.entered) > v1.MAX_ITEMS:
+            raise InvalidArgument(f"a command names at most {v1.MAX_ITEMS} locks")
         for name in chain(self.left, self.entered):
             v1.check_name("name", name)
 
@@ -141,8 +141,8 @@ class LastRunsV4:
 
     def validate(self) -> None:
         v1.check_name("name", self.name)
-        if len(self.spans) > MOST_SPANS or not 0 <= self.started <= v3.LATEST_TIME:
-            raise InvalidArgument(f"a process tells at most {MOST_SPANS} spans, and a start that has a date")
+        if len(self.spans) > MAX_SPANS or not 0 <= self.started <= v3.LATEST_TIME:
+            raise InvalidArgument(f"a process tells at most {MAX_SPANS} spans, and a start that has a date")
         if not all(0 <= first <= last <= following <= v3.LATEST_TIME for first, last, following in self.spans):
             raise InvalidArgument(f"the instants of a span must be in order, and from 0 to {v3.LATEST_TIME:g} seconds")
 
@@ -154,8 +154,8 @@ class StoreLastRunsV4:
     runs: list[LastRunsV4]
 
     def validate(self) -> None:
-        if len(self.runs) > v1.MOST_ITEMS:
-            raise InvalidArgument(f"a command names at most {v1.MOST_ITEMS} schedules")
+        if len(self.runs) > v1.MAX_ITEMS:
+            raise InvalidArgument(f"a command names at most {v1.MAX_ITEMS} schedules")
         for each in self.runs:
             each.validate()
 

@@ -16,9 +16,9 @@ import attrs
 import msgpack
 
 from trio_raft.store._errors import InvalidArgument
-from trio_raft.store._format.commands_v1 import COMMIT_BYTES, KEY_BYTES, MOST_ITEMS, VALUE_BYTES, check_name, check_size
+from trio_raft.store._format.commands_v1 import COMMIT_BYTES, KEY_BYTES, MAX_ITEMS, VALUE_BYTES, check_name, check_size
 
-DEEPEST = 32
+MAX_DEPTH = 32
 """The deepest that transactions may be nested."""
 
 AFTER_ALL_KEYS = "\U0010ffff" * (KEY_BYTES // 4 + 1)
@@ -111,7 +111,7 @@ _MALFORMED = "a part of the operation has the wrong type or is too large: see Re
 def pack_operation(operation: Operation) -> bytes:
     """Encode an operation as msgpack.  Raises InvalidArgument, but only ``operation_in`` validates it fully."""
     try:
-        packed = msgpack.packb(_flat(operation, DEEPEST))
+        packed = msgpack.packb(_flat(operation, MAX_DEPTH))
     except (KeyError, TypeError, OverflowError, UnicodeEncodeError):
         raise InvalidArgument(_MALFORMED) from None
     check_size("transaction", len(packed), COMMIT_BYTES)
@@ -122,8 +122,8 @@ def operation_in(packed: bytes) -> Operation:
     """Decode and validate an operation.  Raises InvalidArgument for any malformed bytes that a client may send."""
     check_size("transaction", len(packed), COMMIT_BYTES)
     try:
-        flat = msgpack.unpackb(packed, use_list=False, max_array_len=MOST_ITEMS, max_map_len=0)
-        operation: Operation = _Parser().part(flat, DEEPEST, is_comparison=False)
+        flat = msgpack.unpackb(packed, use_list=False, max_array_len=MAX_ITEMS, max_map_len=0)
+        operation: Operation = _Parser().part(flat, MAX_DEPTH, is_comparison=False)
     except InvalidArgument:
         raise
     except (LookupError, TypeError, ValueError, msgpack.UnpackException):
@@ -152,7 +152,7 @@ def _flat(part: Operation | Compare, depth: int) -> tuple[object, ...]:
 
 def _check_depth(depth: int) -> None:
     if not depth:
-        raise InvalidArgument(f"transactions are nested more than {DEEPEST} levels deep")
+        raise InvalidArgument(f"transactions are nested more than {MAX_DEPTH} levels deep")
 
 
 class _Parser:
@@ -170,8 +170,8 @@ class _Parser:
                 name = f"{kind.__name__}.{attrs.fields(kind)[at].name}"
                 raise InvalidArgument(f"{name} must be of type {allowed[0].__name__}, not {type(field).__name__}")
         self._parts += 1
-        if self._parts > MOST_ITEMS:
-            raise InvalidArgument(f"a transaction has at most {MOST_ITEMS} comparisons and operations: split it")
+        if self._parts > MAX_ITEMS:
+            raise InvalidArgument(f"a transaction has at most {MAX_ITEMS} comparisons and operations: split it")
         if kind is not Transaction:
             return _checked(kind(*fields))
         _check_depth(depth)

@@ -11,7 +11,7 @@ from itertools import pairwise
 from math import inf, nextafter
 from typing import Any, NamedTuple
 
-MOST_SPANS = 8
+MAX_SPANS = 8
 """The most spans (ranges of consecutive runs) in the history of a cron schedule.
 
 Beyond this, the two closest spans of the earlier half are joined, and the times between them count as run.  A later gap
@@ -78,8 +78,8 @@ class RunHistory(NamedTuple):
                 joined[-1] = _join(joined[-1], span)
             else:
                 joined.append(span)
-        while len(joined) > MOST_SPANS:
-            gaps = [later.first - earlier.last for earlier, later in pairwise(joined[: MOST_SPANS // 2 + 1])]
+        while len(joined) > MAX_SPANS:
+            gaps = [later.first - earlier.last for earlier, later in pairwise(joined[: MAX_SPANS // 2 + 1])]
             place = gaps.index(min(gaps))
             joined[place : place + 2] = [_join(joined[place], joined[place + 1])]
         return self._replace(spans=tuple(joined))

@@ -5,7 +5,7 @@ the latest wall-clock time that a majority vouches for, as for log time.  So one
 nothing.
 
     the leader finds                                              and then
-    the calendar wrong, by the same amount for PATIENCE_SECONDS   sets it to the nearest such date
+    the calendar wrong, by the same amount for CORRECT_AFTER_SECONDS   sets it to the nearest such date
     the calendar in doubt, and log time at the clocks             does that at once, because log time may have stepped
     the calendar in doubt otherwise                               confirms it
     log time slewed, or no longer slewed                          changes the calendar's rate, so that it keeps pace
@@ -19,7 +19,7 @@ from trio_raft._guest import SLEW
 TOLERANCE = 0.5
 """Seconds by which the store's calendar may differ from the wall clocks, and still count as right."""
 
-PATIENCE_SECONDS = 30.0
+CORRECT_AFTER_SECONDS = 30.0
 """Seconds for which the store's calendar must differ from the wall clocks before the leader corrects it.
 
 So clocks that are wrong only briefly, as between a boot and NTP's first answer, do not move the calendar.
@@ -89,7 +89,7 @@ class CalendarWatch:
         elif self._wrong_since == math.inf or abs(error - self._error) > SAME_ERROR:
             self._wrong_since = time
             self._error = error
-        return time >= self._wrong_since + PATIENCE_SECONDS
+        return time >= self._wrong_since + CORRECT_AFTER_SECONDS
 
 
 def _error_of(time: float, dates: Dates) -> float:

@@ -30,7 +30,7 @@ WAIT_SECONDS = 1.0
 NAMES_AT_ONCE = 50
 """The most namespaces to register in one command, so that it fits a small ``limits.max_command_bytes``."""
 
-MOST_NAMES = 10_000
+MAX_NAMES = 10_000
 """The most namespaces that may be waiting to be registered with the store."""
 
 
@@ -61,7 +61,7 @@ class Housekeeping:
         """Queue a namespace to be registered with the store, if it is new, because a client limited to it writes."""
         if namespace in self._store._state.namespaces.known:
             return
-        if len(self._names) < MOST_NAMES:
+        if len(self._names) < MAX_NAMES:
             self._names[namespace] = None
             self._idle_lot.unpark_all()
 

@@ -33,13 +33,13 @@ FREE_CANCELS = 20
 Each further cancellation uses one, so that the job fails in the end.
 """
 
-LONGEST_BACKOFF = 3600.0
+MAX_BACKOFF_SECONDS = 3600.0
 """Seconds at which the backoff between a job's attempts stops doubling."""
 
 SPARE_ATTEMPTS = 2
 """Extra attempts for a job whose process died while also running other jobs, any of which may have been the cause."""
 
-MOST_EXPIRED = 4
+MAX_EXPIRED_DELIVERIES = 4
 """The most expired deliveries that a job remembers, so that their workers can still report an outcome."""
 
 
@@ -58,7 +58,7 @@ def after_attempt(
     if backoff is None:
         return job
     doublings = min(job.attempts - 1, 64)
-    pause = min(backoff * 2**doublings, max(backoff, LONGEST_BACKOFF))
+    pause = min(backoff * 2**doublings, max(backoff, MAX_BACKOFF_SECONDS))
     return job._replace(due=time + pause)
 
 
@@ -84,9 +84,9 @@ def isolated(job: JobState, attempts: int) -> JobState:
 
 
 def with_delivery(job: JobState, worker: str, number: int) -> JobState:
-    """Return the job with this delivery added to its expired ones, keeping only the newest ``MOST_EXPIRED``."""
+    """Return the job with this delivery added to its expired ones, keeping only the newest ``MAX_EXPIRED_DELIVERIES``."""
     expired = (*job.expired, (worker, number))
-    return job._replace(expired=expired[-MOST_EXPIRED:])
+    return job._replace(expired=expired[-MAX_EXPIRED_DELIVERIES:])
 
 
 def without_delivery(job: JobState, worker: str, number: int) -> JobState:

@@ -25,7 +25,7 @@ RESERVE_DIVISOR = 16
 Without such a record, a worker's late report of a job's outcome has no effect.
 """
 
-SMALLEST_RESERVE = 16
+MIN_RESERVED_DELIVERIES = 16
 """How many expired deliveries all jobs together may always remember, however small or full the store is."""
 
 
@@ -48,7 +48,7 @@ def within_quota(job: JobState, before: JobState, space: Space) -> JobState:
     if size_of_job(job) > allowed:
         job = job._replace(holder=b"")
     if size_of_job(job) > allowed and len(job.expired) > len(before.expired):
-        reserve = max(space.size // RESERVE_DIVISOR // DELIVERY_BYTES, SMALLEST_RESERVE)
+        reserve = max(space.size // RESERVE_DIVISOR // DELIVERY_BYTES, MIN_RESERVED_DELIVERIES)
         if space.deliveries + len(job.expired) > reserve:
             job = job._replace(expired=before.expired)
     return job

@@ -7,15 +7,15 @@ and so no prefix unless it is a known namespace.
 from collections.abc import Iterator
 
 from trio_raft import Figure
-from trio_raft._types.figure import MOST_SHARES
+from trio_raft._types.figure import MAX_SHARES
 from trio_raft.store._machine.keys import size_of
-from trio_raft.store._machine.leases import MOST_LEASES
-from trio_raft.store._machine.numbered_leases import MOST_NUMBERED
-from trio_raft.store._machine.schedules import MOST_SCHEDULES
+from trio_raft.store._machine.leases import MAX_LEASES
+from trio_raft.store._machine.numbered_leases import MAX_NUMBERED_LEASES
+from trio_raft.store._machine.schedules import MAX_SCHEDULES
 from trio_raft.store._machine.state import StoreState
 from trio_raft.store._machine.tally import Tally
 
-_SMALLEST_KEY = size_of("k", b"\0")
+_MIN_KEY_BYTES = size_of("k", b"\0")
 
 REFUSAL_SECONDS = 60.0
 """Seconds for which a store counts as full after refusing a write, if a tenth to a half of its quota is free."""
@@ -51,15 +51,15 @@ def figures_of(state: StoreState, time: float) -> Iterator[Figure]:
     yield Figure("store_keys", len(state.keys.records), "Keys")
     meaning = "Leases; each held lock, running job, worker and waiter has one. A process's singletons share one"
     shares = _shares(leases.tally)
-    yield Figure("store_leases", leases.count, meaning, MOST_LEASES, leases.is_full, _FEWER_LEASES, shares)
+    yield Figure("store_leases", leases.count, meaning, MAX_LEASES, leases.is_full, _FEWER_LEASES, shares)
     yield Figure("store_waiters", leases.waiters, "Requests that wait for a lock or a job")
     yield Figure("store_jobs", len(jobs), "Jobs in all queues, also delayed, running and failed ones")
     yield Figure("store_failed_jobs", jobs.failed, "Jobs that have used all their attempts")
     if numbered := len(state.numbered.by_id):
         meaning = "Leases by id, such as those of etcd's clients"
-        is_full = numbered >= MOST_NUMBERED
+        is_full = numbered >= MAX_NUMBERED_LEASES
         shares = _shares(state.numbered.tally)
-        yield Figure("store_numbered_leases", numbered, meaning, MOST_NUMBERED, is_full, _REVOKE, shares)
+        yield Figure("store_numbered_leases", numbered, meaning, MAX_NUMBERED_LEASES, is_full, _REVOKE, shares)
     # Format 1 records no due times.
     if state.format >= 2 or len(jobs) == jobs.failed:
         meaning = "Time since the oldest unfinished job became due, without failed jobs"
@@ -69,7 +69,7 @@ def figures_of(state: StoreState, time: float) -> Iterator[Figure]:
         count = len(schedules.by_name)
         is_full = schedules.is_full()
         # A value at its limit would count as full, but new schedules still replace idle ones.
-        limit = MOST_SCHEDULES if is_full or count < MOST_SCHEDULES else None
+        limit = MAX_SCHEDULES if is_full or count < MAX_SCHEDULES else None
         shares = _shares(schedules.tally)
         yield Figure("store_schedules", count, meaning, limit, is_full, _REMOVE, shares)
         meaning = "Schedules whose run should have started over a minute ago"
@@ -80,7 +80,7 @@ def figures_of(state: StoreState, time: float) -> Iterator[Figure]:
 
 
 def _shares(tally: Tally) -> tuple[tuple[str, float], ...]:
-    return tuple((namespace, amount) for namespace, amount in tally.largest_known(MOST_SHARES))
+    return tuple((namespace, amount) for namespace, amount in tally.largest_known(MAX_SHARES))
 
 
 def _is_full(state: StoreState, time: float) -> bool:
@@ -90,7 +90,7 @@ def _is_full(state: StoreState, time: float) -> bool:
     large, and says little about the others.
     """
     room = state.quota - state.size
-    if room < _SMALLEST_KEY + state.keys.frame_bytes:
+    if room < _MIN_KEY_BYTES + state.keys.frame_bytes:
         return True
     refused = state.refused
     if refused is None or room >= refused.growth:

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 
 from sortedcontainers import SortedList
 
-from trio_raft.store._format.commands_v1 import FAILED, MOST_ITEMS
+from trio_raft.store._format.commands_v1 import FAILED, MAX_ITEMS
 from trio_raft.store._format.outcomes import Isolation
 from trio_raft.store._machine.keys import size_of
 from trio_raft.store._machine.tally import Tally
@@ -140,11 +140,11 @@ class Jobs:
         return JobState(*stored)
 
     def expired(self, worker: str, start: int, end: float = math.inf) -> list[ExpiredDelivery]:
-        """Return up to ``MOST_ITEMS`` of the worker's expired deliveries, numbered from ``start`` to before ``end``."""
+        """Return up to ``MAX_ITEMS`` of the worker's expired deliveries, numbered from ``start`` to before ``end``."""
         if not self._expired:
             return []
         found = self._expired.irange((worker, start), (worker, end))
-        return list(starmap(ExpiredDelivery, islice(found, MOST_ITEMS)))
+        return list(starmap(ExpiredDelivery, islice(found, MAX_ITEMS)))
 
     def count_expired(self) -> int:
         """Return how many expired deliveries are recorded in all jobs together."""

@@ -38,7 +38,7 @@ from sortedcontainers import SortedList
 from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
-from trio_raft.store._format.commands_v1 import FAILED, SHORTEST_LEASE, Grant
+from trio_raft.store._format.commands_v1 import FAILED, MIN_LEASE_SECONDS, Grant
 from trio_raft.store._format.namespaces import namespace_of
 from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._machine.attempts import SPARE_ATTEMPTS, after_attempt, failed_if_spent, isolated, with_delivery
@@ -46,7 +46,7 @@ from trio_raft.store._machine.failure_quota import Space, within_quota
 from trio_raft.store._machine.jobs import Jobs, JobState
 from trio_raft.store._machine.tally import Tally
 
-MOST_LEASES = 20_000
+MAX_LEASES = 20_000
 """The most leases in a store, not counting the reserve.  After an outage, all of them may end in one step."""
 
 ANSWER_SECONDS = 3.0
@@ -220,7 +220,7 @@ class Leases:
 
     @property
     def is_full(self) -> bool:
-        return len(self.by_id) - self._shared >= MOST_LEASES
+        return len(self.by_id) - self._shared >= MAX_LEASES
 
     def has_room_for(self, lease_id: str) -> bool:
         """Whether the limit on leases allows one more in the namespace of ``lease_id``."""
@@ -229,12 +229,12 @@ class Leases:
         if self.format < 4:
             return False
         total = len(self.by_id) - self._shared
-        return self.tally.admits(namespace_of(lease_id), 1, total=total, limit=MOST_LEASES)
+        return self.tally.admits(namespace_of(lease_id), 1, total=total, limit=MAX_LEASES)
 
     def check_room(self, lease_id: str) -> None:
         """Raise StoreFull unless the limit on leases allows one more in the namespace of ``lease_id``."""
         if not self.has_room_for(lease_id):
-            raise StoreFull(f"the store has {MOST_LEASES} leases, locks and waiters. Try again when some have ended")
+            raise StoreFull(f"the store has {MAX_LEASES} leases, locks and waiters. Try again when some have ended")
 
     def of_namespace(self, namespace: str) -> list[LeaseState]:
         """Return the namespace's leases, waiters first, so that ending them in order gives none a lock or job."""
@@ -321,7 +321,7 @@ class Leases:
         earliest = lease.renewed
         if lease.kind == LOCK:
             # A client of 0.4.0 may enter a lock before it has answered, and relies on the shortest lease.
-            earliest += SHORTEST_LEASE
+            earliest += MIN_LEASE_SECONDS
         latest = lease.renewed + lease.ttl
         self._move_end(lease, min(max(self.time + seconds, earliest), latest))
         self._notify(lease.id)

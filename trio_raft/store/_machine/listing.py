@@ -16,14 +16,14 @@ from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format import results
-from trio_raft.store._format.commands_v1 import ANSWER_BYTES, FAILED, MOST_ITEMS, STAMP, Answer
+from trio_raft.store._format.commands_v1 import ANSWER_BYTES, FAILED, MAX_ITEMS, STAMP, Answer
 from trio_raft.store._format.namespaces import is_queue
 from trio_raft.store._machine.jobs import JobState
 from trio_raft.store._machine.keys import size_of
 from trio_raft.store._machine.leases import LOCK
 from trio_raft.store._machine.state import StoreState
 
-MOST_SCANNED = 10 * MOST_ITEMS
+MAX_SCANNED_KEYS = 10 * MAX_ITEMS
 """The most keys that one command or query scans.  Expired keys that are not removed yet take time, so they count."""
 
 _Rows = Iterator[tuple[str, Answer]]
@@ -36,7 +36,7 @@ def page(state: StoreState, question: v1.StoreListV1 | v2.StoreJobsV2) -> Answer
     count = 0
     size = 0
     for scanned, (start, parts) in enumerate(_rows(state, question)):
-        if count == question.limit or size >= ANSWER_BYTES or scanned == MOST_SCANNED:
+        if count == question.limit or size >= ANSWER_BYTES or scanned == MAX_SCANNED_KEYS:
             following = start
             break
         if parts:
@@ -95,7 +95,7 @@ def _queues(state: StoreState, prefix: str, start: str) -> _Rows:
 
 
 def _locks(state: StoreState, prefix: str, start: str) -> _Rows:
-    lines = state.leases.lines  # At most ``MOST_LINES`` plus ``MOST_LEASES`` to sort.
+    lines = state.leases.lines  # At most ``MAX_LINES`` plus ``MAX_LEASES`` to sort.
     names = sorted([name for kind, name in lines if kind == LOCK and name >= start])
     for name in under(prefix, names):
         first_holder, *_ = state.leases.holders(name)
@@ -108,7 +108,7 @@ def holder_rows(state: StoreState, lock: str) -> list[results.HolderRow]:
 
 
 def _schedules(state: StoreState, prefix: str, start: str) -> _Rows:
-    schedules = state.schedules  # At most ``MOST_SCHEDULES``.
+    schedules = state.schedules  # At most ``MAX_SCHEDULES``.
     names = sorted([name for name in schedules.by_name if name >= start])
     for name in under(prefix, names):
         schedule = schedules.by_name[name]

@@ -29,10 +29,10 @@ from trio_raft.store._format.commands_v1 import Answer
 from trio_raft.store._format.results import GroupResult, PlaceNews
 from trio_raft.store._machine.leases import GROUP, LOCK, Leases, LeaseState
 
-MOST_PLACES = 500_000
+MAX_PLACES = 500_000
 """The most locks that all lock groups together hold or wait for.  Beyond this, a singleton takes a lease of its own."""
 
-MOST_LINES = 40_000
+MAX_LINES = 40_000
 """The number of locks and queues in use at which lock groups are refused any lock that nobody holds yet.
 
 The limit is needed because all those locks may change hands in one step.
@@ -133,7 +133,7 @@ class LockGroups:
                 self._add_news(group, name)
             return True
         holders = leases.holders(name)
-        has_room = self._places < MOST_PLACES and (bool(holders) or len(leases.lines) < MOST_LINES)
+        has_room = self._places < MAX_PLACES and (bool(holders) or len(leases.lines) < MAX_LINES)
         if not has_room or any(holder.limit != 1 for holder in holders):
             return False
         name = sys.intern(name)  # Most processes have the same names.

@@ -14,13 +14,13 @@ from trio_raft.store._errors import StoreFull
 from trio_raft.store._machine.numbered_leases import NumberedLeases
 from trio_raft.store._machine.tally import Tally
 
-MOST_KNOWN = 20_000
+MAX_KNOWN_NAMESPACES = 20_000
 """The most namespaces that the store remembers.
 
 Beyond this, the oldest is forgotten, until a client connects and writes in it again.
 """
 
-MOST_BLOCKED = 10_000
+MAX_BLOCKED_NAMESPACES = 10_000
 
 
 class Namespaces:
@@ -37,7 +37,7 @@ class Namespaces:
     def know(self, namespace: str) -> None:
         if namespace in self.known:
             return
-        if len(self.known) >= MOST_KNOWN:
+        if len(self.known) >= MAX_KNOWN_NAMESPACES:
             self._forget(next(iter(self.known)))
         self.known[namespace] = None
         for tally in self._tallies:
@@ -51,9 +51,11 @@ class Namespaces:
         self._numbered.forget(namespace)
 
     def check_block(self, namespace: str) -> None:
-        """Raise StoreFull if blocking this namespace would exceed ``MOST_BLOCKED``."""
-        if namespace not in self.blocked and len(self.blocked) >= MOST_BLOCKED:
-            raise StoreFull(f"the store has {MOST_BLOCKED} blocked namespaces. Lift a block that you no longer need")
+        """Raise StoreFull if blocking this namespace would exceed ``MAX_BLOCKED_NAMESPACES``."""
+        if namespace not in self.blocked and len(self.blocked) >= MAX_BLOCKED_NAMESPACES:
+            raise StoreFull(
+                f"the store has {MAX_BLOCKED_NAMESPACES} blocked namespaces. Lift a block that you no longer need"
+            )
 
     def block(self, namespace: str) -> None:
         self.know(namespace)

@@ -29,7 +29,7 @@ from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format.namespaces import OUTSIDE, RANDOM_BITS, hash_of
 from trio_raft.store._machine.tally import Tally
 
-MOST_NUMBERED = 20_000
+MAX_NUMBERED_LEASES = 20_000
 """The most numbered leases in a store.  They have a limit of their own, because some clients never revoke theirs."""
 
 TICK_SECONDS = 1.0
@@ -98,8 +98,8 @@ class NumberedLeases:
         """Create a lease with the id ``number``.  Raises Conflict if it exists, and StoreFull if too many do."""
         if owner_id(number) in self.by_id:
             raise Conflict(f"the lease {number} exists")
-        if len(self.by_id) >= MOST_NUMBERED and not self._fits_reserve(owner_id(number)):
-            raise StoreFull(f"the store has {MOST_NUMBERED} numbered leases. Revoke those that you no longer use")
+        if len(self.by_id) >= MAX_NUMBERED_LEASES and not self._fits_reserve(owner_id(number)):
+            raise StoreFull(f"the store has {MAX_NUMBERED_LEASES} numbered leases. Revoke those that you no longer use")
         if not self.by_id:  # There were no ticks, so uptime begins anew.
             self._ticked = time
             self._term = term
@@ -169,7 +169,7 @@ class NumberedLeases:
             return False
         hashed = _hash_in(lease_id)
         user = self._user_of(hashed, self._count(hashed) + 1)
-        return self.tally.admits(user, 1, total=len(self.by_id), limit=MOST_NUMBERED)
+        return self.tally.admits(user, 1, total=len(self.by_id), limit=MAX_NUMBERED_LEASES)
 
     @contextmanager
     def _recounting(self, hashed: int) -> Iterator[None]:

@@ -34,7 +34,7 @@ from trio_raft import NotYet
 from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format import commands_v4 as v4
-from trio_raft.store._format.commands_v1 import LONGEST_TTL, STAMP, Answer
+from trio_raft.store._format.commands_v1 import MAX_TTL_SECONDS, STAMP, Answer
 from trio_raft.store._format.commands_v3 import STARTED
 from trio_raft.store._format.namespaces import namespace_of
 from trio_raft.store._format.outcomes import JobOutcome
@@ -47,7 +47,7 @@ from trio_raft.store._machine.keys import TICKS_PER_SECOND, Keys, Staged, tick_a
 from trio_raft.store._machine.leases import LOCK, Leases
 from trio_raft.store._machine.tally import Tally
 
-MOST_SCHEDULES = 20_000
+MAX_SCHEDULES = 20_000
 
 RESTORE_SECONDS = 7.0
 """Seconds for which runs are delayed after a restore, so that all processes can report their last runs.
@@ -112,8 +112,8 @@ class Schedules:
         return self.date if rule.cron else self._leases.time
 
     def is_full(self) -> bool:
-        """Whether the store has ``MOST_SCHEDULES`` and none can be evicted, so that only the reserve is left."""
-        return len(self.by_name) >= MOST_SCHEDULES and self._forgettable() is None
+        """Whether the store has ``MAX_SCHEDULES`` and none can be evicted, so that only the reserve is left."""
+        return len(self.by_name) >= MAX_SCHEDULES and self._forgettable() is None
 
     def overdue(self, time: float) -> int:
         return self._by_period.count_overdue(time) + self._by_cron.count_overdue(self.calendar.date_at(time))
@@ -147,13 +147,13 @@ class Schedules:
         if claim.lease and all(each.id != claim.lease for each in self._leases.holders(claim.name)):
             raise LeaseLost("the lease has ended")
         if claim.name not in self.by_name and not self._has_room_for(claim.name):
-            raise StoreFull(f"the store has {MOST_SCHEDULES} schedules. Remove some with trio-raft schedule remove")
+            raise StoreFull(f"the store has {MAX_SCHEDULES} schedules. Remove some with trio-raft schedule remove")
 
     def _has_room_for(self, name: str) -> bool:
         if not self.is_full():
             return True
         total = len(self.by_name)
-        return self._leases.format >= 4 and self.tally.admits(namespace_of(name), 1, total=total, limit=MOST_SCHEDULES)
+        return self._leases.format >= 4 and self.tally.admits(namespace_of(name), 1, total=total, limit=MAX_SCHEDULES)
 
     def claim(self, claim: v3.StoreClaimV3, write: Write) -> Claim:
         """Set the schedule to the caller's period or cron expression, and give the caller the due run, if any."""
@@ -336,7 +336,7 @@ class Schedules:
     def note_last_runs(self, runs: list[v4.LastRunsV4]) -> None:
         self._begin_hold()
         for each in runs:
-            has_room = len(self.histories) + len(self.told_starts) < 2 * MOST_SCHEDULES
+            has_room = len(self.histories) + len(self.told_starts) < 2 * MAX_SCHEDULES
             if not has_room and each.name not in self.by_name:
                 continue
             if each.spans:
@@ -400,7 +400,7 @@ class Schedules:
             write({key: None})
 
     def _new(self, claim: v3.StoreClaimV3) -> Schedule:
-        if len(self.by_name) >= MOST_SCHEDULES and (name := self._forgettable()) is not None:
+        if len(self.by_name) >= MAX_SCHEDULES and (name := self._forgettable()) is not None:
             self._remove(name)
         base = self._start_by_key(claim)
         if base and claim.cron:
@@ -507,6 +507,6 @@ def _period_in(value: bytes) -> float:
     """Decode the period from the value of a schedule's ``STARTED`` key; 0 if the key holds something else."""
     with suppress(Exception):
         period = msgpack.unpackb(value[:9])  # No msgpack number is longer.
-        if isinstance(period, int | float) and 0 < period <= LONGEST_TTL:
+        if isinstance(period, int | float) and 0 < period <= MAX_TTL_SECONDS:
             return float(period)
     return 0.0

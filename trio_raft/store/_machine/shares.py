@@ -11,11 +11,11 @@ from typing import NamedTuple
 
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format import commands_v4 as v4
-from trio_raft.store._format.commands_v1 import MOST_ITEMS, Answer
+from trio_raft.store._format.commands_v1 import MAX_ITEMS, Answer
 from trio_raft.store._format.namespaces import namespace_of
 from trio_raft.store._format.results import NamespaceRow, pack_namespaces
 from trio_raft.store._machine.jobs import JobState, size_of_job
-from trio_raft.store._machine.listing import MOST_SCANNED, place_of_job, start_at, under
+from trio_raft.store._machine.listing import MAX_SCANNED_KEYS, place_of_job, start_at, under
 from trio_raft.store._machine.state import StoreState
 
 _SEPARATOR = re.compile(f"[{v3.SEPARATORS}]")
@@ -53,7 +53,7 @@ def shares(state: StoreState, question: v3.StoreSharesV3) -> Answer:
     next_start = ""
     next_job = ""
     for scanned, item in enumerate(items):
-        if scanned == MOST_SCANNED // 2 or len(counts) == MOST_ITEMS:
+        if scanned == MAX_SCANNED_KEYS // 2 or len(counts) == MAX_ITEMS:
             next_start = item.start
             next_job = "" if item.job is None else start_at(item.job)
             break

@@ -35,9 +35,9 @@ from trio_raft.store._machine.tally import Tally
 
 DEFAULT_QUOTA = 512 << 20
 
-LARGEST_QUOTA = (1 << 63) - 1
+MAX_QUOTA_BYTES = (1 << 63) - 1
 
-MOST_URLS = 256
+MAX_URLS = 256
 """The most member URLs that the store keeps.  A member whose URL is evicted must announce it again.
 
 A limit is needed because the state machine does not know who is a member.
@@ -147,7 +147,7 @@ class StoreState:
         self.refused = None
         term, count = STAMP.unpack(self.history.revision)
         self.keys.begin_tails(STAMP.pack(term, count + 1))
-        self.quota = min(self.quota + self.size - size_before, LARGEST_QUOTA)
+        self.quota = min(self.quota + self.size - size_before, MAX_QUOTA_BYTES)
 
     def _set_format(self, number: int) -> None:
         self.format = number
@@ -158,7 +158,7 @@ class StoreState:
         self.urls.pop(member, None)
         if url:
             self.urls[member] = url
-        if len(self.urls) > MOST_URLS:
+        if len(self.urls) > MAX_URLS:
             oldest = next(iter(self.urls))
             del self.urls[oldest]
 

@@ -35,10 +35,10 @@ PARTS_FOR_PREFIX = 3
 PARTS_FOR_KNOWN = 4
 PARTS_FOR_OUTSIDE = 5
 
-MOST_COMPARED = 10_000
+MAX_COMPARED_NAMESPACES = 10_000
 """The most namespaces compared in a search for the largest.  One left out uses less than twice as much as any found."""
 
-_MOST_PENDING = 256
+_MAX_PENDING_PREFIXES = 256
 
 _OWN_KEYS = STARTED[: STARTED.index("/") + 1]
 """The prefix of the keys that the store writes for schedules.  Their namespace comes later in the key."""
@@ -69,7 +69,7 @@ class Tally:
         """Add ``amount``, which may be negative, to the namespace of the key, queue, lease or schedule ``name``."""
         start = name[: name.find("/", 1) + 1]
         self._pending[name if start == _OWN_KEYS else start] += amount
-        if len(self._pending) > _MOST_PENDING:
+        if len(self._pending) > _MAX_PENDING_PREFIXES:
             self._settle()
 
     def _settle(self) -> None:
@@ -164,7 +164,7 @@ class Tally:
     def _largest_of(self, groups: Iterable[Set[str]], most: int) -> list[Share]:
         names: list[str] = []
         for group in groups:
-            names += islice(group, MOST_COMPARED - len(names))
+            names += islice(group, MAX_COMPARED_NAMESPACES - len(names))
             if len(names) >= most:
                 break
         names.sort()  # Breaks ties by name.

@@ -11,11 +11,11 @@ from itertools import filterfalse, islice
 from typing import Any
 
 from trio_raft.store._errors import Conflict, InvalidArgument
-from trio_raft.store._format.commands_v1 import COMMIT_BYTES, MOST_ITEMS, STAMP
+from trio_raft.store._format.commands_v1 import COMMIT_BYTES, MAX_ITEMS, STAMP
 from trio_raft.store._format.operations import Compare, Erase, Operation, Read, Transaction, Write
 from trio_raft.store._format.records import TAIL, as_bytes, is_structured, number_of, packed_bytes
 from trio_raft.store._machine.keys import Staged
-from trio_raft.store._machine.listing import MOST_SCANNED
+from trio_raft.store._machine.listing import MAX_SCANNED_KEYS
 from trio_raft.store._machine.state import StoreState
 
 READ_BYTES = 4 << 20
@@ -34,7 +34,7 @@ _OPERATORS: dict[str, Callable[[Any, Any], bool]] = {
 _Outcome = tuple[int, int, list[Any]]
 """An operation's result, as ``(revision, count, items)``: see ``_format/operations.py``."""
 
-_LARGEST_LIMIT = 1 << 32
+_MAX_LIMIT = 1 << 32
 """The cap on a read's ``limit``, because ``islice`` refuses some larger numbers."""
 
 
@@ -59,7 +59,7 @@ class Plan:
     @property
     def work(self) -> float:
         """The fraction that the operation used of its limit on keys scanned or on bytes read, whichever is higher."""
-        return max(self._scanned / MOST_SCANNED, self._read_bytes / READ_BYTES)
+        return max(self._scanned / MAX_SCANNED_KEYS, self._read_bytes / READ_BYTES)
 
     def _run(self, operation: Operation) -> _Outcome:
         items: list[Any]
@@ -113,13 +113,13 @@ class Plan:
             found = [read.key] if self._keys.get(read.key) else []
             return len(found), self._items(found[: read.limit], read.values)
         present = self._present(read.key, read.end)
-        limit = None if read.limit is None else min(read.limit, _LARGEST_LIMIT)
+        limit = None if read.limit is None else min(read.limit, _MAX_LIMIT)
         items = self._items(islice(present, limit), read.values)
         if read.end is not None and read.limit is not None and not self.staged:
             # Count without a scan, so that a caller can page through any number of keys.  In a range too large to scan,
             # hidden keys count too.
             count = self._keys.count(read.key, read.end)
-            if count > MOST_SCANNED or not self._keys.has_hidden():
+            if count > MAX_SCANNED_KEYS or not self._keys.has_hidden():
                 return count, items
         returned = len(items) // 2  # ``items`` alternates keys and records.
         beyond_limit = sum(1 for _ in present)
@@ -149,7 +149,7 @@ class Plan:
         return previous
 
     def _erase(self, erase: Erase) -> tuple[int, list[str | bytes]]:
-        found = [*islice(self._present(erase.key, erase.end), MOST_ITEMS + 1)]
+        found = [*islice(self._present(erase.key, erase.end), MAX_ITEMS + 1)]
         previous = self._items(found, values=True) if erase.previous else []
         for key in found:
             self._stage(key, 0)
@@ -159,8 +159,8 @@ class Plan:
     def _stage(self, key: str, value_bytes: int) -> None:
         if key in self.staged:
             raise InvalidArgument(f"the transaction changes the key {key!r} twice, but a revision has one change of it")
-        if len(self.staged) == MOST_ITEMS:
-            raise InvalidArgument(f"the operation changes more than {MOST_ITEMS} keys: split its ranges")
+        if len(self.staged) == MAX_ITEMS:
+            raise InvalidArgument(f"the operation changes more than {MAX_ITEMS} keys: split its ranges")
         # Kept values and erased ranges exceed the command, and the revision must fit into the answer to a watch.
         self._written_bytes += len(key.encode()) + value_bytes
         if self._written_bytes > COMMIT_BYTES:
@@ -213,8 +213,10 @@ class Plan:
 
     def _scan(self, key: str) -> str:
         self._scanned += 1
-        if self._scanned > MOST_SCANNED:
-            raise InvalidArgument(f"the ranges have more than {MOST_SCANNED} keys: read them in pages, with a limit")
+        if self._scanned > MAX_SCANNED_KEYS:
+            raise InvalidArgument(
+                f"the ranges have more than {MAX_SCANNED_KEYS} keys: read them in pages, with a limit"
+            )
         return key
 
     def _count(self, size: int) -> None:

@@ -37,7 +37,7 @@ from trio_raft.store._typed.models import adapter_of, keeps_enums, version_advic
 ANY: Any = Any
 """The default of ``value_type``: the value as it is stored."""
 
-DEEPEST = 64
+MAX_DEPTH = 64
 """The deepest that lists, dicts and instances may be nested in a value."""
 
 
@@ -52,7 +52,7 @@ def to_plain(value: object, what: str) -> Any:
     """
 
     def convert() -> Any:
-        _size(value, DEEPEST, {})
+        _size(value, MAX_DEPTH, {})
         _check_round_trip(value, plain := write(value))
         return plain
 
@@ -142,7 +142,7 @@ def _size(value: Any, depth: int, known: dict[int, tuple[Any, int]]) -> int:
     elif id(value) in known:  # A small value may have one part at countless places.
         size = known[id(value)][1]
     elif not depth:
-        raise Misfit(f"the value contains itself, or is nested more than {DEEPEST} levels deep")
+        raise Misfit(f"the value contains itself, or is nested more than {MAX_DEPTH} levels deep")
     elif cls in (list, tuple, set, frozenset) and (len(value) > VALUE_BYTES or _are_numbers(value)):
         size = 1 + len(value)
     else:

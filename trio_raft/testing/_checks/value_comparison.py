@@ -33,7 +33,7 @@ from trio_raft.testing._checks.object_graph import (
 Parts = Mapping[str, str]
 """A flattened value: the text of each nested value, keyed by its access path, such as ``accounts['ann'].balance``."""
 
-MOST_PARTS = 2_000_000
+MAX_PARTS = 2_000_000
 """The most nested values that are examined in one value; the rest are ignored."""
 
 LINES_SHOWN = 4
@@ -62,8 +62,8 @@ def parts(value: object, place: str = "", *, with_caches: bool = False) -> Parts
     found: dict[str, str] = {}
     # Several members of a set may get the same name.  They have no order, so their texts are sorted.
     further: dict[str, list[str]] = {}
-    for name, text in _described(explore(value, most_objects=MOST_PARTS, with_caches=with_caches), place):
-        if len(found) >= MOST_PARTS:
+    for name, text in _described(explore(value, most_objects=MAX_PARTS, with_caches=with_caches), place):
+        if len(found) >= MAX_PARTS:
             break
         if name in found:
             further.setdefault(name, [found[name]]).append(text)
@@ -180,7 +180,7 @@ def values_in(value: object) -> list[Any]:
     found: dict[int, Any] = {}
     texts: list[Any] = []
     waiting = [value]
-    while waiting and len(found) < MOST_PARTS:
+    while waiting and len(found) < MAX_PARTS:
         each = waiting.pop()
         if isinstance(each, str):
             texts.append(each)

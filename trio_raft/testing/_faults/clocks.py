@@ -2,7 +2,7 @@
 
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 
-LONGEST_SECONDS = 2.5
+MAX_SECONDS = 2.5
 """The longest duration of the faults ``wandering_dates`` and ``pause_all``."""
 
 DATE_ERRORS = (-600.0, -20.0, -3.0, 3.0, 20.0, 600.0)
@@ -13,7 +13,7 @@ async def wandering_dates(nemesis: Nemesis) -> None:
     """Shift the wall clocks of some or all members, in one step or in several, and then correct them."""
     cluster, random = nemesis.cluster, nemesis.random
     victims = nemesis.sample(cluster.ids, random.randint(1, len(cluster.ids)))
-    error, steps, seconds = random.choice(DATE_ERRORS), random.choice((1, 10)), random.uniform(0.1, LONGEST_SECONDS)
+    error, steps, seconds = random.choice(DATE_ERRORS), random.choice((1, 10)), random.uniform(0.1, MAX_SECONDS)
     nemesis.record("wandering dates", f"{', '.join(victims)} get {error} s ahead in {steps} steps")
     for step in range(1, steps + 1):
         for victim in victims:
@@ -25,7 +25,7 @@ async def wandering_dates(nemesis: Nemesis) -> None:
 
 async def pause_all(nemesis: Nemesis) -> None:
     """Suspend all processes together, as on one frozen host, so that the leader may still lead afterwards."""
-    victims, seconds = nemesis.free(), nemesis.random.uniform(1.0, LONGEST_SECONDS)
+    victims, seconds = nemesis.free(), nemesis.random.uniform(1.0, MAX_SECONDS)
     if victims:
         with nemesis.reserve(*victims):
             nemesis.record("pause all", f"{', '.join(victims)} for {seconds:.2f} s")

@@ -13,10 +13,10 @@ import trio
 from trio_raft._errors import ConfigurationError, RaftError, StorageError
 from trio_raft._sqlite.connections.own_tables import PAGE_BYTES
 from trio_raft._sqlite.database import Database
-from trio_raft._sqlite.queries.readers import Pin
+from trio_raft._sqlite.queries.readers import ReadTransaction
 from trio_raft.testing._checks.equality import close_connections
 from trio_raft.testing._faults.interception import (
-    PATIENCE_SECONDS,
+    TIMEOUT_SECONDS,
     close_node,
     expecting,
     intercepted,
@@ -92,13 +92,13 @@ async def replaced_file(nemesis: Nemesis, victim: Victim) -> None:
     with expecting(nemesis, victim.id, StorageError):
         with ExitStack() as queries:
             for _ in range(nemesis.random.choice((0, LONG_QUERIES))):
-                queries.enter_context(Pin(victim.database.readers))
+                queries.enter_context(ReadTransaction(victim.database.readers))
             nemesis.record("replaced file", f"{victim.id}, {how}")
             _REPLACEMENTS[how](victim, old)
             with nemesis.cluster.clock.move_on_after(1.0), suppress(RaftError, OSError, trio.ClosedResourceError):
                 await node.snapshot()
             nemesis.write_now()
-            await nemesis.wait_until(victim.life.ended.is_set, within=nemesis.random.random() * PATIENCE_SECONDS)
+            await nemesis.wait_until(victim.life.ended.is_set, within=nemesis.random.random() * TIMEOUT_SECONDS)
         if nemesis.random.random() < 0.5:
             await nemesis.cluster.kill(victim.id)
         else:
@@ -148,7 +148,7 @@ async def _copy_and_wait(nemesis: Nemesis, victim: Victim) -> bytes:
     """Copy the main database file, wait until a little after a checkpoint (or a timeout), and return the copy."""
     old = victim.main.read_bytes()
     nemesis.write_now()
-    await nemesis.wait_until(lambda: victim.main.read_bytes() != old, within=PATIENCE_SECONDS)
+    await nemesis.wait_until(lambda: victim.main.read_bytes() != old, within=TIMEOUT_SECONDS)
     await nemesis.wait(nemesis.random.random() / 2)
     return old
 
@@ -176,7 +176,7 @@ async def _kill_after_partial_checkpoint(nemesis: Nemesis, victim: Victim) -> bo
     with closing(sqlite3.Connection(address, uri=True, isolation_level=None)) as reader:
         reader.execute("begin")
         nemesis.write_now()
-        is_partial = await nemesis.wait_until(has_checkpoint_run, within=PATIENCE_SECONDS)
+        is_partial = await nemesis.wait_until(has_checkpoint_run, within=TIMEOUT_SECONDS)
     if is_partial:
         await nemesis.cluster.kill(victim.id)
     return is_partial
@@ -201,7 +201,7 @@ async def _kill_in_checkpoint(nemesis: Nemesis, victim: Victim) -> bool:
     with stepped_thread(nemesis, victim.id, victim.life) as thread:
         with intercepted(victim.database.writer.db, "run", hang_after_checkpoint):
             nemesis.write_now()
-            await nemesis.wait_until(lambda: thread.is_hanging, within=PATIENCE_SECONDS)
+            await nemesis.wait_until(lambda: thread.is_hanging, within=TIMEOUT_SECONDS)
         if not left:
             return False
         keep_open(nemesis, victim.id)  # Closing would wait for the locks that the hanging thread holds.

@@ -15,14 +15,14 @@ from trio_raft._errors import RaftInternalError, StateMachineError, StorageError
 from trio_raft._runtime.environment import Worker
 from trio_raft._sqlite.connections.write_connection import WriteConnection
 from trio_raft.testing._checks.sqlite_rows import database_of
-from trio_raft.testing._faults.interception import PATIENCE_SECONDS, expecting, intercepted
+from trio_raft.testing._faults.interception import TIMEOUT_SECONDS, expecting, intercepted
 from trio_raft.testing._faults.nemesis import Nemesis
 from trio_raft.testing._world.member import Life
 
 IN_COMMAND, IN_EXPIRE, IN_MIGRATION, IN_PROBE = "in a command", "in expire", "in a migration", "in next_expiry"
 BETWEEN, AT_COMMIT = "between commands", "at a commit"
 
-MOST_SKIPPED = {IN_COMMAND: 8, IN_EXPIRE: 1, IN_PROBE: 3, BETWEEN: 12, AT_COMMIT: 2, IN_MIGRATION: 2}
+MAX_SKIPPED_STATEMENTS = {IN_COMMAND: 8, IN_EXPIRE: 1, IN_PROBE: 3, BETWEEN: 12, AT_COMMIT: 2, IN_MIGRATION: 2}
 """For each phase in which the error can be injected, the most SQL statements that succeed there first."""
 
 USUAL_PLACES = (IN_COMMAND, IN_COMMAND, IN_EXPIRE, IN_PROBE, IN_PROBE, BETWEEN, AT_COMMIT)
@@ -42,7 +42,7 @@ async def host_error(nemesis: Nemesis, victim: str, life: Life[Any]) -> None:
     version = life.server.versions.at(life.server.state.last_applied)
     is_to_migrate = version < life.server.versions.code.announced and nemesis.random.random() < MIGRATION_SHARE
     place = IN_MIGRATION if is_to_migrate else nemesis.random.choice(USUAL_PLACES)
-    trap = _Trap(nemesis, victim, place, nemesis.random.randint(0, MOST_SKIPPED[place]))
+    trap = _Trap(nemesis, victim, place, nemesis.random.randint(0, MAX_SKIPPED_STATEMENTS[place]))
     with expecting(nemesis, victim, StateMachineError, StorageError, RaftInternalError), ExitStack() as hooks:
 
         def watch(node_id: str, next_life: Life[Any], _server: object) -> None:
@@ -53,7 +53,7 @@ async def host_error(nemesis: Nemesis, victim: str, life: Life[Any]) -> None:
         cluster.checker.observers.append(watch)
         hooks.callback(cluster.checker.observers.remove, watch)
         nemesis.write_now()
-        await nemesis.wait_until(lambda: trap.struck is not None, within=PATIENCE_SECONDS * (3 if is_to_migrate else 1))
+        await nemesis.wait_until(lambda: trap.struck is not None, within=TIMEOUT_SECONDS * (3 if is_to_migrate else 1))
         hooks.close()
         if trap.struck is not None:
             await _wait_until_reported(nemesis, victim, trap.struck)
@@ -65,7 +65,7 @@ async def _wait_until_reported(nemesis: Nemesis, victim: str, life: Life[Any]) -
 
     A node stops only after the failed call has returned.
     """
-    with nemesis.cluster.clock.move_on_after(PATIENCE_SECONDS):
+    with nemesis.cluster.clock.move_on_after(TIMEOUT_SECONDS):
         await life.ended.wait()
     if life.server is not None and life.server.closed:
         await life.ended.wait()

@@ -10,7 +10,7 @@ from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis, on_member
 from trio_raft.testing._world.member import Life
 from trio_raft.testing._world.stepped_thread import SteppedThread
 
-PATIENCE_SECONDS = 2.0
+TIMEOUT_SECONDS = 2.0
 """How long a storage fault waits for the event that it needs, such as a checkpoint."""
 
 CANCELLED_SHARE = 0.6

@@ -14,7 +14,7 @@ from trio_raft.testing._world.determinism import Latency
 
 NODE_ENDED = (trio.ClosedResourceError, IncarnationRefused)
 
-PATIENCE_SECONDS = 3.0
+TIMEOUT_SECONDS = 3.0
 """The timeout of each wait in ``kill_at_expiry``: for a suitable expiry, and for the snapshot after the restart."""
 
 
@@ -36,7 +36,7 @@ async def lagging_leader(nemesis: Nemesis) -> None:
 async def kill_at_expiry(nemesis: Nemesis, victim: str) -> None:
     """Kill and restart a member just after a part of its state has expired, following a rejected command.
 
-    If no such moment comes within ``PATIENCE_SECONDS``, the member is killed anyway.
+    If no such moment comes within ``TIMEOUT_SECONDS``, the member is killed anyway.
     """
     node, committed = nemesis.cluster.nodes[victim], nemesis.cluster.invariants.truth.committed
     expiry = math.inf
@@ -52,7 +52,7 @@ async def kill_at_expiry(nemesis: Nemesis, victim: str) -> None:
 
     if node is None:
         return
-    with nemesis.cluster.clock.move_on_after(PATIENCE_SECONDS), suppress(*NODE_ENDED):
+    with nemesis.cluster.clock.move_on_after(TIMEOUT_SECONDS), suppress(*NODE_ENDED):
         await node.wait_for(is_the_moment)
     nemesis.record("kill at expiry", victim)
     await nemesis.random.choice((nemesis.cluster.kill, nemesis.cluster.crash))(victim)
@@ -64,7 +64,7 @@ async def _snapshot_during_replay(nemesis: Nemesis, member: str) -> None:
     """Take a snapshot just after a start, while the machine's stored state is ahead of what the node has applied."""
     node = nemesis.cluster.nodes[member]
     if node is not None and nemesis.plan.settings.snapshots.threshold_entries:
-        with nemesis.cluster.clock.move_on_after(PATIENCE_SECONDS), suppress(SnapshotUnavailable, *NODE_ENDED):
+        with nemesis.cluster.clock.move_on_after(TIMEOUT_SECONDS), suppress(SnapshotUnavailable, *NODE_ENDED):
             await node.wait_for(lambda node: node.last_applied > 0)
             await node.snapshot()
 

@@ -28,7 +28,7 @@ from trio_raft._types.configuration import Configuration
 from trio_raft.testing._faults.disks import wiped_disk
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 
-MOST_SERVERS = 7
+MAX_SERVERS = 7
 """How many servers may run at the same time, at most."""
 
 CHANGE_SECONDS = (0.5, 3.0, 10.0)
@@ -218,7 +218,7 @@ async def reused_address(nemesis: Nemesis) -> None:
     In the end the new server moves to an address of its own, and the old one starts again.
     """
     cluster, old = nemesis.cluster, nemesis.choose_member()
-    if old is None or old not in cluster.configuration.voters or len(_running(nemesis)) >= MOST_SERVERS:
+    if old is None or old not in cluster.configuration.voters or len(_running(nemesis)) >= MAX_SERVERS:
         return
     if nemesis.leader() is None or not nemesis.is_majority({*nemesis.free()} - {old}):
         return
@@ -260,7 +260,7 @@ async def _start_server(nemesis: Nemesis) -> str | None:
     cluster = nemesis.cluster
     running = _running(nemesis)
     removed = [id_ for id_ in cluster.ids if id_ not in running and id_ not in cluster.configuration.members]
-    if len(running) >= MOST_SERVERS:
+    if len(running) >= MAX_SERVERS:
         return None
     if not removed or nemesis.random.random() >= AGAIN_SHARE:
         return await cluster.start_new()

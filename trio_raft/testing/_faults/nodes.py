@@ -32,7 +32,7 @@ FEW_WRITES = (1, 1, 1, 2, 3)
 UNSYNCED_SECTORS = (1, 4, 8)
 """The choices for how many disk sectors must be unsynced before a crash is injected."""
 
-MOST_SLOW_CALLS = 8
+MAX_SLOW_CALLS = 8
 """The longest that a crash waits for a suitable write, measured in slowed disk calls."""
 
 DATES_AHEAD = (-1e9, -5.0, 5.0, 3600.0, 1e9)
@@ -41,10 +41,10 @@ DATES_AHEAD = (-1e9, -5.0, 5.0, 3600.0, 1e9)
 POLLS_PER_CALL = 6
 """How many times a pending crash polls the victim's disk during one slowed disk call."""
 
-MOST_TIMEOUTS = 6
+MAX_TIMEOUTS = 6
 """The longest wait for each step of the fault ``former_leader``, in heartbeat timeouts."""
 
-LONGEST_ANSWER = 1.0
+ANSWER_TIMEOUT_SECONDS = 1.0
 """Virtual seconds that ``ask_as`` waits for an answer."""
 
 SLOW_CALL_SHARE = 0.2
@@ -103,7 +103,7 @@ async def _wait_for_long_write(nemesis: Nemesis, victims: list[str]) -> None:
     def is_writing(calls: float) -> bool:
         unsynced = max(len(nemesis.member(victim).disk.unsynced()) for victim in victims)
         # The longer the wait, the fewer unsynced sectors are required.
-        if unsynced >= max(1.0, wanted * (1 - calls / MOST_SLOW_CALLS)):
+        if unsynced >= max(1.0, wanted * (1 - calls / MAX_SLOW_CALLS)):
             return True
         if calls.is_integer():
             nemesis.write_now()
@@ -131,7 +131,7 @@ async def _slow_disks(nemesis: Nemesis, victims: list[str], *, until: Callable[[
     longest = SLOW_CALL_SHARE * nemesis.plan.settings.timeouts.disk_stall_timeout
     for victim in victims:
         nemesis.cluster.workers[victim].latency = Latency(longest)
-    for look in range(1, MOST_SLOW_CALLS * POLLS_PER_CALL + 1):
+    for look in range(1, MAX_SLOW_CALLS * POLLS_PER_CALL + 1):
         await nemesis.wait(longest / POLLS_PER_CALL)
         if until(look / POLLS_PER_CALL):
             return
@@ -179,7 +179,7 @@ async def former_leader(nemesis: Nemesis) -> None:
     server = None if former is None else nemesis.server(former)
     if former not in free or server is None or not others:
         return
-    patience = MOST_TIMEOUTS * nemesis.plan.settings.timeouts.heartbeat_timeout
+    patience = MAX_TIMEOUTS * nemesis.plan.settings.timeouts.heartbeat_timeout
     with nemesis.reserve(former, *others):
         nemesis.record("former leader", former)
         async with trio.open_nursery() as nursery:
@@ -306,7 +306,7 @@ async def ask_as(
     Raises ChannelBroken and ProtocolError.
     """
     async with connected_as(nemesis, server, handshake, other) as channel:
-        return await channel.request(request, reply_type, within=LONGEST_ANSWER)
+        return await channel.request(request, reply_type, within=ANSWER_TIMEOUT_SECONDS)
 
 
 NODE_FAULTS: dict[str, FaultFunction] = {

@@ -36,7 +36,7 @@ CUT_OFF_SHARE = 0.5
 BEHIND_SECONDS = 10.0
 """The longest time for which a member is held back so that it falls behind, in virtual seconds."""
 
-MOST_DIVERGING = 300
+MAX_DIVERGING_ENTRIES = 300
 """The most filler entries that a cut-off leader is made to append, so that its log diverges."""
 
 _CHANGES_NOTHING = in_session(CommandId(LogIndex(1), Term(1), 0), b"")
@@ -64,7 +64,7 @@ async def left_behind(nemesis: Nemesis, victim: str) -> None:
             await nemesis.wait(POLL_SECONDS)
             if server.leadership is not None:
                 # There may be enough diverging entries for the next snapshot to end in the middle of them.
-                for _ in range(nemesis.random.randrange(MOST_DIVERGING)):
+                for _ in range(nemesis.random.randrange(MAX_DIVERGING_ENTRIES)):
                     server.proposals.submit_if_possible(_CHANGES_NOTHING, EntryKind.SESSION_COMMAND)
             await _wait_until_compacted(nemesis, committed, but=victim)
             nursery.cancel_scope.cancel()

@@ -32,12 +32,12 @@ from trio_raft._types.messages import (
     ServerId,
 )
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
-from trio_raft.testing._faults.nodes import LONGEST_ANSWER, connected_as
+from trio_raft.testing._faults.nodes import ANSWER_TIMEOUT_SECONDS, connected_as
 
-MOST_STRANGERS = 5
+MAX_STRANGERS = 5
 """The most non-members that connect to one member at the same time."""
 
-PATIENCE = 0.5
+MAX_OPEN_SECONDS = 0.5
 """The longest time for which a non-member keeps a connection open, in virtual seconds."""
 
 ABSURD_TERMS = (Term((1 << 62) + 1), Term((1 << 63) - 1))
@@ -46,14 +46,14 @@ ABSURD_TERMS = (Term((1 << 62) + 1), Term((1 << 63) - 1))
 async def strangers(nemesis: Nemesis) -> None:
     """Programs that are not members connect to one member, again and again, and send all kinds of bytes."""
     victim, rest = nemesis.random.choice(nemesis.cluster.ids), nemesis.draw_duration()
-    several = nemesis.random.randint(1, MOST_STRANGERS)
+    several = nemesis.random.randint(1, MAX_STRANGERS)
     nemesis.record("strangers", f"{several} connect to {victim} for {rest:.2f} s")
 
     async def pester() -> None:
         while True:
             with suppress(OSError, trio.BrokenResourceError, trio.ClosedResourceError):
                 await nemesis.random.choice(WORDS)(nemesis, victim)
-            await nemesis.cluster.clock.sleep(nemesis.random.random() * PATIENCE)
+            await nemesis.cluster.clock.sleep(nemesis.random.random() * MAX_OPEN_SECONDS)
 
     async with trio.open_nursery() as nursery:
         for _ in range(several):
@@ -68,7 +68,7 @@ async def _babble(nemesis: Nemesis, victim: str) -> None:
     stream = await nemesis.cluster.network.dial("stranger", f"{victim}:1")
     try:
         await stream.send_all(words)
-        await nemesis.cluster.clock.sleep(nemesis.random.random() * PATIENCE)
+        await nemesis.cluster.clock.sleep(nemesis.random.random() * MAX_OPEN_SECONDS)
     finally:
         await trio.aclose_forcefully(stream)
 
@@ -101,7 +101,7 @@ async def _is_accepted(nemesis: Nemesis, host: str, victim: str, hello: Hello) -
         follows = Heartbeat(Term(1 << 40), hello.sender, 0)
         await stream.send_all(encode_frame(hello, request_id=1) + encode_frame(follows, request_id=2))
         decoder = FrameDecoder(peer=victim, max_body=0)
-        with nemesis.cluster.clock.move_on_after(PATIENCE):
+        with nemesis.cluster.clock.move_on_after(MAX_OPEN_SECONDS):
             while data := await stream.receive_some():
                 decoder.feed(data)
                 frame = decoder.next_frame()
@@ -156,7 +156,7 @@ async def false_claim(nemesis: Nemesis) -> None:
             if request is not None:
                 nemesis.record("false claim", f"{liar} sends {victim} {request}")
                 nemesis.member(liar).is_wrong = True
-                await channel.request(request, reply_type, within=LONGEST_ANSWER)
+                await channel.request(request, reply_type, within=ANSWER_TIMEOUT_SECONDS)
 
 
 def _absurd_heartbeat(nemesis: Nemesis, liar: Server, _: Server) -> Message:

@@ -37,7 +37,7 @@ ELECTION_TIMEOUTS = 5
 LATE_TIMEOUTS = 2
 """How long a fault still waits for its protocol event after the action meant to cause it, in election timeouts."""
 
-MOST_STRIKES = 3
+MAX_STRIKES = 3
 """The most successive leaders that one fault cuts off or crashes."""
 
 SUCCESSOR_SHARE = 0.9
@@ -169,7 +169,7 @@ async def strike_at(event: ProtocolEvent, cause: FaultFunction, nemesis: Nemesis
         while victim is not None:
             leads = victim == nemesis.leader()
             goes_on = (
-                strikes < MOST_STRIKES
+                strikes < MAX_STRIKES
                 and ELECTED.fault in nemesis.plan.faults
                 and leads
                 and nemesis.is_majority({*nemesis.free()} - {victim})

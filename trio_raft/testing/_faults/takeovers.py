@@ -8,7 +8,7 @@ from typing import Any
 from trio_raft.testing._checks.equality import close_connections
 from trio_raft.testing._checks.sqlite_rows import connections_of, database_of
 from trio_raft.testing._faults.interception import (
-    PATIENCE_SECONDS,
+    TIMEOUT_SECONDS,
     close_node,
     intercepted,
     keep_open,
@@ -18,7 +18,7 @@ from trio_raft.testing._faults.interception import (
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 from trio_raft.testing._world.member import Life
 from trio_raft.testing._world.stepped_thread import SteppedThread, is_in_stepped_thread
-from trio_raft.testing._world.successor import MOST_CALLS
+from trio_raft.testing._world.successor import MAX_CALLS
 
 BEFORE_CALL, IN_APPLY, AFTER_STATEMENT, IN_NODE_CLOSED = (
     "before a call",
@@ -63,7 +63,7 @@ async def abandoned_command(nemesis: Nemesis, victim: str, life: Life[Any]) -> N
         with _hanging(nemesis, victim, life, thread, where):
             nemesis.write_now()
             if where != IN_NODE_CLOSED:
-                await nemesis.wait_until(lambda: thread.is_hanging, within=PATIENCE_SECONDS)
+                await nemesis.wait_until(lambda: thread.is_hanging, within=TIMEOUT_SECONDS)
             await close_node(nemesis, life)
         if thread.is_hanging:
             nemesis.record("abandoned command", f"{victim}, {where}")
@@ -102,7 +102,7 @@ def _hanging(
 
 async def _start_early(nemesis: Nemesis, victim: str, end_predecessor: Callable[[], Awaitable[None]]) -> None:
     """Try to start a new node for ``victim``, calling ``end_predecessor`` during that start or after its refusal."""
-    calls = nemesis.random.randint(1, MOST_CALLS)
+    calls = nemesis.random.randint(1, MAX_CALLS)
     start = nemesis.cluster._start_successor  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     if not await start(nemesis.member(victim), calls, end_predecessor):
         nemesis.note(f"the successor is refused: {victim}")

@@ -19,7 +19,7 @@ from trio_raft._types.messages import TimeoutNow, TimeoutNowReply
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 from trio_raft.testing._faults.nodes import ask_as
 
-LONGEST_CALL = 4.0
+CALL_ELECTION_TIMEOUTS = 4.0
 """The time limit of one call that transfers the leadership, in election timeouts.
 
 One timeout is for the transfer, two are for learning of the new leader, and one is to spare.
@@ -138,7 +138,7 @@ async def _call(nemesis: Nemesis, member_id: str, call: Callable[[Node[Any]], Aw
     if node is None or member.paused:
         return
     life, began = member.life, member.clock.now()
-    longest = LONGEST_CALL * nemesis.plan.settings.timeouts.election_timeout
+    longest = CALL_ELECTION_TIMEOUTS * nemesis.plan.settings.timeouts.election_timeout
     with nemesis.cluster.clock.move_on_after(longest) as scope:
         try:
             await call(node)

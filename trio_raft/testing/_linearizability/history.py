@@ -32,7 +32,7 @@ UNKNOWN: Final = Unknown.UNKNOWN
 """The result of an operation if its client got no answer."""
 
 
-LONGEST_VALUE = 120
+MAX_VALUE_CHARS = 120
 """The length in characters beyond which the description of an action or a result is shortened."""
 
 
@@ -158,7 +158,9 @@ class Call:
 def shortened(value: object) -> str:
     """The repr of a value, shortened in the middle: the last entries of a list that grows are important."""
     text = repr(value)
-    return text if len(text) <= LONGEST_VALUE else f"{text[: LONGEST_VALUE // 2]} ... {text[-LONGEST_VALUE // 2 :]}"
+    return (
+        text if len(text) <= MAX_VALUE_CHARS else f"{text[: MAX_VALUE_CHARS // 2]} ... {text[-MAX_VALUE_CHARS // 2 :]}"
+    )
 
 
 def describe(operations: Iterable[Operation]) -> str:

@@ -8,7 +8,7 @@ import attrs
 from trio_raft._errors import reduce_error
 from trio_raft.testing._linearizability.history import shortened
 from trio_raft.testing._machine_check.stops import MachineCall, Stop
-from trio_raft.testing._machine_check.survey import MOST_STOPS
+from trio_raft.testing._machine_check.survey import MAX_STOPS
 
 
 class MachineCheckFailed(AssertionError):
@@ -39,7 +39,7 @@ class Messages:
 
     def of_stops(self, stops: Sequence[Stop]) -> MachineCheckFailed:
         """Build one error that lists the failures in ``stops``, with the first failure's exception as its cause."""
-        shown = stops[:MOST_STOPS]
+        shown = stops[:MAX_STOPS]
         lines = [line for stop in shown for line in (self._head(stop.call, stop.problem), stop.place)]
         if len(stops) > len(shown):
             lines.append(f"There are more than these {len(shown)}.")

@@ -19,7 +19,7 @@ from trio_raft.testing._world.surroundings import OWN_LIBRARIES
 SHOWN = 300
 """The most characters of an exception's text that a report shows."""
 
-MOST_CAUSES = 5
+MAX_CAUSES = 5
 """The most exceptions of a chain that are searched for a source line of the user's program."""
 
 APPLY = "apply()"
@@ -133,7 +133,7 @@ def place_of(error: BaseException | None) -> str:
 
     Chained exceptions are searched too, because a database wraps the exception of its method in another one.
     """
-    for _ in range(MOST_CAUSES):
+    for _ in range(MAX_CAUSES):
         if error is None:
             break
         if place := _place(traceback.walk_tb(error.__traceback__)):

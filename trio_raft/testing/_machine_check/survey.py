@@ -8,7 +8,7 @@ from trio_raft.testing._machine_check.replica import Replicas
 from trio_raft.testing._machine_check.stops import APPLY, SWITCH, Stop
 from trio_raft.testing._machine_check.timelines import Step
 
-MOST_STOPS = 10
+MAX_STOPS = 10
 """The most node-stopping failures that one check reports.  Finding each costs a run of the commands."""
 
 
@@ -18,7 +18,7 @@ def find_further_stops(replicas: Replicas, stops: list[Stop]) -> None:
     Ends once there are more than a report shows.  Raises Interrupted.
     """
     expires = True
-    while len(stops) <= MOST_STOPS:
+    while len(stops) <= MAX_STOPS:
         left_out = {each.call.step for each in stops if each.call.method == APPLY}
         stop = _first_stop(replicas, left_out, expires=expires)
         if stop is None:

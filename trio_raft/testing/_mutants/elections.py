@@ -230,7 +230,7 @@ def forget_that_it_restarted(original: Any, self: ElectionTimer, *arguments: Any
 @patches("restoring-server-campaigns", "E13")
 def have_no_patience() -> list[Patch]:
     """a server that still restores its state does not let others become leader first"""
-    return [replaced(election, "PATIENCE", 0)]
+    return [replaced(election, "DEFER_HEARTBEAT_TIMEOUTS", 0)]
 
 
 @replaces(

@@ -2,14 +2,14 @@
 
 from trio_raft._server import leader_jobs
 from trio_raft._server.leader_jobs import LeadershipScope
-from trio_raft._server.raft.core.leadership import Jobs, Leadership
+from trio_raft._server.raft.core.leadership import LeaderJobs, Leadership
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.testing._mutants.mutant import replaces
 
 
-@replaces("job-outlives-leadership", "Q5", Jobs, "end_all")
-def let_jobs_go_on(self: Jobs, _reason: str) -> None:
+@replaces("job-outlives-leadership", "Q5", LeaderJobs, "end_all")
+def let_jobs_go_on(self: LeaderJobs, _reason: str) -> None:
     """a job is not cancelled when its leadership ends
 
     The jobs notice it when they call ``check``.

@@ -1,6 +1,6 @@
 """Deliberate bugs in how a node handles state machines with ``check``, ``expire`` or their own storage."""
 
-from trio_raft._calls.session_table import NO_RESULT, Sessions
+from trio_raft._calls.session_table import NO_RESULT, SessionTable
 from trio_raft._rules.state import RaftState
 from trio_raft._server.applying.expiry import Expiry
 from trio_raft._server.applying.machine_notes import MachineNotes
@@ -22,7 +22,7 @@ DIVERGES: dict[str, str] = dict.fromkeys(
     "_may_be_new",
     also_caught_by={node_fails_with("StateMachineError"): "apply gets a command that it cannot handle"},
 )
-def ask_only_the_table(command_id: CommandId, _state: RaftState, sessions: Sessions) -> bool:
+def ask_only_the_table(command_id: CommandId, _state: RaftState, sessions: SessionTable) -> bool:
     """a command is not checked if the leader has not applied the opening of its session"""
     return sessions.is_new(command_id)
 

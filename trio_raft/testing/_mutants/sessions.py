@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from trio_raft._calls.session_table import Sessions
+from trio_raft._calls.session_table import SessionTable
 from trio_raft._server.applying.log_time import LogClock
 from trio_raft._server.applying.machine_time import MachineTime
 from trio_raft._server.raft.core.leadership import Leadership
@@ -12,14 +12,14 @@ from trio_raft._types.entry import CommandId, LogTime, log_time
 from trio_raft.testing._mutants.mutant import replaces, wraps
 
 
-@wraps("retry-applied-twice", "C1", Sessions, "outcome")
-def forget_outcome(original: Any, self: Sessions, command_id: CommandId, command: bytes) -> None:
+@wraps("retry-applied-twice", "C1", SessionTable, "outcome")
+def forget_outcome(original: Any, self: SessionTable, command_id: CommandId, command: bytes) -> None:
     """a command that is sent again in its session is applied again"""
     original(self, command_id, command)
 
 
-@replaces("sessions-not-in-snapshot", "N6", Sessions, "capture")
-def capture_nothing(_: Sessions) -> list[Any]:
+@replaces("sessions-not-in-snapshot", "N6", SessionTable, "capture")
+def capture_nothing(_: SessionTable) -> list[Any]:
     """a snapshot has no sessions, so a server that restores it refuses their commands"""
     return []
 

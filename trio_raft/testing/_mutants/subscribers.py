@@ -7,21 +7,21 @@ from collections.abc import Callable
 
 from trio_raft._calls.published import Position, Published
 from trio_raft._server.applying.message_buffer import MessageBuffer
-from trio_raft._server.applying.outbox import COMMAND, Outbox, end_of
+from trio_raft._server.applying.outbox import COMMAND, MessageOutbox, end_of
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.testing._mutants.mutant import Mutant, replaces, wraps
 
-_Take = Callable[[Outbox, int], list[Published]]
+_Take = Callable[[MessageOutbox, int], list[Published]]
 
 
-@wraps("message-dropped", "Q9", Outbox, "take")
-def drop_third_messages(take: _Take, outbox: Outbox, index: int) -> list[Published]:
+@wraps("message-dropped", "Q9", MessageOutbox, "take")
+def drop_third_messages(take: _Take, outbox: MessageOutbox, index: int) -> list[Published]:
     """the third message of a command is lost"""
     return [each for each in take(outbox, index) if each.position[2] != 3]
 
 
-@wraps("message-doubled", "Q9", Outbox, "take")
-def double_third_messages(take: _Take, outbox: Outbox, index: int) -> list[Published]:
+@wraps("message-doubled", "Q9", MessageOutbox, "take")
+def double_third_messages(take: _Take, outbox: MessageOutbox, index: int) -> list[Published]:
     """the third message of a command is kept twice"""
     return [each for each in take(outbox, index) for _ in range(2 if each.position[2] == 3 else 1)]
 

@@ -17,7 +17,7 @@ from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.leader_outcomes import decode_outcome, encode_error
 from trio_raft._calls.machine_types import codecs_for_client
 from trio_raft._calls.outcome_codec import OutcomeCodec
-from trio_raft._client.client import LARGEST_COMMAND
+from trio_raft._client.client import MAX_COMMAND_BYTES
 from trio_raft._errors import error_text
 from trio_raft._runtime.environment import TrioClock, Worker
 from trio_raft.store import StoreMachine
@@ -53,7 +53,7 @@ class Connection(Client[Any]):
         self._server, self._outage = server, server.outage
         self._codecs = codecs_for_client(StoreMachine if machine is None else class_for_clients(machine))
         self._run_blocking = _in_place
-        self._encoder = CommandEncoder(self._codecs.commands, TrioClock(), timeouts, most_bytes=LARGEST_COMMAND)
+        self._encoder = CommandEncoder(self._codecs.commands, TrioClock(), timeouts, most_bytes=MAX_COMMAND_BYTES)
         if machine is not None:
             server.require_machine(machine)
         self.is_closed = False

@@ -28,7 +28,7 @@ from trio_raft.testing._store.server import Server
 from trio_raft.testing._store.settling import TICK, Ping, Settling
 from trio_raft.testing._store.skipping import ROUNDING, hold_mirrors, next_event, shutdowns, skip
 
-MOST_TURNS = 50
+MAX_TURNS = 50
 """The most iterations that the store waits for an application's asyncio loop to run out of ready tasks."""
 
 
@@ -236,7 +236,7 @@ def _ping_of_asyncio() -> Ping | None:
 
     def ping(answer: Callable[[], None]) -> bool:
         with suppress(RuntimeError):  # The loop is closed.
-            return loop.is_running() and bool(loop.call_soon_threadsafe(turn, MOST_TURNS, answer))
+            return loop.is_running() and bool(loop.call_soon_threadsafe(turn, MAX_TURNS, answer))
         return False
 
     return ping

@@ -24,10 +24,10 @@ from trio_raft.store._background.shutdown import LAST_SECONDS
 TICK = 0.005
 """The minimum length, in real seconds, of a tick: the unit in which waits for the application are bounded."""
 
-PATIENCE, LATER_PATIENCE = 200, 20
+WAIT_TICKS, LATER_WAIT_TICKS = 200, 20
 """How many ticks the store waits for a worker's or singleton's function to end.
 
-``PATIENCE`` applies when the function begins and when it is told to stop.  ``LATER_PATIENCE`` applies in each later
+``WAIT_TICKS`` applies when the function begins and when it is told to stop.  ``LATER_WAIT_TICKS`` applies in each later
 call of the test, which may have unblocked it, and when a function that is meant to run for ever begins.
 """
 
@@ -37,17 +37,17 @@ LIMITED_FACTOR = 5
 Advancing the clock while such a function still runs would make it fail.
 """
 
-LOOP_PATIENCE, MOST_TICKS = 600, 6000
+LOOP_WAIT_TICKS, MAX_TICKS = 600, 6000
 """Bounds, in ticks of ``TICK`` seconds, on the wait for the application to become idle.
 
-``LOOP_PATIENCE`` bounds the wait for a blocked event loop.  ``MOST_TICKS`` bounds a whole call of ``settle``, in which
+``LOOP_WAIT_TICKS`` bounds the wait for a blocked event loop.  ``MAX_TICKS`` bounds a whole call of ``settle``, in which
 user functions may keep starting one after another.
 """
 
-LONGEST_GRACE = 30.0
+MAX_GRACE_SECONDS = 30.0
 """The longest grace period, in real seconds, that a running function gets when its worker or singleton stops."""
 
-MOST_ROUNDS = 1000
+MAX_ROUNDS = 1000
 """The most rounds that ``settle`` waits for an application that keeps calling the store, if no user function ends."""
 
 Ping = Callable[[Callable[[], None]], bool]
@@ -109,13 +109,13 @@ class Settling:
         """Wrap a worker's or singleton's function, so that ``settle`` waits for its calls to end."""
 
         def start(call: Any, finish: Finish) -> Callable[[], object] | None:
-            patience = PATIENCE * (LIMITED_FACTOR if has_limit else 1)
+            patience = WAIT_TICKS * (LIMITED_FACTOR if has_limit else 1)
             function = _Function(source, self.ticks + patience, call.args[0])
             token = trio.lowlevel.current_trio_token()
 
             def run() -> object:
                 if not should_end and function.lease is not None:
-                    function.awaited_until = self.ticks + LATER_PATIENCE
+                    function.awaited_until = self.ticks + LATER_WAIT_TICKS
                 return call()
 
             def note_end(ending: Ending, error: BaseException | None) -> None:
@@ -123,7 +123,7 @@ class Settling:
                 _soon(token, lambda: self._end(call))
 
             def note_cancel() -> None:
-                function.awaited_until = self.ticks + PATIENCE
+                function.awaited_until = self.ticks + WAIT_TICKS
                 cast("Callable[[], object]", cancel)()
                 # Extend the grace period only now, or the test's clock could let the function end before the
                 # cancellation reaches it.
@@ -139,7 +139,7 @@ class Settling:
     @contextmanager
     def grace(self, source: UserFunction, seconds: float) -> Iterator[None]:
         """While a worker or singleton stops, give the running calls of ``source`` their grace period in real time."""
-        grace = Grace(source, real_seconds() + min(seconds, LONGEST_GRACE), seconds)
+        grace = Grace(source, real_seconds() + min(seconds, MAX_GRACE_SECONDS), seconds)
         self.graces += (grace,)
         try:
             yield
@@ -150,7 +150,7 @@ class Settling:
         """Give the running functions a little more time to end, when the test makes a new call such as ``advance``."""
         self._is_restless = False
         for function in self.functions.values():
-            function.awaited_until = max(function.awaited_until, self.ticks + LATER_PATIENCE)
+            function.awaited_until = max(function.awaited_until, self.ticks + LATER_WAIT_TICKS)
 
     async def settle(self) -> None:
         """Let the store and the application take turns, until neither has anything left to do."""
@@ -164,17 +164,17 @@ class Settling:
                 await self._changed.park()
             await trio.testing.wait_all_tasks_blocked()
             # A task that calls the store in an endless loop delays only one step of an advance.
-            self._is_restless |= self._rounds > MOST_ROUNDS
+            self._is_restless |= self._rounds > MAX_ROUNDS
             if self._is_tired(began) or not (self._is_awaited() or (self.has_news and not self._is_restless)):
                 return
 
     def _is_tired(self, began: int) -> bool:
-        return self.ticks > began + MOST_TICKS
+        return self.ticks > began + MAX_TICKS
 
     def _is_awaited(self) -> bool:
         for function in self.functions.values():
             if function.lease is not None and function.lease.lost.is_set():
-                function.lease, function.awaited_until = None, self.ticks + PATIENCE
+                function.lease, function.awaited_until = None, self.ticks + WAIT_TICKS
         # An event loop may end without answering, but only after its connection has closed.
         ticks = [self._unanswered.get(ping, 0) for ping in self._pings()]
         ticks += [function.awaited_until for function in self.functions.values()]
@@ -190,7 +190,7 @@ class Settling:
             self._changed.unpark_all()
 
         if ping(partial(_soon, trio.lowlevel.current_trio_token(), note_answer)):
-            self._unanswered[ping] = self.ticks + LOOP_PATIENCE
+            self._unanswered[ping] = self.ticks + LOOP_WAIT_TICKS
 
     def _end(self, call: object) -> None:
         del self.functions[call]

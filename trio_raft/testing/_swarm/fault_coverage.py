@@ -20,7 +20,7 @@ NEED_SNAPSHOTS = (
 )
 """Faults that have no effect without snapshots."""
 
-LEAST_SIZE: Mapping[str, int] = {
+MIN_MEMBERS: Mapping[str, int] = {
     **dict.fromkeys(LINK_FAULTS, 2),
     "bridge": 3,
     "ring": 4,
@@ -60,8 +60,10 @@ ENOUGH_EXPECTED = 20.0
 def obstacle(fault: str, plan: Plan) -> str:
     """Why this fault is impossible in this run; empty if it is possible."""
     size = plan.settings.size
-    if size < LEAST_SIZE.get(fault, 1):
-        return f"the cluster has {size} {'member' if size == 1 else 'members'}, but the fault needs {LEAST_SIZE[fault]}"
+    if size < MIN_MEMBERS.get(fault, 1):
+        return (
+            f"the cluster has {size} {'member' if size == 1 else 'members'}, but the fault needs {MIN_MEMBERS[fault]}"
+        )
     if fault in DISK_LOSSES and plan.damaged_disks < 1:
         return "no disk may be damaged"
     if fault in NEED_SNAPSHOTS and plan.settings.snapshots == NO_SNAPSHOTS:

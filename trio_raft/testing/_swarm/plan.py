@@ -106,7 +106,7 @@ HEALING_SECONDS: Final = 1000.0
 Each wait in that check also has a time limit of its own.
 """
 
-LEAST_FRAME_BYTES = 8 << 10
+MIN_FRAME_BYTES = 8 << 10
 """The smallest frame size limit that a plan draws: enough for a command and a map of members."""
 
 
@@ -387,7 +387,7 @@ def _draw_limits(random: Random) -> Limits:
 
     Log segments are as small as the other limits allow, or four times as large.
     """
-    frame = random.choice((1, 1, 4)) * LEAST_FRAME_BYTES
+    frame = random.choice((1, 1, 4)) * MIN_FRAME_BYTES
     batch = random.choice((1, 512, frame // 2))
     journal = random.choice((1, 2048, 16 << 10))
     least_segment = journal + frame + (1 << 10) + (64 << 10)

@@ -14,7 +14,7 @@ from trio_raft.testing._cluster import Cluster
 from trio_raft.testing._swarm.workload import KeyedStore, Look
 from trio_raft.testing._world.member import Life
 
-LOOK_SECONDS = 0.1
+POLL_SECONDS = 0.1
 """Virtual seconds between two checks.  A run has so few waiters that a server wakes all that are due in one step."""
 
 WOKEN = "No waiter misses its wake-up (Q6)"
@@ -62,7 +62,7 @@ class WakeUps:
     async def run(self) -> None:
         """Check the waiting queries of all running servers periodically, until cancelled."""
         while True:
-            await self._cluster.clock.sleep(LOOK_SECONDS)
+            await self._cluster.clock.sleep(POLL_SECONDS)
             before, self._alone = self._alone, {}
             lacked, self._lacks = self._lacks, {}
             for member in self._cluster.members.values():
@@ -109,7 +109,7 @@ class WakeUps:
     def _check_alone(self, waiter: Waiter, server: Server, since: float) -> None:
         timeouts = server.config.timeouts
         # The pause between two confirmations, the search for a leader, and a margin.
-        limit = timeouts.heartbeat_timeout + 2 * timeouts.election_timeout + LOOK_SECONDS
+        limit = timeouts.heartbeat_timeout + 2 * timeouts.election_timeout + POLL_SECONDS
         alone = server.environment.clock.now() - max(since, server.election_timer.silent_until)
         if alone > limit:
             self._cluster.invariants.fail(

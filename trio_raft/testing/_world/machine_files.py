@@ -20,7 +20,7 @@ from typing import cast
 Image = Mapping[Path, bytes | None]
 """A copy of a directory: the content of each file by its relative path, with None for a subdirectory."""
 
-MOST_IMAGES = 16
+MAX_IMAGES = 16
 """The most crash states of a directory that are collected in one call of the state machine.  Each costs a restart."""
 
 _SQLITE_HEADER = b"SQLite format 3\0"
@@ -67,7 +67,7 @@ class Directory:
 
         def look(_frame: FrameType, event: str, function: object) -> None:
             may_write = event == "c_call" and not isinstance(getattr(function, "__self__", None), _IN_MEMORY)
-            if may_write and len(images) < MOST_IMAGES and (image := self.image()) != images[-1]:
+            if may_write and len(images) < MAX_IMAGES and (image := self.image()) != images[-1]:
                 images.append(image)
 
         sys.setprofile(look)

@@ -23,7 +23,7 @@ from trio_raft.testing._world.member import Life, LifeObserver, MachineT, Simula
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-MOST_CALLS = 3
+MAX_CALLS = 3
 """The most blocking calls that a member's second process makes before it is suspended until the first has ended.
 
 Every start of a node makes at least that many before it has a server.

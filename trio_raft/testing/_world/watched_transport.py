@@ -13,7 +13,7 @@ from trio_raft._transport.frames import Frame, FrameDecoder
 from trio_raft._types.messages import Hello, Message
 from trio_raft.abc import Transport
 
-LARGEST_BODY = 1 << 24
+MAX_BODY_BYTES = 1 << 24
 """The size limit for decoding a frame's body, in bytes; larger than any frame that a node sends."""
 
 Watcher = Callable[[str, str, Message], object]
@@ -57,7 +57,7 @@ class _WatchedStream(trio.abc.Stream):
     def __init__(self, inner: trio.abc.Stream, transport: WatchedTransport, receiver: str) -> None:
         self._transport = transport
         self._receiver = receiver
-        self._decoder = FrameDecoder(peer=transport.node_id, max_body=LARGEST_BODY)
+        self._decoder = FrameDecoder(peer=transport.node_id, max_body=MAX_BODY_BYTES)
         self.inner = inner
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:

@@ -26,12 +26,12 @@ from trio_raft._cli.worker.processes.watched import Phase, WatchedChild
 from trio_raft._cli.worker.settings import Settings
 from trio_raft._cli.worker.stop import SIGNALS
 
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 """The interval at which the parent polls its children.  It polls so that a busy child does not wake it for each job."""
 SIGNAL_SECONDS = 0.25
 """How much earlier than the parent a child may get a signal that is sent to all processes of a service."""
 FIRST_PAUSE = 0.1
-LONGEST_PAUSE = 5.0
+MAX_BACKOFF_SECONDS = 5.0
 """The longest backoff before a dead child process is replaced, in seconds.
 
 The backoff doubles with each death, and is reset once a child has worked for this long.
@@ -80,7 +80,7 @@ class Parent:
             for place in self._places:
                 self._look_at(place)
             self._pass_signals_on()
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
         if self._status == 0:
             logger.info("the worker has stopped")
         return self._status
@@ -143,9 +143,9 @@ class Parent:
             logger.error(text, child.pid, signal.Signals(number).name, child.about_jobs())
             self._kill(number)
             return
-        if time.monotonic() >= child.imported_at + LONGEST_PAUSE:
+        if time.monotonic() >= child.imported_at + MAX_BACKOFF_SECONDS:
             place.pause = 0.0  # It worked for a while.
-        place.pause = min(max(2 * place.pause, FIRST_PAUSE), LONGEST_PAUSE)
+        place.pause = min(max(2 * place.pause, FIRST_PAUSE), MAX_BACKOFF_SECONDS)
         place.start_at = time.monotonic() + place.pause
         sequel = f", and is replaced in {place.pause:g} s" if self._status is None else ""
         logger.error("process %s %s%s%s", child.pid, child.about_end(), sequel, child.about_jobs())

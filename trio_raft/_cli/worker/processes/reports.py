@@ -10,7 +10,7 @@ from enum import StrEnum
 
 from trio_raft._errors import one_line
 
-LONGEST_DETAILS = 10_000
+MAX_DETAILS_CHARS = 10_000
 """The most characters of detail text that ``Reporter.send`` puts into one report."""
 PIPE_BYTES = 1 << 20
 """How many bytes the parent reads from the pipe at once.  No pipe holds more."""
@@ -46,7 +46,7 @@ class Reporter:
         os.set_inheritable(descriptor, False)
 
     def send(self, report: Report, details: object = "") -> None:
-        self.send_whole(report, one_line(str(details), longest=LONGEST_DETAILS))
+        self.send_whole(report, one_line(str(details), longest=MAX_DETAILS_CHARS))
 
     def send_whole(self, report: Report, details: str) -> None:
         if os.getpid() != self._process:

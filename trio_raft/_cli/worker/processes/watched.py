@@ -40,7 +40,7 @@ from trio_raft._cli.worker.settings import Settings
 
 NOTICE_SECONDS = 2.0
 """Seconds that a child gets to notice that a job exceeded its time limit.  Then it counts as blocked, and is killed."""
-MOST_JOBS_SHOWN = 20
+MAX_JOBS_SHOWN = 20
 
 # With the parent's path and arguments, the child imports what a worker without children would.
 _CHILD = """
@@ -218,8 +218,8 @@ class WatchedChild:
         if not self._calls:
             return ""
         ids = [call.job_id for call in self._calls.values()]
-        more = ", ..." if len(ids) > MOST_JOBS_SHOWN else ""
-        return f". Its jobs use an attempt when their leases end: {', '.join(ids[:MOST_JOBS_SHOWN])}{more}"
+        more = ", ..." if len(ids) > MAX_JOBS_SHOWN else ""
+        return f". Its jobs use an attempt when their leases end: {', '.join(ids[:MAX_JOBS_SHOWN])}{more}"
 
 
 def _command(settings: Settings, reports: int) -> list[str]:

@@ -16,7 +16,7 @@ READ_GAP = 0.001
 Where replies come sooner, one request is in flight at a time, and many reads share it.
 """
 
-MOST_ROUNDS = 32
+MAX_ROUNDS = 32
 """The most ``Confirm`` requests, which confirm the leadership for reads, in flight to one follower."""
 
 
@@ -77,7 +77,7 @@ class Confirmations:
     def may_ask(self, confirmer: Confirmer) -> bool:
         """May ``confirmer`` send another ``Confirm``?  Not with too many in flight, or if it lags behind the quorum."""
         asked = confirmer.asked
-        return not asked or (asked[0] > self.confirmed and len(asked) < MOST_ROUNDS)
+        return not asked or (asked[0] > self.confirmed and len(asked) < MAX_ROUNDS)
 
     def lot_of(self, number: int) -> trio.lowlevel.ParkingLot:
         """Return the ``ParkingLot`` where tasks wait until a heartbeat round is confirmed, or the leadership ends."""

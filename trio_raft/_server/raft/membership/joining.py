@@ -41,7 +41,7 @@ NO_LEADER = (
 )
 """The advice given to the operator if members answer, but none of them knows a leader."""
 
-PATIENCE = 5
+READMISSION_ELECTION_TIMEOUTS = 5
 """How many election timeouts a server asks in vain for readmission before it reports the refusal to its callers."""
 
 
@@ -77,7 +77,7 @@ async def keep_membership(server: Server) -> None:
         if problem and problem != server.standing.bootstrap.admission_problem and not server.standing.bootstrap.removed:
             server.events.publish_problem(WaitsForAdmission(problem), host="other members")
         server.standing.bootstrap.admission_problem = problem
-        if problem and clock.now() >= began + PATIENCE * timeouts.election_timeout:
+        if problem and clock.now() >= began + READMISSION_ELECTION_TIMEOUTS * timeouts.election_timeout:
             server.standing.bootstrap.is_refused = True
             server.change_lot.wake_all()
             server.jobs.lot.unpark_all()

@@ -23,8 +23,8 @@ from trio_raft.store._background.job_typing.annotation import type_among_paramet
 from trio_raft.store._typed.converter import PRIMITIVES
 from trio_raft.store._typed.values import ANY
 
-_MOST_CALLABLES = 200
-_MOST_OBJECTS = 50
+_MAX_CALLABLES = 200
+_MAX_OBJECTS = 50
 """The most objects that the search inspects for each callable, and the most items of one dict, list or tuple."""
 
 
@@ -83,7 +83,7 @@ def search(outer: Any, reach: Reach) -> Findings:
         is_entitled = callee is outer or (is_own and reach >= Reach.CALLED)
         for inner in _inside(callee, reach if is_entitled else Reach.HELD):
             is_function = callable(inner) and not issubclass(type_of(inner), type)
-            if is_function and _identity(inner) not in seen and len(queue) < _MOST_CALLABLES:
+            if is_function and _identity(inner) not in seen and len(queue) < _MAX_CALLABLES:
                 seen[_identity(inner)] = inner
                 queue.append((inner, is_behind_reader or bool(uses)))
     return found
@@ -112,7 +112,7 @@ def _inside(callee: Any, reach: Reach) -> Iterator[Any]:
     for holder in holders:
         for part in _parts(holder, names, reach):
             yield part
-            if is_far and type_of(part) not in PRIMITIVES and id(part) not in objects and len(objects) < _MOST_OBJECTS:
+            if is_far and type_of(part) not in PRIMITIVES and id(part) not in objects and len(objects) < _MAX_OBJECTS:
                 objects[id(part)] = part
                 holders.append(part)
 
@@ -137,7 +137,7 @@ def _parts(holder: Any, names: list[str], reach: Reach) -> Iterator[Any]:
     if reach is Reach.STORED and is_class:
         yield from holder.__mro__[1:-1]
     elif reach is Reach.STORED and type_of(holder) in (dict, list, tuple):
-        yield from [*itertools.islice(holder.values() if type_of(holder) is dict else holder, _MOST_OBJECTS)]
+        yield from [*itertools.islice(holder.values() if type_of(holder) is dict else holder, _MAX_OBJECTS)]
 
 
 def _uses_of_value(outer: CodeType) -> Iterator[_Use]:
