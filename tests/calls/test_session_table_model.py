@@ -22,17 +22,17 @@ from trio_raft._calls.session_table import (
 )
 from trio_raft._types.entry import CommandId, EntryKind, LogPosition, in_session, log_time, make_entry
 
-MOST_SESSIONS = 20
-MOST_OUTCOMES = 16
-MOST_IN_FLIGHT = 8
-MOST_OUTCOME_BYTES = 24
+MAX_SESSIONS = 20
+MAX_OUTCOMES = 16
+MAX_IN_FLIGHT = 8
+MAX_OUTCOME_BYTES = 24
 TERM = 2
 COMMANDS = [b"a", EXACT + b"a", b"b" * SHORT_COMMAND, b"c" * (SHORT_COMMAND + 1)]
 
 
 @pytest.fixture(autouse=True)
 def small_bounds(monkeypatch):
-    for name in ("MOST_SESSIONS", "MOST_OUTCOMES", "MOST_IN_FLIGHT", "MOST_OUTCOME_BYTES"):
+    for name in ("MAX_SESSIONS", "MAX_OUTCOMES", "MAX_IN_FLIGHT", "MAX_OUTCOME_BYTES"):
         monkeypatch.setattr(session_table, name, globals()[name])
     monkeypatch.setattr(session_table, "MIN_SERIES_COMMANDS", 2)
 
@@ -92,7 +92,7 @@ class Model:
         known.used = entry.time
         known.through = max(known.through, entry.id.acknowledged_through)
         known.kept = {number: each for number, each in known.kept.items() if number > known.through}
-        if not known.through < entry.id.sequence <= known.through + MOST_IN_FLIGHT:
+        if not known.through < entry.id.sequence <= known.through + MAX_IN_FLIGHT:
             return "refused"
         if entry.id.sequence in known.kept:
             return self.kept_outcome(entry.id, entry.command) or "refused"
@@ -101,14 +101,14 @@ class Model:
 
     def _keep_bounds(self):
         sessions = self.sessions
-        if len(sessions) > MOST_SESSIONS:
-            for key in self._by_last_use()[: MOST_SESSIONS // 10]:
+        if len(sessions) > MAX_SESSIONS:
+            for key in self._by_last_use()[: MAX_SESSIONS // 10]:
                 del sessions[key]
-        if sum(len(each.kept) for each in sessions.values()) > MOST_OUTCOMES:
+        if sum(len(each.kept) for each in sessions.values()) > MAX_OUTCOMES:
             del sessions[max(sessions, key=lambda key: (len(sessions[key].kept), key))]
-        if self._bytes() > MOST_OUTCOME_BYTES:
+        if self._bytes() > MAX_OUTCOME_BYTES:
             for known in map(sessions.get, self._by_last_use()):
-                if self._bytes() > 0.75 * MOST_OUTCOME_BYTES:
+                if self._bytes() > 0.75 * MAX_OUTCOME_BYTES:
                     known.kept = {number: (command, NO_RESULT) for number, (command, _) in known.kept.items()}
 
     def _by_last_use(self):
@@ -243,7 +243,7 @@ def test_replay_applies_what_the_model_applies(seed):
 def test_session_of_a_recovered_cluster_replaces_the_one_at_its_index():
     """The old outcomes no longer count against the bounds.  A captured table does not change."""
     table = SessionTable()
-    outcome = bytes(MOST_OUTCOME_BYTES)
+    outcome = bytes(MAX_OUTCOME_BYTES)
     for term in (1, 2):
         table.open(LogPosition(5, term), encode_lifetime(60))
         captured = table.capture()

@@ -1,7 +1,7 @@
 // The picture of the members, and the charts. Times are in seconds.
 
 const SPANS = [30, 60, 120, 300];
-export const LONGEST_SPAN = SPANS.at(-1);
+export const MAX_SPAN_SECONDS = SPANS.at(-1);
 
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
@@ -64,7 +64,7 @@ function roundUp(value) {
 export function drawChart(svg, points, now, unit) {
   const { width, height } = svg.getBoundingClientRect();
   const [left, top, bottom] = [52, 16, height - 20];
-  const span = SPANS.find((each) => each >= now - (points[0]?.time ?? now)) ?? LONGEST_SPAN;
+  const span = SPANS.find((each) => each >= now - (points[0]?.time ?? now)) ?? MAX_SPAN_SECONDS;
   const shown = points.filter(({ time }) => time >= now - span);
   const values = shown.map(({ value }) => value).filter((value) => value !== null);
   const highest = Math.max(0, ...values);

@@ -1,13 +1,14 @@
 // Polls `status` and shows it. Times are in seconds. Whatever comes from the node is set as text, never as markup.
 
-import { LONGEST_SPAN, drawChart, drawMembers } from "./drawing.js";
+import { MAX_SPAN_SECONDS, drawChart, drawMembers } from "./drawing.js";
 
 const INTERVAL = 1;
-const LEAST_PAUSE = 0.6; // The node repeats an answer for half a second, which would look like an idle cluster.
+// The node repeats an answer for half a second, which would look like an idle cluster.
+const MIN_PAUSE_SECONDS = 0.6;
 const TIMEOUT = 5; // A node answers within two seconds, also without a quorum.
 const SMOOTHING = 3; // Rates span so many polls: a poll may share a round of questions that began before it.
 const NEWEST_EVENTS = 6;
-const MOST_EVENTS = 100;
+const MAX_EVENTS = 100;
 const NEARLY_FULL = 0.8; // As in the node.
 const SIZES = ["B", "KiB", "MiB", "GiB", "TiB"];
 
@@ -60,7 +61,7 @@ function measure(time) {
     samples = [...samples, sample].slice(-SMOOTHING);
     lastLeader = key;
   }
-  points = [...points.filter((each) => each.time < time && each.time >= time - LONGEST_SPAN), point];
+  points = [...points.filter((each) => each.time < time && each.time >= time - MAX_SPAN_SECONDS), point];
 }
 
 // ---------------------------------------------------------------------------------------------------- showing
@@ -231,7 +232,7 @@ function showFigures() {
 }
 
 function showEvents(since) {
-  const events = status.events.slice(-MOST_EVENTS).reverse();
+  const events = status.events.slice(-MAX_EVENTS).reverse();
   const show = (item, { age, level, text }) => {
     setTone(item, level, level);
     write(".text", text, item);
@@ -292,7 +293,7 @@ async function poll() {
     measure(askedAt);
     show();
   } finally {
-    setTimeout(poll, 1000 * Math.min(INTERVAL, Math.max(LEAST_PAUSE, askedAt + INTERVAL - clock())));
+    setTimeout(poll, 1000 * Math.min(INTERVAL, Math.max(MIN_PAUSE_SECONDS, askedAt + INTERVAL - clock())));
   }
 }
 
