@@ -212,7 +212,7 @@ def test_stored_state_may_include_the_next_expiry():
     member.begin_after(5, is_stored=True)
     assert member.read(["a"], cursor) is None
     assert member.read(["a"], cursor._replace(position=end_of(6, EXPIRY_BEFORE))) == []
-    member.buffer.cursor_of(Pinned(6))
+    member.buffer.cursor_of(ReadView(6))
     assert member.read(["a"], cursor) is None
     assert member.cursor() == cursor
     assert member.read(["a"], cursor) == []
@@ -239,15 +239,15 @@ def test_replayed_messages_leave_the_gap_of_the_start():
         assert member.read(["a"], cursor) is None
 
 
-class Pinned(MachineKind):
+class ReadView(MachineKind):
     """A read of a database that begins now, and finds this stored index."""
 
     def __init__(self, index):
-        self.pin = index, next_moment()
+        self.transaction = index, next_moment()
 
     @staticmethod
-    def _raft_pin_of(view):
-        return view.pin
+    def _raft_read_transaction_of(view):
+        return view.transaction
 
 
 @pytest.mark.parametrize(("index", "step"), [(5, EXPIRY_AFTER), (6, EXPIRY_BEFORE)])
@@ -255,17 +255,17 @@ def test_read_beside_an_expiry_waits_unless_it_knows_its_position(index, step):
     member = Member()
     cursor_of = member.buffer.cursor_of
     member.publish(5, COMMAND, [("a", b"x")])
-    assert cursor_of(Pinned(5)).position == end_of(5, COMMAND)
+    assert cursor_of(ReadView(5)).position == end_of(5, COMMAND)
     with member.outbox.expiring(index, is_after_command=step == EXPIRY_AFTER):
         member.outbox.add(Committed(5, 1, None), "a", b"x")
-        during = Pinned(5)
+        during = ReadView(5)
         with pytest.raises(NotYet):
             cursor_of(during)
-    after = Pinned(5)
+    after = ReadView(5)
     member.publish(7, EXPIRY_BEFORE, [])
     assert cursor_of(after).position == end_of(index, step)
-    assert cursor_of(Pinned(6)).position == end_of(6, COMMAND)
-    for unclear in (during, Pinned(4)):
+    assert cursor_of(ReadView(6)).position == end_of(6, COMMAND)
+    for unclear in (during, ReadView(4)):
         with pytest.raises(NotYet) as raised:
             cursor_of(unclear)
     woken = member.wait(raised.value.topics)
@@ -275,14 +275,14 @@ def test_read_beside_an_expiry_waits_unless_it_knows_its_position(index, step):
 
 def test_read_beside_a_restore_waits():
     member = Member()
-    assert member.buffer.cursor_of(Pinned(0)).position == end_of(0)
-    assert member.buffer.cursor_of(Pinned(1)).position == end_of(1, COMMAND)
+    assert member.buffer.cursor_of(ReadView(0)).position == end_of(0)
+    assert member.buffer.cursor_of(ReadView(1)).position == end_of(1, COMMAND)
     member.snapshots.restore_due = True
     with pytest.raises(NotYet):
-        member.buffer.cursor_of(Pinned(5))
+        member.buffer.cursor_of(ReadView(5))
     member.begin_after(5)
     member.snapshots.restore_due = False
-    assert member.buffer.cursor_of(Pinned(5)).position == end_of(5)
+    assert member.buffer.cursor_of(ReadView(5)).position == end_of(5)
 
 
 @pytest.mark.parametrize("before", ["nothing", "batch", "rollback", "restore"])

@@ -39,7 +39,7 @@ WRITER_STOPS = [
 ]
 """Expiry 2 comes after command 1, in its entry.  Expiry 3 comes before command 4, in the next entry."""
 
-READER_STOPS = ["before the pin", "pinned", "has its position"]
+READER_STOPS = ["before the transaction", "in the transaction", "has its position"]
 
 
 class Stops:
@@ -105,11 +105,11 @@ class CommittingEarly(Stopping):
 @contextmanager
 def stopping_reads(reader):
     def run(original, *arguments):
-        reader.stop("before the pin")
+        reader.stop("before the transaction")
         return original(*arguments)
 
     def cursor_of(original, *arguments):
-        reader.stop("pinned")
+        reader.stop("in the transaction")
         try:
             return original(*arguments)
         finally:
@@ -146,8 +146,8 @@ async def read_view(node, account, found):
             found += update.value.amounts
 
 
-async def view_of_subscriber(node, account, *, pinned_at, positioned_at):
-    """Its read pins a state at one point of the writer, and asks for the position of that state at another."""
+async def view_of_subscriber(node, account, *, begun_at, positioned_at):
+    """Its read transaction begins at one point of the writer, and it asks for that state's position at another."""
     reader = Stops(READER_STOPS)
     writer = type(node.machine).writer = Stops(WRITER_STOPS)
     points = itertools.count()
@@ -155,9 +155,9 @@ async def view_of_subscriber(node, account, *, pinned_at, positioned_at):
 
     async def move_reader():
         point = next(points)
-        if point == pinned_at:
+        if point == begun_at:
             reader.release()
-            await reader.wait_for("pinned")
+            await reader.wait_for("in the transaction")
         if point == positioned_at:
             reader.release()
             await reader.wait_for("has its position")
@@ -167,7 +167,7 @@ async def view_of_subscriber(node, account, *, pinned_at, positioned_at):
         async with trio.open_nursery() as nursery:
             try:
                 nursery.start_soon(read_view, node, account, found)
-                await reader.wait_for("before the pin")
+                await reader.wait_for("before the transaction")
                 await write_in_steps(node, account, move_reader)
             finally:
                 reader.open()
@@ -183,7 +183,7 @@ async def test_subscriber_that_enters_inside_an_entry_gets_each_message_once(one
     async with one_node(ledger(tmp_path / "n1.db")) as node:
         await node.propose(ledger.pay("first", 0))
         for points in itertools.combinations_with_replacement(range(len(WRITER_STOPS) + 2), 2):
-            view = await view_of_subscriber(node, str(points), pinned_at=points[0], positioned_at=points[1])
+            view = await view_of_subscriber(node, str(points), begun_at=points[0], positioned_at=points[1])
             assert view == [1, 2, 3, 4, 5], points
 
 

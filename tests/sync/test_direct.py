@@ -393,7 +393,7 @@ def test_signal_handler_may_call_during_a_call(scene):
 @pytest.mark.parametrize("step", ["sent_data", "_reply_in"], ids=["sending", "reading"])
 def test_thread_that_stops_at_the_socket_holds_up_no_other(scene, monkeypatch, step):
     """As under a debugger.  The client reconnects, and finishes the call."""
-    has_stopped, may_go_on, original = threading.Event(), threading.Event(), getattr(loans.LentConnection, step)
+    has_stopped, may_go_on, original = threading.Event(), threading.Event(), getattr(loans.Loan, step)
 
     def stop(*arguments):
         if not has_stopped.is_set():
@@ -402,7 +402,7 @@ def test_thread_that_stops_at_the_socket_holds_up_no_other(scene, monkeypatch, s
         return original(*arguments)
 
     scene.lend()
-    monkeypatch.setattr(loans.LentConnection, step, stop)
+    monkeypatch.setattr(loans.Loan, step, stop)
     stopped = in_thread(scene.client.propose, "stopped")
     assert has_stopped.wait(PATIENCE)
     scene.direct._patience = BRIEF

@@ -27,7 +27,7 @@ from trio_raft import sync
 from trio_raft._rules.trust import Finding
 from trio_raft._runtime.environment import QUERIES_AT_ONCE, Worker, no_work
 from trio_raft._server.raft.reads import lease
-from trio_raft._sqlite.queries import kept_pin
+from trio_raft._sqlite.queries import kept_transaction
 
 STEADY = trio_raft.Timeouts(heartbeat_timeout=STEADY_SECONDS, election_timeout=STEADY_SECONDS)
 
@@ -428,7 +428,7 @@ def test_commit_index_that_rises_during_the_check_does_not_count(node):
 
 @outside_main_thread
 def test_series_of_reads_sees_each_write(node, kind, kept_for_ever):
-    """On a database they share a pin (Q8)."""
+    """On a database they share a read transaction (Q8)."""
     for count in range(2, 8):
         for _ in range(3):
             node.query(kind.both(), consistency="stale")
@@ -441,35 +441,35 @@ def test_series_of_reads_sees_each_write(node, kind, kept_for_ever):
 
 @pytest.fixture
 def kept_for_ever(monkeypatch):
-    monkeypatch.setattr(kept_pin, "KEEP_SECONDS", PATIENCE)
-    monkeypatch.setattr(kept_pin, "POLL_SECONDS", PATIENCE)
+    monkeypatch.setattr(kept_transaction, "KEEP_SECONDS", PATIENCE)
+    monkeypatch.setattr(kept_transaction, "POLL_SECONDS", PATIENCE)
 
 
-def is_pinned(path, seconds):
+def has_read_transaction(path, seconds):
     with closing(sqlite3.connect(path, timeout=seconds)) as db:
         return bool(db.execute("pragma wal_checkpoint(restart)").fetchone()[0])
 
 
 @only_database
 @outside_main_thread
-def test_kept_pin_is_released_when_the_reads_end(node, tmp_path, monkeypatch):
-    monkeypatch.setattr(kept_pin, "KEEP_SECONDS", PATIENCE)
+def test_kept_transaction_is_released_when_the_reads_end(node, tmp_path, monkeypatch):
+    monkeypatch.setattr(kept_transaction, "KEEP_SECONDS", PATIENCE)
     for _ in range(2):
         here(node)
         here(node)
-        assert not is_pinned(tmp_path / "n1.db", PATIENCE)
+        assert not has_read_transaction(tmp_path / "n1.db", PATIENCE)
         node.propose(PairInSQL.add())
 
 
 @only_database
 @outside_main_thread
-def test_kept_pin_ends_with_a_write_and_with_the_node(node, tmp_path, kept_for_ever):
-    """The file cannot tell: soon after the start, the node appends a mark, and pins the state for a digest."""
+def test_kept_transaction_ends_with_a_write_and_with_the_node(node, tmp_path, kept_for_ever):
+    """The file cannot tell: soon after the start, the node appends a mark, and holds the state for a digest."""
     kept = node._caller._reads.kept
     here(node)
-    assert any(here(node) or kept._pin for _ in range(1000))
+    assert any(here(node) or kept._transaction for _ in range(1000))
     node.propose(PairInSQL.add())
-    assert kept._pin is None
+    assert kept._transaction is None
     assert here(node, lambda pair: pair.both()) == (2, 2)
     here(node, lambda _: in_thread(node.propose, PairInSQL.add()).result(PATIENCE))
     assert here(node, lambda pair: pair.both()) == (3, 3)
@@ -479,7 +479,7 @@ def test_kept_pin_ends_with_a_write_and_with_the_node(node, tmp_path, kept_for_e
 
 @only_database
 @outside_main_thread
-def test_kept_pin_hides_no_removed_file_and_serves_no_late_statement(node, tmp_path, kept_for_ever):
+def test_kept_transaction_hides_no_removed_file_and_serves_no_late_statement(node, tmp_path, kept_for_ever):
     here(node)
     with pytest.raises(RuntimeError, match="the query has ended"):
         here(node, lambda pair: pair).both()
@@ -490,7 +490,7 @@ def test_kept_pin_hides_no_removed_file_and_serves_no_late_statement(node, tmp_p
 
 @only_database
 @outside_main_thread
-def test_reads_that_share_a_pin_share_no_attribute(node, kept_for_ever):
+def test_reads_that_share_a_transaction_share_no_attribute(node, kept_for_ever):
     """Such as the cache of a descriptor."""
     for number in range(3):
         assert here(node, lambda pair, number=number: vars(pair).setdefault("cached", number)) == number

@@ -38,7 +38,7 @@ from trio_raft._calls.method_results import for_caller
 from trio_raft._client.client import Client
 from trio_raft._client.lendable import LendableStream
 from trio_raft._client.link import Link
-from trio_raft._client.loan import MAX_TURNS, DirectCall, LentConnection
+from trio_raft._client.loan import MAX_TURNS, DirectCall, Loan
 from trio_raft._client.members import COMMAND
 from trio_raft._errors import OutcomeUnknown
 from trio_raft._transport.tcp import TCPStream
@@ -55,7 +55,8 @@ The count restarts after a loan that served fewer than two calls.
 LOAN = 0.2
 """The most seconds for which the client lends its socket to callers' threads at a time.
 
-Like ``MAX_GAP_SECONDS``, ``REPLY_WAIT_SECONDS`` and ``STUCK``, it shrinks in proportion if ``heartbeat_timeout`` is under a second.
+Like ``MAX_GAP_SECONDS``, ``REPLY_WAIT_SECONDS`` and ``STUCK``, it shrinks in proportion if ``heartbeat_timeout`` is
+under a second.
 """
 
 MAX_GAP_SECONDS = 0.05
@@ -102,7 +103,7 @@ class DirectCaller:
         self._hooks = hooks
         self._scale = min(self._members.timeouts.heartbeat_timeout, 1)
         self._patience = REPLY_WAIT_SECONDS * self._scale
-        self._loan: LentConnection | None = None
+        self._loan: Loan | None = None
         self._until_recall = trio.CancelScope()
         self._callers = 0
         """How many calls are in progress in Trio's thread."""
@@ -120,7 +121,7 @@ class DirectCaller:
         return timeout is None or (isinstance(timeout, int | float) and self._patience < timeout < MAX_TIMEOUT_SECONDS)
 
     def attempt(self, asks: int, data: bytes, timeout: float | None) -> Any:
-        """Make an encoded call directly on the socket, with the usual result or errors; ``Fallback.USUAL`` if not sent."""
+        """Make an encoded call on the lent socket, with the usual result or errors; ``Fallback.USUAL`` if not sent."""
         loan = self._loan
         if loan is None:
             return Fallback.USUAL
@@ -180,12 +181,12 @@ class DirectCaller:
             return
         self._until_recall = trio.CancelScope()
         numbers = self._session._reserve(MAX_TURNS) if self._hooks.may_write() else None
-        loan = LentConnection(link, stream, link.lend(self._until_recall.cancel), numbers)
+        loan = Loan(link, stream, link.lend(self._until_recall.cancel), numbers)
         stream.before_close = partial(self._take_back, loan, by_force=True)
         self._loan = loan
         self._bridge.nursery.start_soon(self._keep, loan, self._until_recall)
 
-    async def _keep(self, loan: LentConnection, until_recall: trio.CancelScope) -> None:
+    async def _keep(self, loan: Loan, until_recall: trio.CancelScope) -> None:
         """Take the lent socket back when the loan expires or is recalled, by force if a thread is stuck on it.
 
         This counts sleeps instead of elapsed time, so that a suspension of the whole process does not count as stuck.
@@ -202,14 +203,14 @@ class DirectCaller:
         finally:
             self._take_back(loan, by_force=True)
 
-    def _note_left(self, loan: LentConnection, made: DirectCall) -> None:
+    def _note_left(self, loan: Loan, made: DirectCall) -> None:
         """Recall the lent socket, because a thread has stopped using it.  The thread may never have sent its call."""
         if self._loan is loan:
             self._until_recall.cancel()
             if loan.close() in (made, None):
                 self._take_back(loan, by_force=True)
 
-    def _take_back(self, loan: LentConnection, *, by_force: bool) -> None:
+    def _take_back(self, loan: Loan, *, by_force: bool) -> None:
         """Take the lent socket back from callers' threads.
 
         If a thread is sending or reading, that happens only with ``by_force``, which also ends the connection.
@@ -239,7 +240,7 @@ class DirectCaller:
 
     # ------------------------------------------------------------------------------------ taking a call over
 
-    def _take_over(self, loan: LentConnection, made: DirectCall) -> int | None:
+    def _take_over(self, loan: Loan, made: DirectCall) -> int | None:
         """Take over a thread's unanswered call.  Returns its session sequence number, if that stays in use."""
         if made.rest.must_end:
             # At once, so that the thread's next command tells the cluster to refuse a late copy of this one.

@@ -67,7 +67,7 @@ class DirectCall:
     unread: bytes = b""
 
 
-class LentConnection:
+class Loan:
     """A client's connection while it is lent to non-Trio threads, which make one blocking call on it at a time."""
 
     def __init__(self, link: Link, stream: LendableStream, ticket: PendingCall, numbers: Reservation | None) -> None:

@@ -2,8 +2,8 @@
 
 The new connection opens first, so no renewal of a lease waits for a handshake.  The old one normally ends after its
 last reply (``Link.retire_for_move``).  It ends earlier if its member has no leader, or if urgent calls sent during the
-move are still unanswered ``URGENT_HEARTBEAT_TIMEOUTS`` after the last earlier call's reply.  Unanswered calls are then sent again
-on the new connection.
+move are still unanswered ``URGENT_HEARTBEAT_TIMEOUTS`` after the last earlier call's reply.  Unanswered calls are then
+sent again on the new connection.
 """
 
 from collections.abc import Awaitable, Callable

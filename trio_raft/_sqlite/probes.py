@@ -46,7 +46,7 @@ def _guard(cls: type, base: type, hook: str, probe: Callable[..., Any], *, witho
 
     @wraps(method)
     def call(self: Any, *arguments: Any, **named: Any) -> Any:
-        if self._raft_pin is not None:  # A query has called the hook.
+        if self._raft_read_transaction is not None:  # A query has called the hook.
             return method(self, *arguments, **named)
         database: Database = self._raft_database or self._raft_open_without_node()
         db = database.writer.db

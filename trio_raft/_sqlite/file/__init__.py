@@ -6,7 +6,7 @@
 * ``outdated_indexes.py``: rebuilds indexes when "malformed" is no fault of the disk.
 * ``compaction.py``: makes a copy without free pages.
 * ``room.py``: keeps a snapshot from filling the disk.
-* ``erasing.py``: erases deleted rows only while the disk has room for that.
+* ``secure_delete.py``: erases deleted rows only while the disk has room for that.
 * ``runtimes.py``: notices an upgrade of SQLite or Python.
 * ``old_triggers.py``: notices entries that release 0.7.0 has applied.
 """

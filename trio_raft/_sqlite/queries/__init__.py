@@ -1,6 +1,6 @@
 """This package runs a database's reads on read-only connections, concurrently with the commands.
 
-* ``readers.py``: the connections, and the *pin* that holds one at a committed state.
+* ``readers.py``: the connections, and the read transaction that holds one at a committed state.
 * ``concurrent_reads.py``: the engine's interface to the reads.
 * ``reads.py``: runs a read in a thread, or on the event loop.
 * ``client_queries.py``: queues and answers the queries of a client.
@@ -8,5 +8,5 @@
 * ``loop_reads.py``: bounds the time that quick queries take from the event loop.
 * ``quick.py``: the connection of quick queries, which bounds the work of each.
 * ``caller_reads.py``: reads that a plain thread of the program makes itself.
-* ``kept_pin.py``: the pin that such reads share.
+* ``kept_transaction.py``: the read transaction that such reads share.
 """

@@ -45,7 +45,7 @@ class NeedsThread(BaseException):
         """The limit that the query has exceeded, in words; empty if the query is not to blame."""
 
 
-class _QuickSteps(StepCounter):
+class _QuickStepCounter(StepCounter):
     """Limits each query to ``QUICK_STEPS`` steps of SQLite, even if the program has set its own progress handler."""
 
     def _choose_period(self) -> int:
@@ -66,7 +66,7 @@ class QuickConnection(ReadConnection):
 
     def __init__(self, path: Path, address: str) -> None:
         super().__init__(path, address)
-        self.steps = _QuickSteps(self, self._on_progress, None)
+        self.steps = _QuickStepCounter(self, self._on_progress, None)
         for name in ("printf", "format"):  # Beyond the length limit, the built-ins return null, and no error.
             self.create_function(name, -1, partial(self._call_builtin, name), deterministic=True)
 
@@ -96,7 +96,7 @@ class QuickConnection(ReadConnection):
         raise self.failure
 
 
-class QuickReaders(ReaderPool):
+class QuickReaderPool(ReaderPool):
     """Holds the event loop's one connection, which a thread opens, because opening blocks.
 
     A ``ReadTransaction`` on this pool raises NeedsThread instead of blocking.

@@ -44,8 +44,8 @@ def keep_old_cursors(
     buffer._lost = end_of(0)  # noqa: SLF001
 
 
-@replaces("position-ignores-expiry", "Q9", MessageBuffer, "_position_of_pin")
-def trust_stored_index(_: MessageBuffer, stored_index: int, _pinned_at: int) -> Position:
+@replaces("position-ignores-expiry", "Q9", MessageBuffer, "_position_of_transaction")
+def trust_stored_index(_: MessageBuffer, stored_index: int, _began_at: int) -> Position:
     """the position of a database's state is that of its last command, although an expiry has followed"""
     return end_of(stored_index, COMMAND)
 

@@ -1,8 +1,8 @@
 """This module lets reads of plain threads (``caller_reads.py``) in quick succession share a read transaction.
 
-That *pin* costs half as much as the rest of a point read.  But it keeps the write-ahead log from shrinking, so:
+A new one costs half as much as the rest of a point read.  But an open one keeps the write-ahead log from shrinking, so:
 
-    a kept pin                   when
+    a kept transaction           when
     serves no further read       an entry is committed, or it is ``KEEP_SECONDS`` old
     is released                  a batch of commands begins, the node closes, or no read has come for ``POLL_SECONDS``
 
@@ -27,7 +27,7 @@ KEEP_SECONDS = 0.001
 POLL_SECONDS = 0.05
 
 
-class KeptPin:
+class KeptTransaction:
     """Holds the connection on which plain threads read in turn, and keeps its read transaction open between reads."""
 
     def __init__(
@@ -42,12 +42,12 @@ class KeptPin:
         self.began = -math.inf
         """When the last read began, on the stopwatch."""
         self._is_watched = False
-        self._pin: ReadTransaction | None = None
+        self._transaction: ReadTransaction | None = None
         self._index = 0
-        """A log index that the pinned database state is known to include."""
-        self._pinned_at = 0.0
+        """A log index that the transaction's state is known to include."""
+        self._transaction_began = 0.0
         self._time = 0.0
-        """The log time at which the database state was pinned."""
+        """The log time at which the transaction began."""
 
     def call(self, function: Callable[[Any], T]) -> T:
         """Call ``function`` with a read-only machine that includes all entries applied so far.
@@ -58,17 +58,17 @@ class KeptPin:
         now = server.environment.clock.stopwatch()
         is_in_series = now - self.began < KEEP_SECONDS
         self.began = now
-        if now - self._pinned_at > KEEP_SECONDS or server.state.commit_index > self._index:
+        if now - self._transaction_began > KEEP_SECONDS or server.state.commit_index > self._index:
             self._release()
         try:
-            pin = self._pin or self._pin_anew(now)
-            pin.db.begin_method(self._time + now - self._pinned_at)
-            pin.db.steps.begin(has_budget=False)
+            transaction = self._transaction or self._begin_transaction(now)
+            transaction.db.begin_method(self._time + now - self._transaction_began)
+            transaction.db.steps.begin(has_budget=False)
             try:
-                value = function(self._view(pin))
+                value = function(self._view(transaction))
             finally:
-                pin.db.finish_method()
-                pin.require_current()
+                transaction.db.finish_method()
+                transaction.require_current()
         except BaseException:
             self._release()
             raise
@@ -95,20 +95,20 @@ class KeptPin:
         self._readers.close()
         self.release_unless_read()
 
-    def _pin_anew(self, now: float) -> ReadTransaction:
+    def _begin_transaction(self, now: float) -> ReadTransaction:
         self._index = self._server.state.last_applied
-        self._pinned_at = now
+        self._transaction_began = now
         self._time = self._server.log_clock.estimate()
-        pin = self._pin = ReadTransaction(self._readers)
+        transaction = self._transaction = ReadTransaction(self._readers)
         if self._server.closed:  # ``close`` may have found nothing to interrupt.
             raise UsualWay
-        return pin
+        return transaction
 
     def _release(self) -> None:
-        pin = self._pin
-        self._pin = None
-        if pin is not None:
-            pin.release()
+        transaction = self._transaction
+        self._transaction = None
+        if transaction is not None:
+            transaction.release()
 
     def _start_watching(self) -> None:
         if not self._server.closed:
