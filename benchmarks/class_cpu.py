@@ -7,10 +7,11 @@ import argparse
 import json
 from pathlib import Path
 
-from class_cpu_node import LOADS, STATES
 from comparison.cpu_turns import COLUMNS, measure, running_nodes
 from comparison.program import count, writable_directory
 from comparison.tables import Row, at_most, print_table
+
+from class_cpu_node import LOADS, STATES
 
 MOST_OF_BASELINE = 1.05
 

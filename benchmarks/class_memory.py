@@ -11,8 +11,8 @@ from concurrent.futures import ProcessPoolExecutor
 
 from comparison.program import count
 from comparison.tables import Row, at_most, print_table
-from replicated_size_node import STATES
 
+from replicated_size_node import STATES
 from trio_raft import LogIndex, SavedState, Term
 
 MAX_RATIO = 1.1

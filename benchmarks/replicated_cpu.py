@@ -11,8 +11,8 @@ from concurrent.futures import ProcessPoolExecutor
 
 from comparison.program import count
 from comparison.tables import Row, print_table
-from replicated_size_node import KEYS_PER_COMMAND, STATES
 
+from replicated_size_node import KEYS_PER_COMMAND, STATES
 from trio_raft import LogIndex, Term
 from trio_raft.abc import SavedState
 

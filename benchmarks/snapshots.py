@@ -22,8 +22,8 @@ except (ImportError, AttributeError) as error:  # missing, or too old
 from comparison.children import BenchmarkFailed, progress
 from comparison.machine import file_system
 from comparison.program import INTERRUPTED, count, positive, work_until_signal, writable_directory
-from snapshots_cluster import Figure, Plan, busy
-from snapshots_install import install
+from comparison.snapshots_cluster import Figure, Plan, busy
+from comparison.snapshots_install import install
 
 GIBIBYTE = 1 << 30
 SECONDS = 20.0

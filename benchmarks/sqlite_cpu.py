@@ -11,6 +11,7 @@ from pathlib import Path
 from comparison.cpu_turns import COLUMNS, measure, running_nodes
 from comparison.program import count, counts, writable_directory
 from comparison.tables import Row, at_most, print_table
+
 from sqlite_cpu_node import MOST_ROWS
 
 FORMS = ("statement", "executemany", "loop")

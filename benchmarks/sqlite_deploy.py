@@ -20,8 +20,9 @@ import trio
 from comparison.children import BenchmarkFailed, Child, deadline, progress, run_child
 from comparison.machine import description, held_ports
 from comparison.program import count, work_until_signal, writable_directory
-from comparison.systems import BENCHMARKS, EXTRA_SECONDS, SUBJECT, System, baseline
+from comparison.systems import EXTRA_SECONDS, PROGRAMS, SUBJECT, System, baseline
 from comparison.tables import Row, print_table, yes_or_no
+
 from sqlite_deploy_node import DATABASE, SCRIPTS
 
 MEMBERS = ("n1", "n2", "n3")
@@ -57,7 +58,7 @@ class Deployment:
 
     async def start(self, name: str, program: str, *options: str) -> Child:
         """Start a program, which gets the addresses after its options."""
-        command = [*self.system.python, str(BENCHMARKS / program), *options, *self.addresses]
+        command = [*self.system.python, str(PROGRAMS / program), *options, *self.addresses]
         return await self.processes.enter_async_context(run_child(name, command, self.directory / f"{name}.log"))
 
     async def start_member(self, name: str, *, deploys: int) -> None:

@@ -17,8 +17,8 @@ from functools import partial
 from comparison.machine import resident_bytes
 from comparison.program import count
 from comparison.tables import Row, print_table, yes_or_no
-from store_client import PUTS_IN_COMMIT, key_of
 
+from store_client import PUTS_IN_COMMIT, key_of
 from trio_raft import Committed, LogIndex, Term
 from trio_raft.store import StoreMachine
 from trio_raft.store._format.commands_v1 import PushV1, PutV1, StoreQuotaV1, StoreUsageV1

@@ -22,9 +22,9 @@ from comparison.children import BenchmarkFailed, progress, run_child
 from comparison.machine import description
 from comparison.program import work_until_signal, writable_directory
 from comparison.tables import Row, print_table, yes_or_no
+
 from node_program import DISTINCT_KEYS, Answer, Request, serve_requests
 from store_client import PUTS_IN_COMMIT, QUEUE, STRIDE, key_of
-
 from trio_raft import Node
 from trio_raft.store import Push, Put, Store, open_store, use_store
 

@@ -1,4 +1,4 @@
-"""The parts of ``compare.py`` and ``throughput.py``.
+"""The parts of the benchmarks that start the child programs of ``../programs``, measure them, and print tables.
 
 In reading order:
 
@@ -18,6 +18,7 @@ In reading order:
 * ``overview``: ``store`` and ``writes`` in one run and one table.
 * ``monitoring``: what scrapes cost, for ``throughput.py``.
 * ``cpu_turns``: two checkouts that take turns, for ``sqlite_cpu.py`` and ``class_cpu.py``.
+* ``snapshots_cluster``, ``snapshots_install``: the cluster and the measurements of ``snapshots.py``.
 * ``measures``: the list of the measurements, with their defaults.
 * ``tables``, ``program``: tables, options and signals.
 """
@@ -27,3 +28,5 @@ from pathlib import Path
 
 # ``children`` starts processes with a module of the example cluster, which is not an installed package.
 sys.path.append(str(Path(__file__).resolve().parents[2] / "examples"))
+# The child programs are scripts that import each other. A benchmark imports them by the same names, after this package.
+sys.path.append(str(Path(__file__).resolve().parents[1] / "programs"))

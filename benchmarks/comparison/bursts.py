@@ -27,7 +27,7 @@ from .children import Answer, BenchmarkFailed, Child
 from .embedded import Ratio, Setup, Trial
 from .interleaving import Plan, Results, Turn, each_turn
 from .store import LEAST_OF_BASELINE
-from .systems import BASELINE, BENCHMARKS, EXTRA_SECONDS, SUBJECT, Etcd, System
+from .systems import BASELINE, EXTRA_SECONDS, PROGRAMS, SUBJECT, Etcd, System
 from .tables import Row, at_most, by_round, median, medians, print_table, side_by_side, spread
 
 LOADS = ("arrivals", "database", "store", "messages", "reads")
@@ -59,7 +59,7 @@ READ_PAIRS = 11
 
 CHAT = Setup("bursts_node.py", ("class",))
 ORDERS = Setup("bursts_node.py", ("database",))
-DRIVER = (sys.executable, str(BENCHMARKS / "overload_client.py"))
+DRIVER = (sys.executable, str(PROGRAMS / "overload_client.py"))
 
 
 def _message_ratios() -> list[Ratio]:

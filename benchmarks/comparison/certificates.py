@@ -15,7 +15,7 @@ from . import store
 from .children import output_of, run_child
 from .interleaving import Plan, Results, Turn
 from .outside import Outside, leader_address
-from .systems import BASELINE, BENCHMARKS, START_SECONDS, STORE, System
+from .systems import BASELINE, PROGRAMS, START_SECONDS, STORE, System
 from .tables import Row, at_least, by_round, side_by_side
 
 COLUMNS = {name: form for name, form in store.COLUMNS.items() if "cpu" not in name}
@@ -64,7 +64,7 @@ async def _start_all(plan: Plan, results: Results, running: AsyncExitStack) -> l
             (directory := plan.directory / f"{system.name}-{certificate}").mkdir()
             cluster = await running.enter_async_context(with_tls(system, tls).start(directory, 3))
             turn = Turn(system=system, round=0, cluster=cluster, leader=await cluster.leader(), results=results)
-            command = [*system.python, str(BENCHMARKS / "store_client.py"), await leader_address(turn)]
+            command = [*system.python, str(PROGRAMS / "store_client.py"), await leader_address(turn)]
             command.append(f"--tls={tls / DIRECTORIES[certificate]}")
             child = await running.enter_async_context(run_child(certificate, command, directory / f"{certificate}.log"))
             await (client := Outside(turn, child, plan.command_bytes)).connect(1)

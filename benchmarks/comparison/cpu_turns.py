@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from .systems import BENCHMARKS, PROGRAMS
 from .tables import Row, side_by_side
 
-BENCHMARKS = Path(__file__).resolve().parents[1]
 TURN_SECONDS = 0.02
 """Of CPU time. Short turns meet the same speed of the machine."""
 ANSWER_SECONDS = 60
@@ -35,7 +35,7 @@ def running_nodes(program: list[str], baseline: Path, inside: Path | None) -> It
 @contextmanager
 def _running(program: list[str], checkout: Path, inside: Path | None) -> Iterator[Node]:
     with tempfile.TemporaryDirectory(prefix="cpu-turns-", dir=inside) as directory:
-        command = [sys.executable, str(BENCHMARKS / program[0]), directory, *program[1:]]
+        command = [sys.executable, str(PROGRAMS / program[0]), directory, *program[1:]]
         variables = {**os.environ, "PYTHONPATH": str(checkout)}
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=variables, text=True) as node:
             try:

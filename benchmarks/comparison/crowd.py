@@ -26,7 +26,7 @@ from .children import Answer, BenchmarkFailed, Child, run_child
 from .interleaving import Plan, Results, Turn, each_turn
 from .machine import Meter, allow_open_files
 from .outside import client_address
-from .systems import BENCHMARKS, EXTRA_SECONDS
+from .systems import EXTRA_SECONDS, PROGRAMS
 from .tables import Row, yes_or_no
 
 COLUMNS = {
@@ -68,7 +68,7 @@ async def _measure_turn(plan: Plan, load: str, clients: int, tls: Path, turn: Tu
     per_process = math.ceil(clients / PROCESSES)
     known = [turn.leader] if load == "leader" else turn.cluster.servers
     addresses = [await client_address(turn, member) for member in known]
-    command = [*turn.system.python, str(BENCHMARKS / "crowd_client.py"), f"--tls={tls}", *addresses]
+    command = [*turn.system.python, str(PROGRAMS / "crowd_client.py"), f"--tls={tls}", *addresses]
     survivor = next(member for member in turn.cluster.servers if member != turn.leader)
     term = (await turn.cluster.usage(survivor))["term"]
     async with AsyncExitStack() as stack:

@@ -29,7 +29,7 @@ from .machine import Meter
 from .outside import Outside, python_client
 from .plain import plain_clients
 from .store import LEAST_OF_BASELINE, callers_in_words
-from .systems import BASELINE, BENCHMARKS, EXTRA_SECONDS, HASHICORP, SUBJECT, Cluster, System
+from .systems import BASELINE, EXTRA_SECONDS, HASHICORP, PROGRAMS, SUBJECT, Cluster, System
 from .tables import Row, at_least, at_most, by_round, side_by_side
 
 COLUMNS = sqlite.COLUMNS
@@ -236,7 +236,7 @@ def with_program(system: System, setup: Setup) -> System:
     """The system, whose members run the setup's program."""
     if setup.program is None:
         return system
-    return attrs.evolve(system, program=(*system.python, str(BENCHMARKS / setup.program), *setup.options))
+    return attrs.evolve(system, program=(*system.python, str(PROGRAMS / setup.program), *setup.options))
 
 
 async def _driver(plan: Plan, turn: Turn, setup: Setup, running: AsyncExitStack) -> Outside:

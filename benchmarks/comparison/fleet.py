@@ -24,7 +24,7 @@ from .interleaving import Plan, Results, Turn, one_round
 from .machine import Meter, allow_open_files, resident_bytes
 from .outside import Outside, client_address, etcd_client, leader_address
 from .plain import GRPC, plain_clients
-from .systems import BASELINE, BENCHMARKS, ETCD, EXTRA_SECONDS, START_SECONDS, STORE, Etcd
+from .systems import BASELINE, ETCD, EXTRA_SECONDS, PROGRAMS, START_SECONDS, STORE, Etcd
 from .tables import Row, at_least, by_round, side_by_side, yes_or_no
 
 COLUMNS = {name: form for name, form in store.COLUMNS.items() if "cpu" not in name}
@@ -185,7 +185,7 @@ async def _fleet(plan: Plan, turn: Turn, addresses: Sequence[str] = (), number: 
     if isinstance(turn.system, Etcd):
         yield await etcd_client(turn, command_bytes=plan.command_bytes)
         return
-    command = [*turn.system.python, str(BENCHMARKS / "fleet_client.py"), *(addresses or [await leader_address(turn)])]
+    command = [*turn.system.python, str(PROGRAMS / "fleet_client.py"), *(addresses or [await leader_address(turn)])]
     async with run_child("fleet", command, plan.directory / f"fleet{number}.log") as child:
         yield Outside(turn, child, plan.command_bytes)
 

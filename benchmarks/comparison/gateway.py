@@ -10,7 +10,7 @@ from .children import BenchmarkFailed
 from .interleaving import Plan, Results, Turn, each_turn
 from .outside import Outside
 from .store import KEYS, LEAST_OF_BASELINE, callers_in_words
-from .systems import BASELINE, BENCHMARKS, ETCD, SUBJECT, Driven, Etcd, Served, System
+from .systems import BASELINE, ETCD, PROGRAMS, SUBJECT, Driven, Etcd, Served, System
 from .tables import Row, at_least, by_round, medians, side_by_side
 
 COLUMNS = {
@@ -37,7 +37,7 @@ CALLS = {"put": "puts", "get": "ranges of 1 key", "page": "ranges of 100 keys"}
 LEAST = 0.8
 """The goal for each ratio to etcd."""
 
-DRIVER = (sys.executable, str(BENCHMARKS / "gateway_client.py"))
+DRIVER = (sys.executable, str(PROGRAMS / "gateway_client.py"))
 
 
 def with_gateway(system: System, driver: tuple[str, ...] = DRIVER) -> System:

@@ -8,7 +8,7 @@ from functools import partial
 from .children import BenchmarkFailed
 from .interleaving import Plan, Results, Turn, each_turn
 from .machine import Meter
-from .systems import BENCHMARKS, ETCD, EXTRA_SECONDS, SUBJECT, Driven
+from .systems import ETCD, EXTRA_SECONDS, PROGRAMS, SUBJECT, Driven
 from .tables import Row, by_round, side_by_side, yes_or_no
 
 COLUMNS = {
@@ -30,7 +30,7 @@ LARGE_BYTES = 512 << 10
 MOST = 2.0
 """The goal for the ratio of each probe's time to etcd's."""
 
-DRIVER = (sys.executable, str(BENCHMARKS / "watchers_client.py"))
+DRIVER = (sys.executable, str(PROGRAMS / "watchers_client.py"))
 
 
 async def measure(plan: Plan, results: Results) -> None:

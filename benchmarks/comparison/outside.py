@@ -42,7 +42,7 @@ import attrs
 
 from .children import Child, run_child
 from .interleaving import Turn
-from .systems import BENCHMARKS, EXTRA_SECONDS, START_SECONDS
+from .systems import EXTRA_SECONDS, PROGRAMS, START_SECONDS
 from .tables import Row
 from .writes import measure_request
 
@@ -109,7 +109,7 @@ async def python_client(
     turn: Turn, program: str, *, loop: str, directory: Path, command_bytes: int
 ) -> AsyncIterator[Outside]:
     """Run a client program, with one connection to the leader, for the length of a block."""
-    command = [*turn.system.python, str(BENCHMARKS / program), f"--loop={loop}", await leader_address(turn)]
+    command = [*turn.system.python, str(PROGRAMS / program), f"--loop={loop}", await leader_address(turn)]
     async with run_child(f"{loop} client", command, directory / f"{loop}-client.log") as child:
         client = Outside(turn, child, command_bytes)
         await client.connect(1)

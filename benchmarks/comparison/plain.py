@@ -12,7 +12,7 @@ import trio
 from .children import Answer, BenchmarkFailed, Child, run_child
 from .interleaving import Plan, Turn
 from .outside import leader_address
-from .systems import BENCHMARKS, EXTRA_SECONDS, PEERS, Etcd
+from .systems import BENCHMARKS, EXTRA_SECONDS, PEERS, PROGRAMS, Etcd
 from .tables import Row
 from .writes import measure_request
 
@@ -71,7 +71,7 @@ async def plain_clients(plan: Plan, turn: Turn, count: int) -> AsyncIterator[Pla
     """Run so many processes for the length of a block. All have connected and are warm when it begins."""
     is_etcd = isinstance(turn.system, Etcd)
     python = ("env", f"PYTHONPATH={GRPC}:{BENCHMARKS.parent}", sys.executable) if is_etcd else turn.system.python
-    command = [*python, str(BENCHMARKS / "plain_client.py"), f"--command-bytes={plan.command_bytes}"]
+    command = [*python, str(PROGRAMS / "plain_client.py"), f"--command-bytes={plan.command_bytes}"]
     command += ["etcd" if is_etcd else "store", await leader_address(turn)]
     async with AsyncExitStack() as processes:
         children = []

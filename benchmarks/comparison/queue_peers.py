@@ -17,7 +17,7 @@ import trio
 
 from .children import BenchmarkFailed, Child, deadline, output_of, run_child
 from .machine import held_ports
-from .systems import BENCHMARKS, EXTRA_SECONDS, PEERS, START_SECONDS, Cluster, System
+from .systems import EXTRA_SECONDS, PEERS, PROGRAMS, START_SECONDS, Cluster, System
 
 PACKAGES = PEERS / f"queues-{sys.implementation.cache_tag}"
 """The peers run on this interpreter, as the store's worker does."""
@@ -62,7 +62,7 @@ class QueuePeer(System):
         with held_ports(1) as (port,):
             command = [
                 *("env", f"PYTHONPATH={PACKAGES}", f"PGPASSFILE={directory / 'pgpass'}", *self.python),
-                *(str(BENCHMARKS / f"worker_{self.name}.py"), f"127.0.0.1:{port}"),
+                *(str(PROGRAMS / f"worker_{self.name}.py"), f"127.0.0.1:{port}"),
             ]
             async with (
                 self._serve(await self.prepare(directory, port), directory / "n1.log") as server,

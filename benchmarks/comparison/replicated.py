@@ -14,7 +14,7 @@ import trio
 from . import replicated_size
 from .interleaving import Plan, Results, Turn, one_round, warm_up
 from .store import LEAST_OF_BASELINE, callers_in_words
-from .systems import BASELINE, BENCHMARKS, PEERS, SUBJECT, System
+from .systems import BASELINE, PEERS, PROGRAMS, SUBJECT, System
 from .tables import Row, at_least, by_round, side_by_side, spread, yes_or_no
 from .writes import measure_request
 
@@ -61,14 +61,14 @@ class PySyncObj(System):
 
 PYSYNCOBJ = PySyncObj(
     "pysyncobj",
-    ("env", f"PYTHONPATH={PACKAGES}", sys.executable, str(BENCHMARKS / "pysyncobj_node.py")),
+    ("env", f"PYTHONPATH={PACKAGES}", sys.executable, str(PROGRAMS / "pysyncobj_node.py")),
     remark="with its journal file, which it does not sync",
     needs=PACKAGES / "pysyncobj",
 )
 
 
 def _node(name: str, program: str, variant: str) -> System:
-    return System(name, (sys.executable, str(BENCHMARKS / program), variant))
+    return System(name, (sys.executable, str(PROGRAMS / program), variant))
 
 
 METHODS = _node(SUBJECT.name, "replicated_node.py", "methods")

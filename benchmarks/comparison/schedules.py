@@ -22,7 +22,7 @@ from .fleet import Figure, record, with_goal
 from .interleaving import Plan, Results, Turn, one_round
 from .machine import Meter, resident_bytes
 from .outside import client_address, leader_address
-from .systems import BASELINE, BENCHMARKS, EXTRA_SECONDS, STORE
+from .systems import BASELINE, EXTRA_SECONDS, PROGRAMS, STORE
 from .tables import Row, by_round, median, side_by_side
 
 LOADS = ("idle", "due", "limit")
@@ -165,7 +165,7 @@ async def _measure_limit(plan: Plan, turn: Turn) -> None:
 @asynccontextmanager
 async def _applications(plan: Plan, turn: Turn, count: int) -> AsyncIterator[list[Child]]:
     addresses = [await client_address(turn, member) for member in turn.cluster.servers]
-    command = [*turn.system.python, str(BENCHMARKS / "schedule_client.py"), *addresses]
+    command = [*turn.system.python, str(PROGRAMS / "schedule_client.py"), *addresses]
     async with AsyncExitStack() as stack:
         applications = []
         for number in range(count):

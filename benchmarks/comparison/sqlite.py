@@ -30,7 +30,7 @@ from . import sqlite_size
 from .children import Answer
 from .interleaving import Plan, Results, Turn, one_round
 from .store import LEAST_OF_BASELINE, callers_in_words
-from .systems import BASELINE, BENCHMARKS, EXTRA_SECONDS, PEERS, SUBJECT, System
+from .systems import BASELINE, EXTRA_SECONDS, PEERS, PROGRAMS, SUBJECT, System
 from .tables import Row, at_least, by_round, side_by_side, yes_or_no
 from .writes import measure_request
 
@@ -62,7 +62,7 @@ TRIAL_STEPS_PER_SECOND = 1_000_000
 SLOWEST = "long query: slowest insert, ms"
 SLOWEST_GOAL_MS = 100
 
-ITEMS = System(SUBJECT.name, (sys.executable, str(BENCHMARKS / "sqlite_node.py")))
+ITEMS = System(SUBJECT.name, (sys.executable, str(PROGRAMS / "sqlite_node.py")))
 
 DQLITE = System(
     "dqlite",

@@ -23,7 +23,7 @@ from .machine import Meter
 from .replicated import METHODS
 from .sqlite import ITEMS
 from .store import callers_in_words
-from .systems import BASELINE, BENCHMARKS, EXTRA_SECONDS, SUBJECT, System
+from .systems import BASELINE, EXTRA_SECONDS, PROGRAMS, SUBJECT, System
 from .tables import Row, at_least, at_most, side_by_side, spread
 from .writes import measure_load, measure_request
 
@@ -80,7 +80,7 @@ def _turns(plan: Plan) -> Iterator[tuple[System, MeasureTurn]]:
 
 
 def _publishing(machine: str) -> System:
-    return System(SUBJECT.name, (sys.executable, str(BENCHMARKS / "subscribers_node.py"), machine))
+    return System(SUBJECT.name, (sys.executable, str(PROGRAMS / "subscribers_node.py"), machine))
 
 
 async def _measure_writes(plan: Plan, machine: str, turn: Turn) -> None:

@@ -31,6 +31,8 @@ from .delays import NO_DELAYS, Delays
 from .machine import held_ports
 
 BENCHMARKS = Path(__file__).resolve().parent.parent
+PROGRAMS = BENCHMARKS / "programs"
+"""The directory of the child programs. A baseline runs these too, on its own package."""
 PEERS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "trio_raft-benchmarks"
 """The directory in which ``peers/install.sh`` installs the other systems."""
 
@@ -227,7 +229,7 @@ class Served(Driven):
 
 
 def _python(program: str) -> tuple[str, ...]:
-    return (sys.executable, str(BENCHMARKS / program))
+    return (sys.executable, str(PROGRAMS / program))
 
 
 SUBJECT = System("trio_raft", _python("throughput_node.py"))

@@ -11,7 +11,7 @@ from .interleaving import Plan, Results, Turn, one_round
 from .machine import Meter, with_descendants
 from .queue_peers import ARQ, PGQUEUER, QueuePeer
 from .store import LEAST_OF_BASELINE, with_store
-from .systems import BASELINE, BENCHMARKS, EXTRA_SECONDS, SUBJECT
+from .systems import BASELINE, EXTRA_SECONDS, PROGRAMS, SUBJECT
 from .tables import Row, at_least, at_most, by_round, side_by_side
 
 COLUMNS = {
@@ -71,7 +71,7 @@ async def _measure_turn(plan: Plan, members: int, turn: Turn) -> None:
 @asynccontextmanager
 async def _store_worker(plan: Plan, turn: Turn, name: str) -> AsyncIterator[Child]:
     address = (await turn.cluster.servers[turn.leader].ask(do="clients", within=EXTRA_SECONDS))["address"]
-    command = [*turn.system.python, str(BENCHMARKS / "worker_store.py"), address]
+    command = [*turn.system.python, str(PROGRAMS / "worker_store.py"), address]
     async with run_child(name, command, plan.directory / f"{name}.log") as child:
         yield child
 

@@ -5,15 +5,15 @@ import socket
 import sys
 from pathlib import Path
 
-import gateway_client
 import pytest
 import trio
 from comparison import gateway, store
 from comparison.children import BenchmarkFailed, deadline, run_child
 from comparison.machine import held_ports
 from comparison.systems import baseline
-from node_program import RequestFailed
 
+import gateway_client
+from node_program import RequestFailed
 from tests.processes.programs import ROOT, TIMEOUT_SECONDS
 
 

@@ -6,9 +6,9 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-import skeleton
 import trio
 
+import skeleton
 from trio_raft._transport.tcp import TCPStream
 
 

@@ -30,7 +30,7 @@ const (
 	busyPause       = time.Millisecond
 )
 
-// The statements of sqlite_node.py.
+// The statements of programs/sqlite_node.py.
 const (
 	createTable = "create table items (id integer primary key, value blob not null)"
 	insertItem  = "insert into items (value) values (?)"
