@@ -85,7 +85,7 @@ async def test_later_changes_never_show(case, autojump_clock, monkeypatch):
     async def propose():
         assert await encoder.in_turn(command) == expected
 
-    async with trio.open_nursery() as nursery, encoder._turns._lock:
+    async with trio.open_nursery() as nursery, encoder._slow_calls._lock:
         nursery.start_soon(propose)
         await trio.sleep(1)
         assert bool(encoded) == (case == "not copied")
@@ -111,7 +111,7 @@ async def test_large_calls_of_a_class_are_encoded_in_their_turns(raft_cluster):
     settings = trio_raft.testing.ClusterSettings(limits=trio_raft.Limits())
     async with raft_cluster(Sums, settings, size=1) as cluster:
         leader = await cluster.wait_leader()
-        async with trio.open_nursery() as nursery, leader._encoder._turns._lock:
+        async with trio.open_nursery() as nursery, leader._encoder._slow_calls._lock:
             nursery.start_soon(propose, leader, items)
             await trio.sleep(1)
             items[7].part.clear()

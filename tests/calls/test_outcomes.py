@@ -17,7 +17,7 @@ from trio_raft._calls.command_codec import EXACT, CommandCodec
 from trio_raft._calls.leader_outcomes import Failure, decode_outcome, encode_error, encode_result
 from trio_raft._calls.outcome_codec import OutcomeCodec, is_rejection, is_result
 from trio_raft._calls.tickets import Ticket
-from trio_raft._server.applying.results import ErrorOutcome, OutcomeDelivery, is_failure
+from trio_raft._server.applying.outcome_delivery import ErrorOutcome, OutcomeDelivery, is_failure
 from trio_raft._types.entry import EntryKind, make_entry
 
 DAY = datetime.date(2030, 1, 2)
@@ -153,8 +153,8 @@ class Member:
             self.caller.fail(error)
 
     def settle(self, error, *, storage=None, notes=None, replay=None):
-        results = OutcomeDelivery(self, SimpleNamespace(storage=storage), notes, replay)
-        results.settle(self.caller if self.leadership else None, 5, 2, RECORD, "result", error)
+        delivery = OutcomeDelivery(self, SimpleNamespace(storage=storage), notes, replay)
+        delivery.settle(self.caller if self.leadership else None, 5, 2, RECORD, "result", error)
 
 
 @pytest.mark.parametrize("leads", [True, False])

@@ -8,7 +8,7 @@ from tests.tasks.test_machine_notes import ROOM, Member
 from trio_raft import Rejected, SessionExpired
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._calls.session_table import NO_RESULT, encode_lifetime
-from trio_raft._server.applying.results import ErrorOutcome
+from trio_raft._server.applying.outcome_delivery import ErrorOutcome
 from trio_raft._server.applying.session_commands import SessionCommands
 from trio_raft._types.entry import OPEN_SESSION, EntryKind, in_session, make_entry
 

@@ -27,7 +27,7 @@ from tests.tasks.parts import (
 )
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.peer_service import QUEUED_REPLIES
-from trio_raft._server.raft.core.peers import UnauthenticatedConnections
+from trio_raft._server.raft.core.peers import Strangers
 from trio_raft._server.raft.core.reply_queue import ReplyQueue
 from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import Limits
@@ -385,7 +385,7 @@ async def test_strangers_do_not_keep_members_out(autojump_clock: MockClock, nurs
 
 async def test_one_host_does_not_keep_out_others(autojump_clock: MockClock) -> None:
     """If one host opens very many connections, it loses its own, and not those of others (A2)."""
-    strangers, ended = UnauthenticatedConnections(3), list[str]()
+    strangers, ended = Strangers(3), list[str]()
 
     async def connected(host: str) -> None:
         with strangers.admit(host):
@@ -402,7 +402,7 @@ async def test_one_host_does_not_keep_out_others(autojump_clock: MockClock) -> N
 async def test_strangers_leave_files_for_the_log(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Strangers use at most a quarter of the files that a process may open, since the log needs files, too (A2)."""
     monkeypatch.setattr(resource, "getrlimit", lambda _: (40, 4096))
-    strangers = UnauthenticatedConnections(256)
+    strangers = Strangers(256)
     connected, most = 0, 0
 
     async def connect_and_wait() -> None:
@@ -447,16 +447,16 @@ def test_clients_do_not_interrupt_members() -> None:
         peer_rights = None
 
     dropped: list[object] = []
-    arriving = ReceiveBudget(10, dropped.append)
+    budget = ReceiveBudget(10, dropped.append)
     senders = [Sender(peer) for peer in (N2, CLIENT, N3, CLIENT)]
     for sender in senders:
-        arriving.note(cast(Channel, sender), 4)
+        budget.note(cast(Channel, sender), 4)
     assert dropped == [senders[1], senders[3]]
-    arriving.note(cast(Channel, Sender(N3)), 4)
+    budget.note(cast(Channel, Sender(N3)), 4)
     assert dropped[2:] == [senders[0]]
 
 
-def test_arriving_drops_the_largest_namespace_first() -> None:
+def test_receive_budget_drops_the_largest_namespace_first() -> None:
     """Also if another namespace's message is older (A8)."""
 
     @attrs.frozen(eq=False)
@@ -465,17 +465,17 @@ def test_arriving_drops_the_largest_namespace_first() -> None:
         peer_rights: Rights
 
     dropped: list[object] = []
-    arriving = ReceiveBudget(10, dropped.append)
+    budget = ReceiveBudget(10, dropped.append)
     senders = [Sender(Rights(namespace, may_write=True)) for namespace in ("shop", "web", "web")]
     for sender in senders:
-        arriving.note(cast(Channel, sender), 4)
+        budget.note(cast(Channel, sender), 4)
     assert dropped == [senders[1]]
 
 
 async def test_reserve_takes_its_files_from_strangers(monkeypatch: pytest.MonkeyPatch) -> None:
     """So the log keeps its own (A8)."""
     monkeypatch.setattr("resource.getrlimit", lambda _: (64, 64))
-    strangers = UnauthenticatedConnections(256)
+    strangers = Strangers(256)
     with ExitStack() as stack:
         for _ in range(20):
             stack.enter_context(strangers.admit("host", free_for_clients=-4))

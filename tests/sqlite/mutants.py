@@ -12,8 +12,8 @@ import trio
 from trio_raft import _node
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.applying.session_commands import SessionCommands
-from trio_raft._server.machine.tenancy import DirectoryHold
-from trio_raft._server.machine.tenant import MachineOpener
+from trio_raft._server.machine.directory_hold import DirectoryHold
+from trio_raft._server.machine.opener import MachineOpener
 from trio_raft._server.services import Services
 from trio_raft._sqlite.database import Database
 from trio_raft._sqlite.file.owned_file import OwnedFile
@@ -56,20 +56,20 @@ def ask_first():
     """a start asks for the applied index before it has locked the directory"""
     starts = {}
 
-    def note_tenant(make, tenant, *arguments, **options):
-        make(tenant, *arguments, **options)
-        starts[trio.lowlevel.current_task()] = tenant
+    def note_opener(make, opener, *arguments, **options):
+        make(opener, *arguments, **options)
+        starts[trio.lowlevel.current_task()] = opener
 
     async def ask_and_open(open_stores, config, stores, machine, environment, codec):
-        tenant = starts.pop(trio.lowlevel.current_task())
-        tenant.early_index = await environment.run_blocking(Worker.MACHINE, tenant._machine.applied_index)
+        opener = starts.pop(trio.lowlevel.current_task())
+        opener.early_index = await environment.run_blocking(Worker.MACHINE, opener._machine.applied_index)
         return await open_stores(config, stores, machine, environment, codec)
 
-    async def use_early_index(open_machine, tenant, claim):
-        return min(await open_machine(tenant, claim), tenant.early_index)
+    async def use_early_index(open_machine, opener, claim):
+        return min(await open_machine(opener, claim), opener.early_index)
 
     return [
-        wrapped(MachineOpener, "__init__", note_tenant),
+        wrapped(MachineOpener, "__init__", note_opener),
         wrapped(_node, "open_stores", ask_and_open),
         wrapped(MachineOpener, "open", use_early_index),
     ]
@@ -88,21 +88,21 @@ def keep_nothing(with_lock, stores):
 
 
 @replaces("late-call-runs", "S8", DirectoryHold, "call")
-def call_at_any_time(tenancy, function, /, *arguments):
+def call_at_any_time(directory_hold, function, /, *arguments):
     """a call that begins after the end of its node reaches the machine"""
-    with tenancy._keep_locked():
+    with directory_hold._keep_locked():
         try:
             return function(*arguments)
         finally:
-            if tenancy.is_over:
-                tenancy.close_machine()
+            if directory_hold.is_over:
+                directory_hold.close_machine()
 
 
 @replaces("abandoned-machine-stays-open", "S8", DirectoryHold, "call")
-def leave_open(tenancy, function, /, *arguments):
+def leave_open(directory_hold, function, /, *arguments):
     """a call that outlasts its node does not close the machine"""
-    with tenancy._keep_locked():
-        if tenancy.is_over:
+    with directory_hold._keep_locked():
+        if directory_hold.is_over:
             raise trio.ClosedResourceError
         return function(*arguments)
 

@@ -37,7 +37,7 @@ async def member(tmp_path, authority):
 
 
 def connections_of(store):
-    return [*store.node._server.roster._listed]
+    return [*store.node._server.roster._entries]
 
 
 async def until(condition):

@@ -9,7 +9,7 @@ from tests.store.neighbours import run_seed
 from tests.store.promises import BrokenPromise
 from tests.support.extent import extent
 from trio_raft._client.crowd import FEW
-from trio_raft._server.pacing.pace import InFlightLimit
+from trio_raft._server.pacing.in_flight_limit import InFlightLimit
 from trio_raft._server.requests.late_commands import LateCommands
 
 pytestmark = pytest.mark.slow

@@ -50,7 +50,7 @@ from trio_raft._errors import (
     StorageFull,
     TransferFailed,
 )
-from trio_raft._server.pacing.pace import InFlightLimit
+from trio_raft._server.pacing.in_flight_limit import InFlightLimit
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.forwarding import connect_to_leaders, find_read_index, submit, wait_until_current
 from trio_raft._server.requests.leader_link import MAX_UNANSWERED_COMMANDS, RESULTS_KEPT, LeaderLink, LeaderLinks

@@ -15,7 +15,7 @@ from trio_raft._calls.leader_calls import TellCommits, encode_call
 from trio_raft._calls.leader_outcomes import encode_error, encode_result
 from trio_raft._calls.tickets import EndedCalls, WaitingCommand
 from trio_raft._errors import ProtocolError
-from trio_raft._server.pacing.distance import RoundTripEstimate
+from trio_raft._server.pacing.round_trip_estimate import RoundTripEstimate
 from trio_raft._server.requests import leader_link
 from trio_raft._server.requests.leader_link import CALLS_KEPT_FROM_READS, MAX_CALLS, LeaderLink, LeaderLinks
 from trio_raft._transport.frames import FrameDecoder
@@ -35,7 +35,7 @@ def frames_of(link):
     return list(iter(decoder.next_frame, None))
 
 
-class FixedPace:
+class FixedLimit:
     passed = 0
 
     def has_room(self, under_way):
@@ -74,9 +74,9 @@ class Model:
             largest_batch=draws.choice([2, 4, 99]) * UNIT,
             max_frame_body=99 * UNIT,
         )
-        self.pace = FixedPace()
+        self.in_flight_limit = FixedLimit()
         self.links = LeaderLinks(EndedCalls())
-        self.link = self.links.add(LeaderLink(N2, self.limits, self.pace))
+        self.link = self.links.add(LeaderLink(N2, self.limits, self.in_flight_limit))
         self.commands = []
         self.last_index = self.applied = self.answered_bytes = 0
         self.kept = {}
@@ -92,7 +92,7 @@ class Model:
             size_of(unanswered + self.at("appended")) < factor * self.limits.pending_bytes
             and size_of(unanswered) < factor * self.limits.pipeline_bytes
             and len(unanswered) < UNANSWERED + (IN_A_FRAME if urgent else 0)
-            and (urgent or kind is EntryKind.COMMAND or self.pace.has_room(size_of(unanswered)))
+            and (urgent or kind is EntryKind.COMMAND or self.in_flight_limit.has_room(size_of(unanswered)))
         )
 
     def submit(self):
@@ -175,7 +175,7 @@ class Model:
     def check(self):
         pending = self.at("unsent", "sent", "appended")
         assert (size_of(pending), bool(pending)) == (self.link.pending_bytes, self.link.has_commands)
-        assert (self.is_over, self.answered_bytes) == (self.link.is_over, self.pace.passed)
+        assert (self.is_over, self.answered_bytes) == (self.link.is_over, self.in_flight_limit.passed)
         assert [each.ticket.settled for each in self.commands] == [each.stage == "ended" for each in self.commands]
 
     def check_returned(self):
@@ -229,8 +229,8 @@ async def test_reads_share_only_a_request_that_has_not_left(monkeypatch, seed):
     monkeypatch.setattr(leader_link, "READ_GAP", 2)
     draws = random.Random(seed)
     now = 0
-    distance = RoundTripEstimate(150)
-    link = LeaderLink(N2, Limits(), FixedPace(), now=lambda: now, distance=RoundTripEstimate(150))
+    round_trip_estimate = RoundTripEstimate(150)
+    link = LeaderLink(N2, Limits(), FixedLimit(), now=lambda: now, round_trip_estimate=RoundTripEstimate(150))
     sent = {}
     unsent = free = None
     for step in range(600):
@@ -241,7 +241,7 @@ async def test_reads_share_only_a_request_that_has_not_left(monkeypatch, seed):
         ages = [now - time for _, time in sent.values()]
         has_room = free not in sent or (len(sent) <= MAX_CALLS - CALLS_KEPT_FROM_READS and min(ages) >= 2)
         frames = frames_of(link)
-        assert bool(frames) == (has_room and not distance.is_late(max(ages, default=0)))
+        assert bool(frames) == (has_room and not round_trip_estimate.is_late(max(ages, default=0)))
         for frame in frames:
             free = free if free in sent else frame.request_id
             sent[frame.request_id] = ticket, now
@@ -249,7 +249,7 @@ async def test_reads_share_only_a_request_that_has_not_left(monkeypatch, seed):
         if sent and draws.random() < (0, 0.9, 0.03, 0.9, 0.3)[step // 120]:
             number = draws.choice(list(sent))
             ticket, time = sent.pop(number)
-            distance.note_round_trip(now - time)
+            round_trip_estimate.note_round_trip(now - time)
             link.note_result(number, encode_result(number))
             assert (number, False) == (outcome(ticket), link.is_over)
     unsent = link.join_read()
@@ -305,7 +305,7 @@ def test_waiting_commands_keep_their_turn_and_get_their_own_refusals():
             raise ValueError(leader)
 
     awaits_snapshot = True
-    link = LeaderLink(N2, Limits(), FixedPace(), None, record_size(800), check, lambda: awaits_snapshot)
+    link = LeaderLink(N2, Limits(), FixedLimit(), None, record_size(800), check, lambda: awaits_snapshot)
     assert link.submit_if_possible(b"early", EntryKind.COMMAND) is None
     assert link.submit_if_possible(bytes(COMMAND_ID_BYTES), EntryKind.SESSION_COMMAND).number == 1
     waiting = [WaitingCommand(data, EntryKind.COMMAND, None) for data in (bytes(801), b"unknown", bytes(800))]
@@ -322,7 +322,7 @@ def test_waiting_commands_keep_their_turn_and_get_their_own_refusals():
 
 
 def test_an_error_in_chunks_is_bounded():
-    link = LeaderLink(N2, SimpleNamespace(max_frame_body=100_000), FixedPace())
+    link = LeaderLink(N2, SimpleNamespace(max_frame_body=100_000), FixedLimit())
     link.note_reply(CommandsReply(1, 0, 0, 0, bytes(100_000)), last_applied=0)
     with pytest.raises(ProtocolError, match="max_frame_body"):
         link.note_reply(CommandsReply(1, 0, 0, 0, b"x"), last_applied=0)

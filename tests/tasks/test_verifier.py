@@ -11,7 +11,7 @@ from tests.tasks.parts import N1, N2, N3, THREE
 from trio_raft._errors import CannotApply, NoLeader
 from trio_raft._rules.trust import Trust
 from trio_raft._server.status import verifying
-from trio_raft._server.status.gathering import StatusReports
+from trio_raft._server.status.gathering import Answers
 from trio_raft._server.trust.digests import Digest, Digests, report_key
 from trio_raft._server.trust.mismatches import Mismatches
 from trio_raft._server.trust.outcomes import OutcomeChecksums
@@ -83,7 +83,7 @@ class Verifying(Member):
         reports = {name: each for name, each in peers.items() if isinstance(each, StatusReply)}
         failures = {name: each for name, each in peers.items() if name not in reports}
         configuration = self.state.configuration
-        return StatusReports(configuration, dict.fromkeys(configuration.members), {N1: own, **reports}, failures)
+        return Answers(configuration, dict.fromkeys(configuration.members), {N1: own, **reports}, failures)
 
 
 @pytest.fixture

@@ -109,7 +109,7 @@ class CommandEncoder:
         self._clock = clock
         self._most_bytes = most_bytes
         self._most_steps = int(MAX_STEPS * max(timeouts.heartbeat_timeout, 1))
-        self._turns = SlowCallQueue(clock, timeouts, note_blocked, begin)
+        self._slow_calls = SlowCallQueue(clock, timeouts, note_blocked, begin)
 
     def if_quick(self, command: object, steps: int = QUICK_STEPS) -> bytes | None:
         """Encode the command; return None if that takes more than ``steps`` units of work (about one per value)."""
@@ -146,11 +146,11 @@ class CommandEncoder:
         """Encode a large command, queueing behind other large ones so that the event loop stays responsive."""
         if type(command) is not Encoded:
             if (copy := bulk_copy(command, self._most_steps)) is not None:
-                return await self._turns.run(lambda copies: self.at_once(next(copies)), copy)
-            self._turns.begin()
+                return await self._slow_calls.run(lambda copies: self.at_once(next(copies)), copy)
+            self._slow_calls.begin()
             command = self._slowly(command)
-            self._turns.report(command.seconds or 0)
-        await self._turns.wait(command.seconds or 0)
+            self._slow_calls.report(command.seconds or 0)
+        await self._slow_calls.wait(command.seconds or 0)
         return command.data
 
     def take(self, command: object) -> Any:

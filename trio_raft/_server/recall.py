@@ -13,7 +13,7 @@ import trio
 
 from trio_raft._errors import ConfigurationError, ProtocolError
 from trio_raft._server.listening import listen
-from trio_raft._server.raft.core.peers import UnauthenticatedConnections
+from trio_raft._server.raft.core.peers import Strangers
 from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.channel import ChannelBroken, accept, name_of
 from trio_raft._types.messages import Hello, Purpose
@@ -28,7 +28,7 @@ The unit is ``retry_backoff_cap``, the longest backoff of ``add_member``.
 async def is_recalled(server: Server) -> bool:
     """Has the cluster added this removed server again?  Call this before the node listens."""
     bootstrap, environment, timeouts = server.standing.bootstrap, server.environment, server.config.timeouts
-    strangers = UnauthenticatedConnections(server.config.limits.max_strangers)
+    strangers = Strangers(server.config.limits.max_strangers)
 
     def note_hello(hello: Hello, accepted: bool) -> None:
         is_newer = hello.configuration_index > server.committed_configuration.index

@@ -285,7 +285,7 @@ class Client(Generic[MachineT_co]):
         """Return the state machine's answer to a query.  The options and errors are those of ``read``."""
         if misplaced:
             raise misplaced_error("query", question)
-        return await self.read(_AskingForCaller(question), key=key, action=action, within=within)
+        return await self.read(_QueryReadForCaller(question), key=key, action=action, within=within)
 
     # ------------------------------------------------------------------------------------ sessions
 
@@ -427,7 +427,7 @@ def _hashable(value: object) -> bool:
     return True
 
 
-class _AskingForCaller(QueryRead):
+class _QueryReadForCaller(QueryRead):
     """A read function that runs a query and decodes its answer, so that the history records the decoded value."""
 
     def __call__(self, machine: Any) -> Any:

@@ -10,7 +10,7 @@ In reading order, the task::
     batches             begins and ends a batch, and so advances ``last_applied``
     on_loop             applies a batch on the event loop
     in_thread           applies a batch in the thread of a slow machine
-    rest                pauses between two batches
+    throttle            pauses between two batches
     restoring           replaces the state by a snapshot
 
 what one entry does::
@@ -18,7 +18,7 @@ what one entry does::
     commands            takes a command to the machine
     session_commands    applies a command of a session only once
     method_traceback    shows its caller where it failed
-    results             tells the caller, or stops the node
+    outcome_delivery    tells the caller, or stops the node
     control_entries     applies an entry without a command
     switches            migrates the state to a new version
     captures            copies the state at a mark, for a digest

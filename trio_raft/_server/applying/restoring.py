@@ -12,9 +12,9 @@ from trio_raft._server.applying.batches import Batches
 from trio_raft._server.applying.machine_time import MachineTime
 from trio_raft._server.applying.switches import VersionSwitches
 from trio_raft._server.machine.copying import machines_turn
+from trio_raft._server.machine.directory_hold import DirectoryHold
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.restoring import ClosingSnapshot, restore_machine
-from trio_raft._server.machine.tenancy import DirectoryHold
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex
 from trio_raft.events import StateRestored
@@ -27,7 +27,7 @@ class Restorer:
         self,
         server: Server,
         host: MachineHost,
-        tenancy: DirectoryHold,
+        directory_hold: DirectoryHold,
         closing: ClosingSnapshot | None,
         switches: VersionSwitches,
         time: MachineTime,
@@ -36,7 +36,7 @@ class Restorer:
     ) -> None:
         self._server = server
         self._host = host
-        self._tenancy = tenancy
+        self._directory_hold = directory_hold
         self._switches = switches
         self._time = time
         self._batches = batches
@@ -72,7 +72,7 @@ class Restorer:
             try:
                 with server.machine_calls.waiting_for("restore"):
                     worker = Worker.RESTORE if thread is None else Worker.MACHINE
-                    server.sessions = await work.run(worker, self._tenancy.call, restore)
+                    server.sessions = await work.run(worker, self._directory_hold.call, restore)
             except StateMachineError as error:
                 if server.awaits_first_restore:
                     error.add_note("The restored data was left as it is. Perhaps another state machine has written it")

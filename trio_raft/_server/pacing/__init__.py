@@ -2,8 +2,8 @@
 
 It decides when work happens and who should lead, never what commits.  Reading order:
 
-* ``pace`` bounds the bytes of commands that are in flight.
-* ``distance`` tells a reply that has queued from one that comes from far.
+* ``in_flight_limit`` bounds the bytes of commands that are in flight.
+* ``round_trip_estimate`` tells a reply that has queued from one that comes from far.
 * ``quick_writes`` lets the event loop wait for an unbatched write on a quick disk.
 * ``late_followers`` sends one caller's entries at once only to a majority.
 * ``slow_disk`` notices a slow disk, and lets its leader hand over.

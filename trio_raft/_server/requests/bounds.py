@@ -57,7 +57,7 @@ class LargeCallChecker:
         timeouts = server.config.timeouts
         self._node_id = server.node_id
         self._most_steps = int(MAX_STEPS * max(timeouts.heartbeat_timeout, 1))
-        self._turns = SlowCallQueue(server.environment.clock, timeouts, server.note_blocked, server.stalls.begin)
+        self._slow_calls = SlowCallQueue(server.environment.clock, timeouts, server.note_blocked, server.stalls.begin)
 
     async def check_command(self, codec: CommandCodec[Any], data: bytes) -> None:
         """Raise ValueError if the encoded command has more values than this member's own ``propose`` allows."""
@@ -74,13 +74,13 @@ class LargeCallChecker:
 
     async def _decode(self, subject: str, codec: CommandCodec[Any], data: bytes, steps: int) -> Any:
         if _is_light(codec, data):
-            return await self._turns.run_light(codec.decode, data)
+            return await self._slow_calls.run_light(codec.decode, data)
         await self._check(subject, codec, data, steps)
-        return await self._turns.run(codec.decode, data)
+        return await self._slow_calls.run(codec.decode, data)
 
     async def _check(self, subject: str, codec: CommandCodec[Any], data: bytes, steps: int) -> None:
         try:
-            await self._turns.run(partial(codec.weigh, steps=steps, most_keys=self._most_steps), data)
+            await self._slow_calls.run(partial(codec.weigh, steps=steps, most_keys=self._most_steps), data)
         except Exhausted:
             raise ValueError(
                 f"the {subject} has too many values for {self._node_id}: decoding it would delay heartbeats. Split it, "

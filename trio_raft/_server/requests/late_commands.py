@@ -51,7 +51,7 @@ class LateCommands:
     def watch(self, ticket: Ticket[Any] | None, data: bytes) -> None:
         """Watch a forwarded session command, so that its outcome is fetched from the leader if it is overdue.
 
-        A command that opens a session is left out, because a client's ``RightsGuard`` looks the session up on this server.
+        A command that opens a session is left out, because ``RightsGuard`` looks the session up on this server.
         """
         if isinstance(ticket, ForwardedTicket) and sequence_of(data):
             ticket.is_watched = True

@@ -64,7 +64,7 @@ class ClientRoster:
         self._most_clients = most_clients
         self._places = Places(0, most_reserve=open_file_limit() // RESERVE_FILES_DIVISOR)
         self._gateway_limits: dict[str, Places] = {}
-        self._listed: dict[RosterEntry, None] = {}
+        self._entries: dict[RosterEntry, None] = {}
         """All client connections that are being served, oldest first."""
         self._watched: dict[RosterEntry, None] = {}
         """The connections to check regularly, as their namespace may be blocked or their certificate may expire."""
@@ -119,14 +119,14 @@ class ClientRoster:
         ``end`` is called to close the connection, at most once, and must not block.
         """
         entry = RosterEntry(namespace, address, protocol, self._clock.now(), expires, end)
-        self._listed[entry] = None
+        self._entries[entry] = None
         if namespace or expires < math.inf:
             self._watched[entry] = None
             self._first_lot.unpark_all()
         try:
             yield entry
         finally:
-            del self._listed[entry]
+            del self._entries[entry]
             self._watched.pop(entry, None)
 
     # ------------------------------------------------------------------------------------ ending
@@ -159,7 +159,7 @@ class ClientRoster:
         if not places.limit:
             return tuple(gateway)
         watches = Counter[str]()
-        for each in self._listed:
+        for each in self._entries:
             if each.protocol == NATIVE and (count := each.watches()):
                 watches[each.namespace] += count
         return _usage("connections", places.held, places.limit), _usage("watches", watches, None), *gateway
@@ -171,7 +171,7 @@ class ClientRoster:
             ClientConnection(
                 self._node_id, each.namespace, each.address, now - each.began, each.protocol, each.watches()
             )
-            for each in self._listed
+            for each in self._entries
         ]
 
 

@@ -4,7 +4,8 @@ The state goes into notes of its own, as a snapshot file that ``snapshot restore
 snapshot store, which would soon remove it.  A member that is halted or has refused its replay keeps what its machine
 has reached.
 
-House rule: no kept state is overwritten.  ``SavedTrust.kept`` counts them, and the next name holds only unfinished work.
+House rule: no kept state is overwritten.  ``SavedTrust.kept`` counts them, and the next name holds only unfinished
+work.
 """
 
 from collections.abc import Callable, Iterator

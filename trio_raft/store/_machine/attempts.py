@@ -84,7 +84,7 @@ def isolated(job: JobState, attempts: int) -> JobState:
 
 
 def with_delivery(job: JobState, worker: str, number: int) -> JobState:
-    """Return the job with this delivery added to its expired ones, keeping only the newest ``MAX_EXPIRED_DELIVERIES``."""
+    """Return the job with this delivery added to its expired ones, keeping the newest ``MAX_EXPIRED_DELIVERIES``."""
     expired = (*job.expired, (worker, number))
     return job._replace(expired=expired[-MAX_EXPIRED_DELIVERIES:])
 

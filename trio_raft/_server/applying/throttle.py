@@ -23,7 +23,7 @@ class ApplyThrottle:
         """Request a pause in which entries accumulate into a larger batch, while no caller waits for them."""
         self.seconds = max(self.seconds, seconds)
 
-    async def take(self) -> None:
+    async def pause(self) -> None:
         """Sleep for the requested pause, and clear the request."""
         await self._server.environment.clock.sleep(self.seconds)
         self.seconds = 0.0

@@ -1,4 +1,4 @@
-"""This module opens a machine's storage at a node's start, and calls ``node_closed`` at its end (``tenancy.py``)."""
+"""Opens a machine's storage at a node's start, and calls ``node_closed`` at its end (``directory_hold.py``)."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -7,10 +7,10 @@ from typing import Any
 from trio_raft._errors import is_wrong_thread
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._server.machine.claims import release_machine
+from trio_raft._server.machine.directory_hold import DirectoryHold
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.stored_data import Claim
-from trio_raft._server.machine.tenancy import DirectoryHold
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import StateMachine
 
@@ -30,7 +30,7 @@ class MachineOpener:
         self._machine = host.machine
         self._environment = environment
         self._close_timeout = close_timeout
-        self.tenancy = DirectoryHold(keep_locked, self._close)
+        self.directory_hold = DirectoryHold(keep_locked, self._close)
         self.is_opened = not _may_have_storage(host.machine)
         """Was the machine's storage opened, if it has one?  Before that, ``node_closed`` may find it missing."""
         self.failure: Exception | None = None
@@ -64,23 +64,23 @@ class MachineOpener:
         ``is_busy``: the close has spent that time on the thread already, so this waits only a moment.
         Idempotent.  Never raises: see ``failure``.
         """
-        if self.tenancy.is_over:
+        if self.directory_hold.is_over:
             return
         try:
             if not self._machine.runs_in_thread:
-                self.tenancy.close_machine()
+                self.directory_hold.close_machine()
             elif hooks_of(self._machine).node_closed:
                 seconds = self._close_timeout / 8 if is_busy else self._close_timeout
                 with self._environment.clock.move_on_after(seconds) as scope:
                     scope.shield = True
-                    await self._in_thread(self.tenancy.close_machine)
+                    await self._in_thread(self.directory_hold.close_machine)
         except Exception as error:
             self.failure = error
         finally:
-            self.tenancy.is_over = True
+            self.directory_hold.is_over = True
 
     async def _in_thread(self, function: Callable[..., Any], *arguments: object) -> Any:
-        return await self._environment.run_blocking(Worker.MACHINE, self.tenancy.call, function, *arguments)
+        return await self._environment.run_blocking(Worker.MACHINE, self.directory_hold.call, function, *arguments)
 
     def _close(self) -> None:
         try:

@@ -1,4 +1,4 @@
-"""A tenancy is a node's hold on a machine that has its own storage, so that no two nodes change that (S8).
+"""A node holds its data directory for a machine with its own storage, so that no two nodes change that storage (S8).
 
 A successor reads ``applied_index`` as soon as it has the data directory.  Nothing may change the storage after that:
 neither a call that a close has abandoned, nor ``node_closed``, which may commit.

@@ -1,8 +1,8 @@
-"""A distance is the shortest round trip to a peer.  A reply that takes much longer has waited in a queue.
+"""This module estimates the round trip to a peer.  A reply that takes much longer has waited in a queue.
 
-Many small requests in flight hide the distance.  But on a thin link their headers queue up in front of the heartbeats,
+Many small requests in flight hide the latency.  But on a thin link their headers queue up in front of the heartbeats,
 and the leader would lose its quorum.  So while a reply is late, calls share few requests.  A follower's reads and
-writes do so while the leader's reply is a ``heartbeat_interval`` later than the distance explains.
+writes do so while the leader's reply is a ``heartbeat_interval`` later than the shortest round trip.
 """
 
 import attrs
