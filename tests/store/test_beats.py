@@ -14,7 +14,7 @@ from tests.store.test_background import Runs
 from trio_raft._client import crowd, link, members
 from trio_raft._client.probes import Probes
 from trio_raft._server.requests import client_queries, client_service
-from trio_raft._server.requests.beats import ClientHeartbeats
+from trio_raft._server.requests.client_heartbeats import ClientHeartbeats
 from trio_raft._server.requests.waiters import Waiters
 from trio_raft._types.messages import ClientReply
 from trio_raft.store import Put, StoreMachine, Timeouts, use_store

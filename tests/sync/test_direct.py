@@ -27,7 +27,7 @@ from trio_raft import NoLeader, OutcomeUnknown, SyncClient, sync
 from trio_raft._bridge.blocking import call_now
 from trio_raft._client import direct as short_way
 from trio_raft._client import loan as loans
-from trio_raft._server.requests import beats, client_service
+from trio_raft._server.requests import client_heartbeats, client_service
 from trio_raft._types.rights import Rights
 from trio_raft.store import Add, Delete, Put
 from trio_raft.store._client import lease_renewer
@@ -42,7 +42,7 @@ def long_loans(monkeypatch):
     monkeypatch.setattr(short_way, "MAX_GAP_SECONDS", 1000)
     monkeypatch.setattr(short_way, "REPLY_WAIT_SECONDS", PATIENCE / 2)
     monkeypatch.setattr(short_way, "STUCK", PATIENCE * 5)
-    monkeypatch.setattr(beats, "PROBE_INTERVAL", 1000)
+    monkeypatch.setattr(client_heartbeats, "PROBE_INTERVAL", 1000)
     monkeypatch.setattr(client_service, "FEW_CLIENTS", 0)  # As in a fleet, the member's shared reader gets the faults.
 
 

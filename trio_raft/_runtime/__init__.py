@@ -3,7 +3,7 @@
 Reading order: ``environment`` (time, random numbers and blocking work, which a simulation replaces), ``threads``
 (worker threads), ``platform`` (what differs between operating systems), ``forks`` (a forked child keeps no file or
 socket), ``ctrl_c`` (no interrupt in a change of state), ``event_hub`` (publishing events), ``stalls`` (what has blocked
-the event loop), ``topics`` (how ``StateMachine.notify`` finds its node), ``pulse`` (how other threads tell that
+the event loop), ``topics`` (how ``StateMachine.notify`` finds its node), ``loop_pinger`` (how other threads tell that
 the event loop is held), ``stack`` (calls at one depth on all members), ``switch_interval`` (short waits for the GIL),
 ``query_places`` (how many reads run at once), ``query_threads`` (the threads that they share), ``frames`` (reading the
 stacks of other threads), ``real_time`` (a clock that no test freezes), ``moments`` (the order of what threads do),

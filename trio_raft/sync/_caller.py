@@ -25,7 +25,7 @@ import trio_raft
 from trio_raft._bridge.blocking import Opened, call, call_now, nothing_came, wait_within, within
 from trio_raft._bridge.thread import refuse_green_threads
 from trio_raft._errors import TimedOutUnsent, error_text, note_in_doubt
-from trio_raft._runtime.pulse import GRACE_SECONDS
+from trio_raft._runtime.loop_pinger import GRACE_SECONDS
 from trio_raft._runtime.threads import is_worker_of
 from trio_raft._state.unfinished import being_imported
 from trio_raft.store._client.values import Duration
@@ -79,7 +79,7 @@ class Caller:
         """The threads that are inside a ``Node.leadership`` block, keyed by the block's wrapper for their calls."""
         self.bridge = opened.bridge
         server = opened.value._server  # noqa: SLF001
-        self._reads: CallerReads | None = server.host.caller_reads(server, self.bridge.pulse)
+        self._reads: CallerReads | None = server.host.caller_reads(server, self.bridge.pinger)
         self._main_thread = threading.main_thread().ident
 
     @property
@@ -103,8 +103,8 @@ class Caller:
         If the node's event loop is blocked during an import, return early and let the call finish by itself: the replay
         of the log may be waiting for that import.
         """
-        pulse = self.bridge.pulse
-        self._call(function, None, until=lambda: pulse.is_held_for(GRACE_SECONDS) and bool(being_imported()))
+        pinger = self.bridge.pinger
+        self._call(function, None, until=lambda: pinger.is_held_for(GRACE_SECONDS) and bool(being_imported()))
 
     def read_here(self, function: Callable[[Any], T], consistency: str, timeout: Duration | None) -> tuple[T] | None:
         """Try a lease or stale read in the calling thread.  Returns ``(value,)``, or None to leave it to the node."""

@@ -128,7 +128,7 @@ class Session(Generic[CommandT, ResultT]):
             self._is_closed = True
             bridge = self._caller.bridge
             try:
-                call(bridge, self._block.leave, patience=bridge.pulse.patience.for_close)
+                call(bridge, self._block.leave, patience=bridge.pinger.timeouts.for_close)
             except (trio.ClosedResourceError, TimeoutError):
                 bridge.soon(self._block.cancel)
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import attrs
 
-from trio_raft._calls.versions import SupportedVersions
+from trio_raft._calls.versions import Code
 from trio_raft._errors import ConfigurationError, StateMachineError, StorageError, error_text, is_wrong_thread
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
@@ -29,7 +29,7 @@ class MachineInfo:
     applied_index: LogIndex | None
     """``StateMachine.applied_index``: the last entry in the state that the machine itself keeps on disk, or None.
     It is known only once the node has its directory."""
-    code: SupportedVersions = attrs.field(factory=SupportedVersions)
+    code: Code = attrs.field(factory=Code)
 
     @property
     def restores(self) -> bool:

@@ -12,7 +12,7 @@ The calls of clients:
 * ``client_service`` takes them, and ``client_connection`` frames the replies.
 * ``client_queries`` answers the queries.
 * ``client_guard`` checks a limited client's rights.
-* ``beats`` tells idle clients that this member is alive.
+* ``client_heartbeats`` tells idle clients that this member is alive.
 * ``roster`` admits and lists the clients, and ``spares`` holds their spare connections.
 
 For both:

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from trio_raft._runtime.pulse import LoopPinger
+from trio_raft._runtime.loop_pinger import LoopPinger
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.requests.in_caller import UsualWay, release_if_owned
 from trio_raft._sqlite.queries.readers import ReaderPool, ReadTransaction
@@ -31,11 +31,11 @@ class KeptTransaction:
     """Holds the connection on which plain threads read in turn, and keeps its read transaction open between reads."""
 
     def __init__(
-        self, server: Server, pulse: LoopPinger, readers: ReaderPool, view: Callable[[ReadTransaction], object]
+        self, server: Server, pinger: LoopPinger, readers: ReaderPool, view: Callable[[ReadTransaction], object]
     ) -> None:
         """``readers`` is a connection pool for this object alone.  ``view`` makes a read-only copy of the machine."""
         self._server = server
-        self._pulse = pulse
+        self._pinger = pinger
         self._readers = readers
         self._view = view
         self.turn = threading.RLock()
@@ -75,7 +75,7 @@ class KeptTransaction:
         if not is_in_series or server.state.commit_index > self._index:
             self._release()
         elif not self._is_watched:
-            self._pulse.soon(self._start_watching)
+            self._pinger.soon(self._start_watching)
             self._is_watched = True
         return value
 

@@ -5,7 +5,7 @@ the latest wall-clock time that a majority vouches for, as for log time.  So one
 nothing.
 
     the leader finds                                              and then
-    the calendar wrong, by the same amount for CORRECT_AFTER_SECONDS   sets it to the nearest such date
+    the calendar off by one amount for CORRECT_AFTER_SECONDS      sets it to the nearest such date
     the calendar in doubt, and log time at the clocks             does that at once, because log time may have stepped
     the calendar in doubt otherwise                               confirms it
     log time slewed, or no longer slewed                          changes the calendar's rate, so that it keeps pace

@@ -45,7 +45,7 @@ class ConditionTimer:
 
 @attrs.define
 class _Ping:
-    lapse: ConditionTimer = attrs.field(factory=ConditionTimer)
+    timer: ConditionTimer = attrs.field(factory=ConditionTimer)
     is_answered: bool = False
 
     def answer(self) -> None:
@@ -71,7 +71,7 @@ class LoopPinger:
     def __init__(self, token: trio.lowlevel.TrioToken) -> None:
         self._token = token
         self._ping = _Ping(is_answered=True)
-        self.patience = BlockedLoopTimeouts()
+        self.timeouts = BlockedLoopTimeouts()
         self.holder: int | None = None
         """The id of another thread that is keeping the event loop paused in order to read the state, if any."""
         self.why_held: Callable[[], str] = str
@@ -81,7 +81,7 @@ class LoopPinger:
 
     @property
     def has_limits(self) -> bool:
-        return self.patience.after_timeout < math.inf
+        return self.timeouts.after_timeout < math.inf
 
     def is_held_for(self, seconds: float) -> bool:
         return seconds < math.inf and self.held_seconds() >= seconds
@@ -89,7 +89,7 @@ class LoopPinger:
     def held_seconds(self) -> float:
         """For how long the loop has not answered.  That time grows only while some thread keeps asking."""
         if not self._ping.is_answered:
-            return self._ping.lapse.look()
+            return self._ping.timer.look()
         ping = _Ping()
         if self.soon(ping.answer):  # First, or Ctrl-C could leave a ping that was never sent.
             self._ping = ping
@@ -104,11 +104,11 @@ class LoopPinger:
         return True
 
 
-_pulse = trio.lowlevel.RunVar[LoopPinger | None]("pulse", None)
+_pinger = trio.lowlevel.RunVar[LoopPinger | None]("pinger", None)
 
 
-def current_pulse() -> LoopPinger:
+def current_pinger() -> LoopPinger:
     """The ``LoopPinger`` that monitors the current Trio run, created on first use.  Call this in a Trio task."""
-    pulse = _pulse.get() or LoopPinger(trio.lowlevel.current_trio_token())
-    _pulse.set(pulse)
-    return pulse
+    pinger = _pinger.get() or LoopPinger(trio.lowlevel.current_trio_token())
+    _pinger.set(pinger)
+    return pinger
