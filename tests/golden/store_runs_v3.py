@@ -35,6 +35,7 @@ from trio_raft._values.digest import digest_of
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._machine import leases, schedules
 
 COMMANDS, QUERIES = CommandCodec(v3.Command), CommandCodec(v3.Query)
 RESULTS, ANSWERS = OutcomeCodec(v1.Result), OutcomeCodec(v1.Answer)
@@ -68,10 +69,8 @@ def limits_of(run):
     if run != "crowded":
         yield
         return
-    with (
-        mock.patch("trio_raft.store._machine.leases.MAX_LEASES", 7),
-        mock.patch("trio_raft.store._machine.schedules.MAX_SCHEDULES", 2),
-    ):
+    prefix = "MAX" if hasattr(leases, "MAX_LEASES") else "MOST"  # Releases before 0.13.0 have the latter.
+    with mock.patch.object(leases, f"{prefix}_LEASES", 7), mock.patch.object(schedules, f"{prefix}_SCHEDULES", 2):
         yield
 
 
