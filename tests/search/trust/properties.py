@@ -73,7 +73,7 @@ def problems_of(name, trust, condition):
     """What a real member reports of itself."""
     events = SimpleNamespace(publish=lambda event: None, publish_finding=lambda event: None)
     member = MemberTrust(SimpleNamespace(node_id=name, events=events, note_trust_changed=lambda: None))
-    member.begin(SavedTrust(trust, since=1), notes=None, parts=None)
+    member.begin(SavedTrust(trust, since=1), notes=None, hooks=None)
     if condition is ApplyCondition.HALTED:
         member.halt(SimpleNamespace(problem="it lacks a command", remedy="Deploy that command"), "")
     elif condition is ApplyCondition.REFUSED:
