@@ -1,24 +1,30 @@
 """Prepare errors for the caller of a replay.  Their texts are written for the operator of a node that has stopped."""
 
+import re
 from bdb import BdbQuit
 from types import TracebackType
 
+from trio_raft._calls.session_table import take_sessions
 from trio_raft._errors import (
     CannotApply,
     ConfigurationError,
     IncompatibleVersion,
     MethodFailed,
+    RaftError,
     ReplayDiffers,
     StateMachineError,
     StorageError,
-    is_unfit,
     linked_errors,
 )
 from trio_raft._log_text import with_log_text
+from trio_raft._replay.history_copy import HistoryCopy
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import problem_of
-from trio_raft._values.plain import NotInUnion
 from trio_raft.store import StoreMachine
+from trio_raft.store._machine.state import unpacked
+
+_STORE_COMMAND = re.compile(r"'(OwnMachineCommand|Store\w+V\d+)'")
+"""The name of a store's command, as an error quotes it."""
 
 
 def reword(error: Exception) -> None:
@@ -35,22 +41,37 @@ def reword(error: Exception) -> None:
         case IncompatibleVersion():
             text = f"{error.what} has version {error.found}, but the replay's code knows only {error.supported}"
             text += ". Replay with later code"
+        case ConfigurationError():
+            text = str(error)
         case _:
             return
+    text = text.replace("upgrade this node", "replay with that code")
+    text = text.replace(", and move this member's database away", "")
     error.args = (text,)
     with_log_text(error)
 
 
-def suggest_store(error: Exception, host: MachineHost, *, is_at_start: bool) -> None:
-    """Extend an error about data that the machine cannot read, because a class may have run beside a store."""
-    is_refusal = isinstance(error, StateMachineError | IncompatibleVersion) or is_unfit(error)
-    is_misfit = (is_at_start and is_refusal) or any(isinstance(each, NotInUnion) for each in linked_errors(error))
-    if is_misfit and len(host.machines) == 1 and host.storage is None:  # A database cannot run beside a store.
+def suggest_store(error: Exception, host: MachineHost, copy: HistoryCopy, *, is_at_start: bool) -> None:
+    """Extend an error about a store's command or snapshot, which a class alone cannot read, nor a store without it."""
+    if len(host.machines) > 1 or host.storage is not None:  # A database cannot run beside a store.
+        return
+    if _STORE_COMMAND.search(str(error)) or (is_at_start and _has_snapshot_of_store(copy)):
         name = "YourClass" if isinstance(host.machine, StoreMachine) else type(host.machine).__name__
         advice = f"If the node ran a class beside a store, replay trio_raft.store.StoreMachine({name}())"
         error.args = (f"{str(error).removesuffix('.')}. {advice}",)
         if isinstance(error, ConfigurationError):
             error.problem += f". {advice}"
+
+
+def _has_snapshot_of_store(copy: HistoryCopy) -> bool:
+    if copy.start is None:
+        return False
+    pieces = copy.snapshots.read(copy.start).state()
+    try:
+        unpacked(take_sessions(pieces)[1] if copy.start.meta.has_sessions else pieces)
+    except (ValueError, RaftError):
+        return False
+    return True
 
 
 def with_own_frames(error: Exception) -> Exception:
