@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import threading
 from itertools import pairwise
 from pathlib import Path
 
@@ -166,6 +167,9 @@ async def test_replays_and_listings_beside_a_node_that_writes_and_compacts(tmp_p
         nursery.cancel_scope.cancel()
     assert [got[step.result[0] - 1] for step in replayed] == outcomes(replayed)
     assert not segment_path(directory, 1).exists()
+    threads = set(threading.enumerate())
+    read()  # Once more without the node, which starts threads of its own.
+    assert set(threading.enumerate()) <= threads
     assert [each.name for each in tmp_path.iterdir()] == ["n1"]
     if os.path.isdir("/proc/self/fd"):
         assert [each for each in Path("/proc/self/fd").iterdir() if each.resolve().is_relative_to(tmp_path)] == []
