@@ -81,10 +81,12 @@ def database_of(name):
     return Rack if format_of(name) >= 3 else Shelf
 
 
-def check_program(root, facts, machine, start, misfit):
+def check_program(root, facts, machine, start, misfit, *, has_record):
     """Require the recorded contents, and the outcomes that ``busy_programs.py`` has got with its command keys."""
-    commands, contents = replay_program(root / "n1", machine, backup=backup_for(start, root / "n1"))
-    assert contents == facts["contents"]
+    with replay(root / "n1", machine, backup=backup_for(start, root / "n1")) as steps:
+        commands = [step for step in steps if step.command is not None]
+        assert machine.contents() == facts["contents"]
+    assert steps.checked == (len(commands) if has_record else 0)
 
     program = type(machine)
     parts = ["snapshot", "log"] if start == "log" else ["log"]
@@ -107,7 +109,7 @@ def check_program(root, facts, machine, start, misfit):
 @samples("classes")
 def test_class(name, start, tmp_path):
     facts = unpack_sample("classes", name, tmp_path)
-    check_program(tmp_path, facts, class_of(name)(), start, TypeError)
+    check_program(tmp_path, facts, class_of(name)(), start, TypeError, has_record=format_of(name) >= 2)
 
 
 @from_both_starts
@@ -116,7 +118,8 @@ def test_database(name, start, tmp_path):
     """Unlike a node's rebuild, a replay needs no consent on other versions of SQLite and Python."""
     facts = unpack_sample("databases", name, tmp_path)
     misfit = TypeError if format_of(name) == 1 else MethodFailed
-    check_program(tmp_path, facts, database_of(name)(tmp_path / "replay.db"), start, misfit)
+    database = database_of(name)(tmp_path / "replay.db")
+    check_program(tmp_path, facts, database, start, misfit, has_record=format_of(name) >= 3)
 
 
 @samples("classes")
