@@ -1,6 +1,7 @@
 """``log inspect`` shows commands as calls, finds them by that text, and reads beside a running node."""
 
 import json
+import re
 import tracemalloc
 from datetime import date
 from typing import Any
@@ -15,12 +16,13 @@ from tests.replicated.conftest import config, short_first_start
 from tests.storage.support import append
 from tests.tools.support import contents, flip, start_of, with_node
 from trio_raft.__main__ import main
-from trio_raft._cli.offline import calls, commands
+from trio_raft._cli.offline import calls, commands, search
 from trio_raft._sqlite.operator_sql import operator_command
 from trio_raft._storage.files import SECTOR_BYTES
 from trio_raft._storage.log_segments import segment_path
 from trio_raft._types.entry import EntryKind, in_session, make_entry
 from trio_raft.store import StoreMachine, use_store
+from trio_raft.store._format import batches, commands_v1, commands_v2
 
 __all__ = ["config", "short_first_start"]
 
@@ -105,6 +107,55 @@ async def test_a_store_shows_its_values_and_the_calls_of_its_class(config, find)
         assert (len(found), any(call.startswith("StoreBatchV2(commits=[") for call in found)) == (4, True)
 
 
+def batch_of(*changes):
+    """The data of a store's batch, with one commit for each change."""
+    commits = [batches.pack_commit(commands_v2.StoreCommitV2([change], {}, "", "")) for change in changes]
+    return msgpack.packb(["StoreBatchV2", {"commits": batches.batch_of(commits).commits}])
+
+
+def test_a_batch_shows_the_commits_that_were_found(tmp_path, find):
+    data = batch_of(*(commands_v1.DeleteV1(f"user/{number}/name") for number in range(50)))
+    with_node(tmp_path / "n1", start_of(1), [append(entry_of(data))]).close()
+    commit = "StoreCommitV2(changes=[DeleteV1(key='user/40/name')], expect={}, holding='', finish='')"
+    assert find(tmp_path / "n1", "user/40/") == [f"StoreBatchV2(commits=[{commit}], others=49)"]
+    assert find(tmp_path / "n1", "StoreBatchV2") == [calls.call_text(entry_of(data))]
+
+
+VALUES = [None, True, False, -1.5e300, float("-inf"), float("nan"), 5700, UUID(int=1 << 99).bytes, b"raw", b"\xffraw"]
+VALUES += ['O\'Brien "Jr"', "Straße", "two\nlines", "C:\\new", msgpack.Timestamp(1), msgpack.ExtType(1, b"x")]
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        msgpack.packb(["f", {"values": VALUES}]),
+        msgpack.packb(77),
+        batch_of(
+            commands_v1.PutV1("k", msgpack.packb({"name": "Ada"}), None, ""),
+            commands_v1.DeleteV1("k"),
+            commands_v1.AddV1("k", 1),
+            commands_v2.AddV2("k", 1, 2.0),
+            commands_v1.PushV1("q", b"1"),
+            commands_v2.PushV2("q", b"1", 2.0),
+        ),
+    ],
+    ids=range(3),
+)
+def test_each_part_of_a_call_is_found_with_and_without_its_quotes(data):
+    entry = entry_of(data)
+    text = calls.call_text(entry, is_whole=True)
+    for part in text, *text.split(", "), *re.findall(r"[^ ()\[\]{},=]*\w", text):
+        assert search.Search(part.encode()).finds(entry), part
+        assert search.Search(re.sub(r"\\?'|\"", "", part).encode()).finds(entry), part
+
+
+def test_a_search_formats_no_entry_that_lacks_one_of_its_words(monkeypatch):
+    monkeypatch.delattr(search, "call_text")
+    entry = entry_of(batch_of(commands_v1.DeleteV1("user/1")))
+    for text in b"user/2", b"key='user/2'", b"Ada Lovelace", b"customer=42":
+        assert not search.Search(text).finds(entry)
+
+
 @pytest.mark.parametrize(
     ("data", "text"),
     [
@@ -161,7 +212,8 @@ def test_beside_a_node_only_entries_are_listed(running, capsys):
     assert json.loads(capsys.readouterr().out) == {"ok": True, "log": None, "entries": [entry]}
     for words in (["inspect"], ["verify", "--find", "add"]):
         assert main(["log", *words, str(running), "--json"]) == 1
-        assert json.loads(capsys.readouterr().out)["error"]["type"] == "DirectoryInUse"
+        error = json.loads(capsys.readouterr().out)["error"]
+        assert (error["type"], "--find" in error["message"]) == ("DirectoryInUse", words == ["inspect"])
     assert contents(running) == before
 
 
