@@ -4,6 +4,7 @@ import re
 from bdb import BdbQuit
 from types import TracebackType
 
+from trio_raft._calls.command_codec import names_in
 from trio_raft._calls.session_table import take_sessions
 from trio_raft._errors import (
     CannotApply,
@@ -20,11 +21,11 @@ from trio_raft._log_text import with_log_text
 from trio_raft._replay.history_copy import HistoryCopy
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import problem_of
+from trio_raft._values.plain import NotInUnion
 from trio_raft.store import StoreMachine
 from trio_raft.store._machine.state import unpacked
 
-_STORE_COMMAND = re.compile(r"'(OwnMachineCommand|Store\w+V\d+)'")
-"""The name of a store's command, as an error quotes it."""
+_STORE_COMMAND = re.compile(r"OwnMachineCommand|Store\w+V\d+")
 
 
 def reword(error: Exception) -> None:
@@ -52,10 +53,11 @@ def reword(error: Exception) -> None:
 
 
 def suggest_store(error: Exception, host: MachineHost, copy: HistoryCopy, *, is_at_start: bool) -> None:
-    """Extend an error about a store's command or snapshot, which a class alone cannot read, nor a store without it."""
+    """Extend an error about a store's data, which a class cannot read alone, nor a store without its class."""
     if len(host.machines) > 1 or host.storage is not None:  # A database cannot run beside a store.
         return
-    if _STORE_COMMAND.search(str(error)) or (is_at_start and _has_snapshot_of_store(copy)):
+    is_misfit = is_at_start or any(isinstance(each, NotInUnion) for each in linked_errors(error))
+    if is_misfit and _is_of_store(copy):
         name = "YourClass" if isinstance(host.machine, StoreMachine) else type(host.machine).__name__
         advice = f"If the node ran a class beside a store, replay trio_raft.store.StoreMachine({name}())"
         error.args = (f"{str(error).removesuffix('.')}. {advice}",)
@@ -63,9 +65,9 @@ def suggest_store(error: Exception, host: MachineHost, copy: HistoryCopy, *, is_
             error.problem += f". {advice}"
 
 
-def _has_snapshot_of_store(copy: HistoryCopy) -> bool:
+def _is_of_store(copy: HistoryCopy) -> bool:
     if copy.start is None:
-        return False
+        return any(map(_STORE_COMMAND.fullmatch, names_in(copy.first_command)[:1]))
     pieces = copy.snapshots.read(copy.start).state()
     try:
         unpacked(take_sessions(pieces)[1] if copy.start.meta.has_sessions else pieces)
