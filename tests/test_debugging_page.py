@@ -110,8 +110,20 @@ def test_the_slow_method_comes_first(recipe, monkeypatch):
     assert line.startswith("[('count', 5), ")
 
 
-def test_a_rehearsal_times_the_migration_and_counts_what_it_has_checked(recipe):
-    *_, migration, summary = recipe("Rehearse a deploy", with_migration("alter table accounts add column note"))
+class TidyBank(Bank):
+    migrations = [*Bank.migrations, "alter table accounts add column until default 1"]
+
+    def next_expiry(self):
+        return self.db.execute("select min(until) from accounts").fetchone()[0] if self.state_version > 2 else None
+
+    def expire(self, time):
+        self.db.execute("update accounts set until = null")
+
+
+@pytest.mark.parametrize("bank", [with_migration("alter table accounts add column note"), TidyBank])
+def test_a_rehearsal_times_the_migration_and_counts_what_it_has_checked(recipe, bank):
+    """Also if the migration makes something expire at once."""
+    *_, migration, summary = recipe("Rehearse a deploy", bank)
     assert re.fullmatch(r"version 3: \d+\.\d\d s", migration)
     assert summary == "checked 2 of 2 commands"
 
