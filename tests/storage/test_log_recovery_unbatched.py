@@ -1,8 +1,9 @@
 """The start of a log with many small batches: its verdicts, its work and its memory."""
 
-import cProfile
+import gc
 import hashlib
 import struct
+import sys
 import tracemalloc
 import zlib
 
@@ -105,10 +106,16 @@ def test_start_makes_few_calls_for_each_write():
 
     def calls_after(writes):
         disk = sparse_log(writes)
-        with cProfile.Profile() as profile:
+        events = []
+        earlier = sys.getprofile()
+        gc.disable()  # A collection would add the finalizers of other tests' objects.
+        sys.setprofile(lambda _frame, event, _: events.append(event))  # From 3.12, cProfile sees other threads too.
+        try:
             start(disk)
-        # A built-in function has a text as its code.  Python 3.15 counts those even with ``builtins=False``.
-        return sum(each.callcount for each in profile.getstats() if not isinstance(each.code, str))
+        finally:
+            sys.setprofile(earlier)
+            gc.enable()
+        return events.count("call")
 
     assert 0 < calls_after(60) - calls_after(10) <= 50 * 12
 
