@@ -116,13 +116,16 @@ def batch_of(*changes):
 def test_a_batch_shows_the_commits_that_were_found(tmp_path, find):
     data = batch_of(*(commands_v1.DeleteV1(f"user/{number}/name") for number in range(50)))
     with_node(tmp_path / "n1", start_of(1), [append(entry_of(data))]).close()
-    commit = "StoreCommitV2(changes=[DeleteV1(key='user/40/name')], expect={}, holding='', finish='')"
-    assert find(tmp_path / "n1", "user/40/") == [f"StoreBatchV2(commits=[{commit}], others=49)"]
+    [call] = find(tmp_path / "n1", "7/name")
+    assert re.findall(r"DeleteV1\(key='user/(\d+)/name'\)", call) == ["7", "17", "27", "37", "47"]
+    assert call.endswith("]) (5 of 50 commits match)")
+    [call] = find(tmp_path / "n1", "user/")
+    assert (len(call) < 1100, call.endswith("...]) (50 of 50 commits match)")) == (True, True)
     assert find(tmp_path / "n1", "StoreBatchV2") == [calls.call_text(entry_of(data))]
 
 
 VALUES = [None, True, False, -1.5e300, float("-inf"), float("nan"), 5700, UUID(int=1 << 99).bytes, b"raw", b"\xffraw"]
-VALUES += ['O\'Brien "Jr"', "Straße", "two\nlines", "C:\\new", msgpack.Timestamp(1), msgpack.ExtType(1, b"x")]
+VALUES += ['O\'Brien "Jr"', "Straße", "two\nlines", "C:\\new\\", msgpack.Timestamp(1), msgpack.ExtType(1, b"x")]
 
 
 @pytest.mark.parametrize(
@@ -146,7 +149,7 @@ def test_each_part_of_a_call_is_found_with_and_without_its_quotes(data):
     text = calls.call_text(entry, is_whole=True)
     for part in text, *text.split(", "), *re.findall(r"[^ ()\[\]{},=]*\w", text):
         assert search.Search(part.encode()).finds(entry), part
-        assert search.Search(re.sub(r"\\?'|\"", "", part).encode()).finds(entry), part
+        assert search.Search(re.sub(r"['\"]", "", part.replace("O\\'", "O")).encode()).finds(entry), part
 
 
 def test_a_search_formats_no_entry_that_lacks_one_of_its_words(monkeypatch):
