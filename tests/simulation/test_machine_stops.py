@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import suppress
 
 import pytest
 
@@ -233,9 +233,14 @@ def backtrack():
     re.fullmatch("(a+)+", "a" * 100 + "!")
 
 
+connections = []
+"""``nothing_left`` closes these, because the check interrupts a hung call's own cleanup too."""
+
+
 def endless_sql():
-    with closing(sqlite3.connect(":memory:")) as db:
-        db.execute(ENDLESS_SQL)
+    db = sqlite3.connect(":memory:", check_same_thread=False)
+    connections.append(db)
+    db.execute(ENDLESS_SQL)
 
 
 HANGS = {each.__name__: each for each in (loop, stubborn_loop, bare_except, sleep, deadlock, backtrack, endless_sql)}
@@ -252,6 +257,8 @@ def nothing_left(monkeypatch):
     monkeypatch.setattr(watchdog, "TICK_SECONDS", 0.02)
     threads, tracer = set(threading.enumerate()), sys.gettrace()
     yield
+    while connections:
+        connections.pop().close()
     assert set(threading.enumerate()) <= threads
     assert signal.getsignal(signal.SIGVTALRM) is signal.SIG_DFL
     assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0)
