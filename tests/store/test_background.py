@@ -566,6 +566,7 @@ async def staged(situation, seed, clusters):
         clusters.append(cluster)
         application = applications.Applications(cluster, seed)
         application.has_faults = False
+        application.report_seconds = [0, 0.5]  # After a longer one's grace, any start is within the tolerance.
         nursery.start_soon(run_and_deploy)
         while not application.starts["report"]:  # noqa: ASYNC110  # the application has no event for it
             await trio.sleep(0.05)
