@@ -136,6 +136,25 @@ async def test_gevent(tmp_path, steps, arguments):
 
 
 @on_asyncio
+async def test_a_timeout_names_a_pause_only_while_it_lasts(tmp_path):
+    async with cluster(tmp_path) as [node]:
+        await node.pause_writes()
+        with trio_raft.SyncClient(node.leader_address, "aio", Board) as client:
+            members = client._client.get().value._members
+            while not members.is_paused():  # noqa: ASYNC110  # no event tells it
+                await asyncio.sleep(0.01)
+            for urgent in False, True:
+                with pytest.raises(TimeoutError, match="the writes are paused for a deploy"):
+                    client.propose("a", urgent=urgent, timeout=0.05)
+            await node.resume_writes()
+            while members.is_paused():  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            with pytest.raises(TimeoutError) as caught:
+                client.query("never", timeout=0.05)
+            assert "pause" not in str(caught.value)
+
+
+@on_asyncio
 async def test_urgent_command(tmp_path, monkeypatch):
     urgency, call = {}, Link.call
 

@@ -376,7 +376,9 @@ async def test_a_member_without_the_guard_waits_until_it_has_it(raft_cluster, mo
         with trio.move_on_after(10), pytest.raises(trio_raft.RaftError):
             await cluster.nodes[upgraded].query(Old.titles())
         [fenced] = [each for each in (await cluster.leader().status()).problems if each.code == "fenced"]
-        assert fenced.remedy.endswith(f"reject {ticket.index} of term {ticket.term}")
+        assert "reject" not in fenced.remedy  # The others have applied the entry.
+        [own] = [each for each in cluster.nodes[upgraded].statistics().problems if each.code == "fenced"]
+        assert own.remedy.endswith(f"reject {ticket.index} of term {ticket.term}")
         await cluster.deploy(Guarded)
         for node in cluster.nodes.values():
             assert await node.query(Old.titles()) == ["first", "before", "during"]

@@ -197,7 +197,18 @@ async def test_a_tie_ends_with_the_new_code(raft_cluster):
         assert [await income(node) for node in cluster.nodes.values()] == [10, 10, 10]
 
 
-async def test_members_that_have_all_halted_reject_the_entry(raft_cluster):
+async def remedy_of_halted(cluster, name, *, offers_reject):
+    """The remedy in the status, which leads with the guard, and promises no way back."""
+    remedy = (await problems(cluster.nodes[name], "fenced"))[name].remedy
+    assert remedy.startswith("Add the guard `if self.entry.version < 3` to Unguarded.add")
+    assert remedy.count("earlier code") == remedy.count("earlier code if it still starts") == 1
+    for way in "If no member has applied the entry, reject it", "trio-raft reject", "accept_replay":
+        assert (way in remedy) == offers_reject
+    return remedy
+
+
+@pytest.mark.parametrize("way", ["guard", "earlier code", "reject", "accept_replay"])
+async def test_members_that_have_all_halted_go_on_by_each_way_of_the_remedy(raft_cluster, way):
     async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
         cluster.expect_divergence()
         await cluster.client().propose(Old.add("before"))
@@ -206,18 +217,55 @@ async def test_members_that_have_all_halted_reject_the_entry(raft_cluster):
         await cluster.deploy(Unguarded)
         ticket = await (await cluster.wait_leader()).submit(Unguarded.add("during"))
         await trio.sleep(3)
-        assert (await problems(cluster.nodes["n1"], "fenced"))["n1"].remedy.startswith("Add the guard")
+        await remedy_of_halted(cluster, "n1", offers_reject=False)  # For all that it knows, n3 has applied the entry.
         await cluster.start("n3")
         await trio.sleep(10)
-        for code, member in ("no_leader", ""), ("fenced", "n1"):
-            remedy = (await problems(cluster.nodes["n1"], code))[member].remedy
-            assert remedy.startswith("If no member has applied the entry, reject it")
-        await cluster.kill(*cluster.ids)
         for name in cluster.ids:
-            cluster.reject(name, index=ticket.index, term=ticket.term)
+            assert f"accept_replay={ticket.index}," in await remedy_of_halted(cluster, name, offers_reject=True)
+        assert (await problems(cluster.nodes["n1"], "no_leader"))[""].remedy == "Follow the remedy for n1"
+        await cluster.kill(*cluster.ids)
+        if way == "reject":
+            for name in cluster.ids:
+                cluster.reject(name, index=ticket.index, term=ticket.term)
+        elif way == "accept_replay":
+            config_of = cluster._config_of
+            cluster._config_of = lambda each: attrs.evolve(config_of(each), accept_replay=ticket.index)
+        else:
+            await cluster.deploy(Guarded if way == "guard" else Old)
         await cluster.start()
-        await cluster.client().propose(Unguarded.add("after"))
-        assert await cluster.client().query(Old.titles()) == ["first", "before", "after"]
+        await cluster.client().propose(Old.add("after"))
+        kept = ["during"] if way in ("guard", "earlier code") else []
+        for node in cluster.nodes.values():
+            assert await node.query(Old.titles()) == ["first", "before", *kept, "after"]
+
+
+@pytest.mark.parametrize("upgraded", [1, 2, 3])
+async def test_the_guard_ends_a_rolling_deploy_that_has_halted_members(raft_cluster, upgraded):
+    """Each member halts at another entry.  With the third, no member serves."""
+    async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
+        cluster.expect_divergence()
+        await lead(cluster, "n3")
+        for name in cluster.ids[:upgraded]:
+            await cluster.deploy(Unguarded, name, orderly=True)
+            await (await cluster.wait_leader()).submit(Old.add(name))
+            await trio.sleep(3)
+        for name in cluster.ids[:upgraded]:
+            await remedy_of_halted(cluster, name, offers_reject=False)
+        await cluster.deploy(Guarded, orderly=True)
+        for node in cluster.nodes.values():
+            assert await node.query(Old.titles()) == ["first", *cluster.ids[:upgraded]]
+        assert not (await (await cluster.wait_leader()).verify()).diverged
+
+
+async def test_a_halted_member_that_the_quorum_needs_is_told_of_the_guard_first(raft_cluster):
+    async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
+        cluster.expect_divergence()
+        leader = await lead(cluster, "n3")
+        await cluster.deploy(Unguarded, "n1", orderly=True)
+        await leader.propose(Old.add("during"))
+        await cluster.kill("n2")
+        await trio.sleep(3)
+        assert (await remedy_of_halted(cluster, "n1", offers_reject=False)).endswith("first bring back n2")
 
 
 class HalfGuarded(Unguarded):
@@ -246,6 +294,7 @@ async def test_an_entry_that_a_halted_member_has_applied_is_not_to_be_rejected(r
         assert cluster.nodes["n3"].statistics().last_applied > cluster.nodes["n1"].statistics().last_applied
         fenced = await problems(cluster.nodes["n1"], "fenced")
         assert all(fenced[name].remedy.startswith("Add the guard") for name in cluster.ids)
+        assert not any("reject" in each.remedy for each in fenced.values())
         assert "reject" not in (await problems(cluster.nodes["n1"], "no_leader"))[""].remedy
         await cluster.deploy(Guarded)
 

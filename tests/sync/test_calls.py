@@ -260,8 +260,10 @@ def test_a_write_waits_in_a_pause(node):
     index = node.pause_writes(timeout=PATIENCE)
     assert node.writes_paused
     write = in_thread(node.propose, "a")
-    with pytest.raises(TimeoutError):
+    with pytest.raises(TimeoutError, match="the writes are paused"):
         node.propose("given up", timeout=0.05)
+    with node.session() as session, pytest.raises(TimeoutError, match="the writes are paused"):
+        session.propose("given up", timeout=0.05)
     assert node.pause_writes(timeout=PATIENCE) == index
     assert commands_of(node) == []
     node.resume_writes(timeout=PATIENCE)

@@ -95,6 +95,7 @@ class Client(Generic[MachineT_co]):
                 give_up_if_late=partial(members.give_up_if_late, COMMAND),
                 keeps_order=urgent,
                 run_blocking=members.run_blocking,
+                is_paused=members.is_paused,
             )
 
         # Urgent commands get their own session, because a session limits how far commands get ahead of its oldest.

@@ -156,7 +156,7 @@ class DirectCaller:
     async def _call_and_lend(self, seconds: float | None, function: Callable[[], Awaitable[T]]) -> T:
         self._callers += 1
         try:
-            result = await within(seconds, self._members.why_not_connected, function)
+            result = await within(seconds, self._members.why_late, function)
         finally:
             self._callers -= 1
         link = self._members.link
@@ -260,7 +260,7 @@ class DirectCaller:
         return number
 
     async def _finish(self, seconds: float | None, began: float, rest: Rest) -> Any:
-        return await within(seconds, self._members.why_not_connected, rest, spent=self._clock.now() - began)
+        return await within(seconds, self._members.why_late, rest, spent=self._clock.now() - began)
 
 
 def _lendable_stream(link: Link) -> LendableStream | None:

@@ -207,7 +207,8 @@ class SyncClient(Generic[MachineT_co]):
     def _call(self, function: Callable[[Client[Any]], Awaitable[T]], timeout: float | None) -> T:
         opened = self._client.get()
         client = opened.value
-        return call(opened.bridge, within, timeout, lambda: client.why_not_connected, lambda: function(client))
+        why = client._members.why_late  # noqa: SLF001
+        return call(opened.bridge, within, timeout, why, lambda: function(client))
 
 
 class _SubscriberCaller:
