@@ -28,6 +28,8 @@ WRITERS = (*NODES, "job", "client")
 
 FIRST_CLASS = (ROOT / "examples" / "points_v1.py").read_text(encoding="utf-8")
 PAUSED_CLASS, HANDLER = blocks(PAGE, "With a pause")
+CLASS_OF_VERSION_2 = PAUSED_CLASS.replace("    points: int", "    state_version = 2\n\n    points: int")
+"""``test_deploy_recipe.py`` has the deploy without a higher version."""
 [BRANCHED_CLASS] = blocks(PAGE, "Without a pause")
 UNBRANCHED_CLASS = BRANCHED_CLASS.replace("1 if self.entry.version < 2 else 10", "10")
 
@@ -187,7 +189,7 @@ async def by_a_kill(cluster, source):
 @pytest.mark.parametrize(
     ("old", "new", "version"),
     [
-        pytest.param(with_sales(FIRST_CLASS), with_sales(PAUSED_CLASS) + CLASS_TOTAL, 2, id="class"),
+        pytest.param(with_sales(FIRST_CLASS), with_sales(CLASS_OF_VERSION_2) + CLASS_TOTAL, 2, id="class"),
         pytest.param(
             FIRST_DATABASE + DATABASE_SOLD, UNGUARDED_DATABASE + DATABASE_SOLD + DATABASE_TOTAL, 3, id="database"
         ),
@@ -196,7 +198,7 @@ async def by_a_kill(cluster, source):
 async def test_a_pause_needs_no_branch(cluster, old, new, version, restart):
     """The members, a leader job and a client keep writing, and know nothing of the pause (C9)."""
     assert "version <" not in new
-    pause, migrate = commands("With a pause")
+    pause, resume = commands("With a pause")
     cluster.role = "writer"
     await cluster.start(old)
     points = points_member.load(cluster.code)
@@ -206,7 +208,8 @@ async def test_a_pause_needs_no_branch(cluster, old, new, version, restart):
         assert (await cluster.run(pause)).status == 0
         before = await cluster.query("sold")
         await restart(cluster, new)
-        await cluster.repeat(migrate, until_it_says=f"State version {version} is in force.")
+        await cluster.repeat(resume, until_it_says="The writes go on.")
+        assert f"State version {version} is in force." in (await cluster.run("trio-raft migrate -d DIR")).output
         await cluster.wait_for_each_writer(besides=before)
         await cluster.check_health()
         nursery.cancel_scope.cancel()
@@ -250,7 +253,7 @@ def test_the_handler_refuses_only_writes_in_a_pause(tmp_path):
 
 
 async def test_beside_the_store_snapshots_replace_the_pause(cluster):
-    new = PAUSED_CLASS + CLASS_TOTAL
+    new = CLASS_OF_VERSION_2 + CLASS_TOTAL
     backup, migrate = commands("Beside the store", "class-guarantees")
     cluster.role = "store"
     await cluster.start(FIRST_CLASS)
