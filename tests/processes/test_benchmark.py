@@ -450,6 +450,15 @@ async def test_sqlite_start():
     assert min(row["ms"], row["baseline_ms"]) > 0
 
 
+@pytest.mark.soak
+async def test_class_start():
+    """Each program has its rows, with the times of both checkouts."""
+    ended = await run_program(BENCHMARKS / "class_start.py", f"--baseline={BENCHMARKS.parent}", "--rounds=1", "--json")
+    assert ended.status == 0, ended
+    assert len(ended.last_json) == 4
+    assert all(min(row["ms"], row["baseline_ms"]) > 0 for row in ended.last_json)
+
+
 @pytest.mark.usefixtures("warm_starts")
 async def test_sqlite_deploy():
     """Each deploy has its row, and no call fails.  Only ``make soak`` has a baseline, whose processes are no forks."""

@@ -4,6 +4,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.replicated.sources import load
 from tests.support.extent import extent
 from tests.support.ports import held_ports
 from tests.tasks.conftest import without_syncs
@@ -12,7 +13,7 @@ from trio_raft._storage.open_files import has_unfinished_work
 from trio_raft._types import lost_indexes
 from trio_raft.testing._machine_check import other_processes
 
-__all__ = ["without_syncs"]
+__all__ = ["load", "without_syncs"]
 
 SMALL_LOG = trio_raft.Limits(
     max_command_bytes="128KiB",

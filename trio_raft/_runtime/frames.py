@@ -18,21 +18,21 @@ from typing import Any
 
 def innermost_frames() -> dict[int, FrameType]:
     """The innermost stack frame of every thread, by thread id."""
-    frames: dict[int, FrameType] = _uncollected(sys._current_frames)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    frames: dict[int, FrameType] = uncollected(sys._current_frames)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     return frames
 
 
 def caller_of(frame: FrameType) -> FrameType | None:
-    caller: FrameType | None = _uncollected(partial(getattr, frame, "f_back"))
+    caller: FrameType | None = uncollected(partial(getattr, frame, "f_back"))
     return caller
 
 
 def variables_of(frame: FrameType) -> dict[str, Any]:
-    variables: dict[str, Any] = _uncollected(partial(getattr, frame, "f_locals"))
+    variables: dict[str, Any] = uncollected(partial(getattr, frame, "f_locals"))
     return variables
 
 
-def _uncollected(read: Callable[[], object]) -> Any:
+def uncollected(read: Callable[[], object]) -> Any:
     """Call a function that is written in C, with the collector off."""
     if sys.version_info >= (3, 12):
         return read()
