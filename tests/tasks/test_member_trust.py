@@ -191,7 +191,7 @@ async def member(nursery):
     member.snapshots = SimpleNamespace(supported=True, newest=None, restore_index=0, asked_for=0, promised_at=0.0)
     member.applicable_index = 0
     member.apply_lot = trio.lowlevel.ParkingLot()
-    member.host = MachineHost(Counter())
+    member.note_refusal = MachineHost(Counter()).note_refusal
     nursery.start_soon(repair_refusals, member)
     await trio.sleep(100)
     return member
