@@ -79,8 +79,9 @@ async def test_two_nodes_share_the_counter_and_a_signal_closes_each(tmp_path, mo
         assert (await first.post("/add/5")).json() == 5
         assert (await second.get("/value")).json() == 5
         assert (await second.get("/raft/livez")).status_code == 200
-        for program in programs:
-            program.process.send_signal(signal.SIGTERM)
+        assert (await second.post(f"/add/{10**30}")).status_code == 422
+        for program, number in zip(programs, (signal.SIGTERM, signal.SIGINT), strict=True):
+            program.process.send_signal(number)
             status, output = await ending_of(program)
             assert status == 0
             assert "Traceback" not in output
