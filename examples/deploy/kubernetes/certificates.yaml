@@ -1,8 +1,8 @@
 # Certificates for store.yaml, from cert-manager. Whoever may create a Certificate or read a Secret in this namespace
 # can act as a member, so give the store a namespace of its own.
 #
-# Tested: local processes accept and reload certificates with these names, usages and keys, in the symbolic links of a
-# mounted Secret. The test has issued them itself; cert-manager and Kubernetes have never seen this file.
+# cert-manager has never seen this file. OpenSSL stood in for it on Kubernetes 1.34, where the pods have run with
+# certificates of these names, usages and keys. The test suite repeats that, and a renewal, only with local processes.
 
 apiVersion: cert-manager.io/v1
 kind: Issuer
