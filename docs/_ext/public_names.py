@@ -41,8 +41,8 @@ KNOWN_ATTRIBUTES = ("Config", "Limits", "Snapshots", "StateMachine", "Timeouts")
 """The classes whose members the manual names alone.  Other members share their names with metrics and JSON keys."""
 
 STORE_PAGES = (
-    *("quickstart", "keys", "locks", "jobs", "schedules", "values", "namespaces", "outages", "store-testing"),
-    "guarantees",
+    *("store-quickstart", "keys", "locks", "jobs", "schedules", "values", "namespaces", "outages", "store-testing"),
+    "store-guarantees",
 )
 SUBJECTS = {
     **dict.fromkeys(STORE_PAGES, ("trio_raft.store.Store", "trio_raft.store")),

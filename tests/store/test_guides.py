@@ -43,7 +43,7 @@ def run(raft_store, capsys):
 
 @pytest.mark.parametrize("style", ["In plain Python", "With asyncio", "With Trio"])
 def test_quick_start(raft_store, run, style):
-    [program], [output] = blocks("quickstart", style), blocks("quickstart", "In plain Python", "text")
+    [program], [output] = blocks("store-quickstart", style), blocks("store-quickstart", "In plain Python", "text")
     program = re.sub(r"\w+\.sleep\(1\)", "raft_store.advance(0)", program)
     assert run(program, raft_store=raft_store) == output.splitlines()
 
@@ -197,7 +197,7 @@ def entered(block):
     ],
 )
 def test_a_shown_limit_is_the_last_value_that_works(raft_store, row, use, beyond):
-    limit = int(re.search(row, (DOCS / "guarantees.md").read_text(encoding="utf-8"))[1].replace(",", ""))
+    limit = int(re.search(row, (DOCS / "store-guarantees.md").read_text(encoding="utf-8"))[1].replace(",", ""))
     use(raft_store, limit)
     with pytest.raises(InvalidArgument):
         use(raft_store, limit + beyond)
