@@ -5,6 +5,8 @@ import inspect
 import threading
 import time
 from contextlib import contextmanager
+from itertools import product
+from types import new_class
 
 import attrs
 import pytest
@@ -283,6 +285,59 @@ def test_looking_at_a_slow_command_keeps_none_of_its_cursors_open(config, tmp_pa
         logged(caplog)
         RELEASED.set()
         assert ticket.wait(timeout=PATIENCE) is None
+
+
+def offers(name, ends):
+    try:
+        yield
+    finally:
+        ends.append((name, threading.get_ident()))
+
+
+def with_generators(ends):
+    """A method or a read function that drops one generator after it has hung, and ends another by its return."""
+
+    def method(self, command=None) -> None:
+        dropped = offers("dropped", ends)
+        kept = offers("kept", ends)
+        next(dropped)
+        next(kept)
+        hang()
+        del dropped
+        ends.append(("returns", threading.get_ident()))
+
+    return method
+
+
+@pytest.mark.parametrize(
+    ("call", "is_in_thread"),
+    [*product(["apply", "query", "read", "expire"], [False, True]), ("check", False), ("command", False)],
+)
+def test_looking_at_a_slow_call_delays_none_of_its_generators(config, caplog, call, is_in_thread):
+    ends = []
+    method = with_generators(ends)
+    body = {"runs_in_thread": is_in_thread, "apply": lambda self, entry: None}
+    if call == "expire":
+        body["next_expiry"] = lambda self: None if ends else 1.0
+    if call == "command":
+        machine = type("Seats", (trio_raft.Replicated,), {"method": trio_raft.command(method)})()
+    else:
+        machine = new_class(
+            "Seats", (trio_raft.StateMachine[str, None],), {}, lambda it: it.update(body, **{call: method})
+        )()
+    with sync.open_node(config, machine) as node:
+        make_call = {
+            "query": lambda: node.query("seats"),
+            "read": lambda: node.read(method),
+            "command": lambda: node.propose(type(machine).method()),
+        }.get(call, lambda: node.propose("take"))
+        made = in_thread(make_call)
+        assert logged(caplog)[0].place
+        RELEASED.set()
+        made.result(PATIENCE)
+        node.read(lambda _: None, timeout=PATIENCE)
+        thread = ends[0][1]
+        assert ends == [("dropped", thread), ("returns", thread), ("kept", thread)]
 
 
 def test_many_slow_commands_are_no_hang(config):

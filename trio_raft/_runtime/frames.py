@@ -8,17 +8,65 @@ House rule: the garbage collector belongs to the program.  No other thread may f
 
 import gc
 import sys
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import chain
-from operator import call
-from types import FrameType
-from typing import Any
+from itertools import chain, compress, repeat, takewhile
+from operator import attrgetter, call, is_, methodcaller
+from types import CodeType, FrameType
+from typing import Any, NamedTuple
+
+_current_frames = sys._current_frames  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+
+
+class Place(NamedTuple):
+    """Where a function of a stack is.  Unlike its frame, this keeps none of its variables alive."""
+
+    code: CodeType
+    offset: int
+    """That of its current instruction."""
+    globals: dict[str, Any]
+
+
+def other_threads() -> set[int]:
+    """The ids of all threads but this one."""
+    threads: set[int] = uncollected(partial(set, chain.from_iterable(map(call, [_current_frames]))))
+    return threads - {threading.get_ident()}
+
+
+def stack_of(thread: int) -> list[Place]:
+    """The stack of a thread, innermost function first; empty if the thread has ended."""
+    places = _read_stack(thread, partial(map, attrgetter("f_code", "f_lasti", "f_globals")))
+    return [Place(*each) for each in places]
+
+
+def frame_of(thread: int, code: CodeType) -> FrameType | None:
+    """The outermost frame of a thread that runs ``code``, if it still has one."""
+    found: list[FrameType] = _read_stack(
+        thread, lambda frames: compress(frames, map(is_, map(attrgetter("f_code"), frames), repeat(code)))
+    )
+    return found[-1] if found else None
+
+
+def _read_stack(thread: int, reader: Callable[[list[FrameType]], Iterable[Any]]) -> list[Any]:
+    """Return what an iterator, which ``reader`` makes of functions in C, yields for the frames of a thread.
+
+    A frame that is held when its function returns keeps the variables alive.  A generator's ``finally`` would then run
+    late, and in this thread.  So one call of ``list`` takes the frames, reads them and drops them.
+    """
+    frames: list[FrameType] = []
+    found: list[Any] = []
+    innermost = map(methodcaller("get", thread), map(call, [_current_frames]))
+    callers = map(attrgetter("f_back"), frames)
+    take = partial(frames.extend, takewhile(bool, chain(innermost, callers)))
+    steps: list[Callable[[], None]] = [take, partial(found.extend, reader(frames)), frames.clear]
+    uncollected(partial(list, map(call, steps)))
+    return found
 
 
 def innermost_frames() -> dict[int, FrameType]:
     """The innermost stack frame of every thread, by thread id."""
-    frames: dict[int, FrameType] = uncollected(sys._current_frames)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    frames: dict[int, FrameType] = uncollected(_current_frames)
     return frames
 
 
