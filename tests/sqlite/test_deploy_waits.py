@@ -5,11 +5,13 @@ import subprocess
 import sys
 from contextlib import closing
 
+import attrs
 import pytest
 import trio
 
 import trio_raft
 from tests.sqlite.machines import Sql, with_migrations
+from trio_raft._server.version_switch import VersionSwitch
 from trio_raft.testing import ClusterSettings
 
 ORDERS = "create table orders (item)"
@@ -68,6 +70,36 @@ async def test_a_handover_after_a_full_restart_still_awaits_the_migration(raft_c
                 nursery.start_soon(node.propose, NewShop.order())
             await (await cluster.wait_leader()).transfer_leadership()
         assert await (await cluster.wait_leader()).query(Sql.rows("select count(note) from orders")) == [(3,)]
+
+
+@pytest.mark.parametrize(
+    "difference", ["no handover", "a handover in an earlier term", "no member", "no failure", "a known version"]
+)
+async def test_a_predecessor_has_left_only_if_every_sign_says_so(raft_cluster, monkeypatch, difference):
+    """A leader that takes it for gone too early lets a command run before its migration."""
+    async with raft_cluster(Shop, REAL) as cluster:
+        old = await cluster.wait_leader()
+        await old.propose(Shop.order())
+        await old.aclose()
+        await trio.sleep(2)
+        server = (await cluster.wait_leader())._server
+        leadership = server.leadership
+        predecessor = leadership.followers[old.node_id]
+        switch = VersionSwitch(server, leadership, nursery=None)
+        assert switch._has_predecessor_left()
+        with monkeypatch.context() as patch:
+            match difference:
+                case "no handover":
+                    patch.setattr(server.candidacy, "ordered_by", None)
+                case "a handover in an earlier term":
+                    patch.setattr(server.candidacy, "ordered_term", leadership.term - 1)
+                case "no member":
+                    patch.delitem(leadership.followers, old.node_id)
+                case "no failure":
+                    patch.setattr(predecessor, "failures", 0)
+                case "a known version":
+                    patch.setattr(predecessor, "reply", attrs.evolve(predecessor.reply, state_version=2))
+            assert not switch._has_predecessor_left()
 
 
 def cache_sizes(opening):
