@@ -295,6 +295,39 @@ def use_sync_methods(config: trio_raft.Config) -> None:
         assert_type(store.query(Stock.names()), list[str])
 
 
+async def return_from_sessions(
+    node: trio_raft.Node[Stock], on_loop: trio_raft.aio.Node[Stock], plain: trio_raft.sync.Node[Stock]
+) -> list[int]:
+    async with node.session() as first, on_loop.session() as second:
+        with plain.session() as third:
+            return [
+                assert_type(await first.propose(Stock.take("tea")), int),
+                assert_type(await second.propose(Stock.take("tea")), int),
+                assert_type(third.propose(Stock.take("tea"), timeout=1), int),
+            ]
+
+
+async def use_any_session(session: trio_raft.Session[trio_raft.Command[Any], object]) -> None:
+    assert_type(await session.propose(Stock.take("tea")), int)
+
+
+async def use_narrow_session(session: trio_raft.Session[trio_raft.Command[int], object]) -> None:
+    assert_type(await session.propose(Stock.take("tea")), int)
+
+
+async def relay(source: trio_raft.Node[Stock], target: trio_raft.Node[Stock]) -> None:
+    async for change in source.changes(after=0):
+        left: int = await target.propose(change.command)
+    async with target.session() as session:
+        await use_any_session(session)
+        await use_narrow_session(session)
+
+
+async def mix_up_machines(node: trio_raft.Node[Store]) -> None:
+    async with node.session() as session:
+        await session.propose(Stock.take("tea"))  # wrong: Command
+
+
 async def slip(node: trio_raft.Node[Stock], client: trio_raft.Client[Stock]) -> None:
     await node.propose(Stock.take, "tea")  # wrong: propose
     await node.propose(Stock.take("tea"), 2)  # wrong: propose

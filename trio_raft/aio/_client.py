@@ -20,6 +20,7 @@ from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
 from trio_raft.aio._feeds import Feed, subscribed
 
+GivenT = TypeVar("GivenT")
 ValueT = TypeVar("ValueT")
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -52,12 +53,13 @@ class _Keys:
 class Session(_Keys, Generic[CommandT, ResultT]):
     """Proposes commands so that each is applied exactly once.  Created by ``Node.session``; tasks may share it."""
 
+    # ``trio_raft.Session`` says why the second overload has type variables of its own.
     @overload
     async def propose(
         self: "Session[Command[Any], object]", command: Command[ValueT], *, key: CommandKey | None = None
     ) -> ValueT: ...
     @overload
-    async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT: ...
+    async def propose(self: "Session[GivenT, ValueT]", command: GivenT, *, key: CommandKey | None = None) -> ValueT: ...
 
     async def propose(self, command: Any, *misplaced: object, key: CommandKey | None = None) -> Any:
         """Replicate a command exactly once, and return its result: see ``trio_raft.Session.propose``."""

@@ -19,6 +19,7 @@ from trio_raft._values.method_calls import Command
 from trio_raft.store._client.values import Duration
 from trio_raft.sync._caller import Caller, in_doubt
 
+GivenT = TypeVar("GivenT")
 ValueT = TypeVar("ValueT")
 T = TypeVar("T")
 CommandT = TypeVar("CommandT")
@@ -88,6 +89,7 @@ class Session(Generic[CommandT, ResultT]):
     def __exit__(self, *error: object) -> None:
         self.close()
 
+    # ``trio_raft.Session`` says why the second overload has type variables of its own.
     @overload
     def propose(
         self: "Session[Command[Any], object]",
@@ -98,8 +100,12 @@ class Session(Generic[CommandT, ResultT]):
     ) -> ValueT: ...
     @overload
     def propose(
-        self, command: CommandT, *, key: CommandKey | None = None, timeout: Duration | None = None
-    ) -> ResultT: ...
+        self: "Session[GivenT, ValueT]",
+        command: GivenT,
+        *,
+        key: CommandKey | None = None,
+        timeout: Duration | None = None,
+    ) -> ValueT: ...
 
     def propose(
         self, command: Any, *misplaced: object, key: CommandKey | None = None, timeout: Duration | None = None
