@@ -30,7 +30,7 @@ class Place(NamedTuple):
 
 def other_threads() -> set[int]:
     """The ids of all threads but this one."""
-    threads: set[int] = uncollected(partial(set, chain.from_iterable(map(call, [_current_frames]))))
+    threads: set[int] = _uncollected(partial(set, chain.from_iterable(map(call, [_current_frames]))))
     return threads - {threading.get_ident()}
 
 
@@ -60,27 +60,27 @@ def _read_stack(thread: int, reader: Callable[[list[FrameType]], Iterable[Any]])
     callers = map(attrgetter("f_back"), frames)
     take = partial(frames.extend, takewhile(bool, chain(innermost, callers)))
     steps: list[Callable[[], None]] = [take, partial(found.extend, reader(frames)), frames.clear]
-    uncollected(partial(list, map(call, steps)))
+    _uncollected(partial(list, map(call, steps)))
     return found
 
 
 def innermost_frames() -> dict[int, FrameType]:
     """The innermost stack frame of every thread, by thread id."""
-    frames: dict[int, FrameType] = uncollected(_current_frames)
+    frames: dict[int, FrameType] = _uncollected(_current_frames)
     return frames
 
 
 def caller_of(frame: FrameType) -> FrameType | None:
-    caller: FrameType | None = uncollected(partial(getattr, frame, "f_back"))
+    caller: FrameType | None = _uncollected(partial(getattr, frame, "f_back"))
     return caller
 
 
 def variables_of(frame: FrameType) -> dict[str, Any]:
-    variables: dict[str, Any] = uncollected(partial(getattr, frame, "f_locals"))
+    variables: dict[str, Any] = _uncollected(partial(getattr, frame, "f_locals"))
     return variables
 
 
-def uncollected(read: Callable[[], object]) -> Any:
+def _uncollected(read: Callable[[], object]) -> Any:
     """Call a function that is written in C, with the collector off."""
     if sys.version_info >= (3, 12):
         return read()
