@@ -4,6 +4,7 @@ import os
 import platform
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -51,3 +52,17 @@ def test_another_c_library_is_left_alone(monkeypatch):
     monkeypatch.setattr(system, "_C_LIBRARY", Musl())
     system.use_one_heap()
     assert calls == []
+
+
+@pytest.mark.parametrize("has_mallopt", [True, False])
+def test_mallopt_is_called_only_where_it_exists(monkeypatch, has_mallopt):
+    """Alpine's gcompat has ``gnu_get_libc_version``, but no ``mallopt``."""
+    calls = []
+    library = SimpleNamespace(gnu_get_libc_version=None)
+    if has_mallopt:
+        library.mallopt = lambda *arguments: calls.append(arguments)
+    monkeypatch.setattr(system, "_C_LIBRARY", library)
+    monkeypatch.delenv("GLIBC_TUNABLES", raising=False)
+    monkeypatch.delenv("MALLOC_ARENA_MAX", raising=False)
+    system.use_one_heap()
+    assert calls == ([(-8, 1)] if has_mallopt else [])
