@@ -78,3 +78,41 @@ def test_a_link_may_lead_to_the_data_directory(data):
     with new_directory(OsFiles(), data.parent / "link") as staging:
         (staging / "file").touch()
     assert owners(data / "file") == {USER}
+
+
+@pytest.mark.parametrize("has_target", [True, False])
+@pytest.mark.usefixtures("shared_parser")
+def test_init_follows_no_link_named_lock_in_another_users_directory(data, capsys, has_target):
+    outside = data.parent / "outside"
+    if has_target:
+        outside.write_text("root's")
+    (data / "lock").symlink_to(outside)
+    assert main(["init", "data", "--node-id", "n1", "--cluster-id", "new"]) != 0
+    assert "Delete the link, or run this as the directory's owner" in capsys.readouterr().err
+    assert outside.read_text() == "root's" if has_target else not outside.exists()
+
+
+@pytest.mark.usefixtures("shared_parser")
+def test_a_command_that_reads_refuses_that_link_too(data, capsys):
+    old = simple_directory(data.parent / "old")
+    os.chown(old, *USER)
+    (data / "outside").touch()
+    (old / "lock").unlink(missing_ok=True)
+    (old / "lock").symlink_to(data / "outside")
+    assert main(["recover", "old", "--to", "new", "--accept-data-loss", "--node-id", "n1", "--cluster-id", "new"]) != 0
+    assert "Delete the link" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("user", "owner"), [(ROOT, ROOT), (USER, USER), (USER, ROOT)])
+@pytest.mark.parametrize("lock", [OsFiles.lock, OsFiles.lock_shared])
+def test_a_link_named_lock_is_followed_elsewhere(data, monkeypatch, lock, user, owner):
+    """``cp -rs`` makes a directory of links."""
+    real = data.parent / "real"
+    real.touch()
+    (data / "lock").symlink_to(real)
+    os.chown(data, *owner)
+    monkeypatch.setattr(os, "geteuid", lambda: user[0])
+    descriptor = lock(OsFiles(), data / "lock")
+    is_real = os.path.samestat(real.stat(), os.fstat(descriptor))
+    OsFiles().close(descriptor)
+    assert is_real
