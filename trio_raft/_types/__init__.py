@@ -5,5 +5,6 @@ Reading order: ``entry`` (one log entry and its bytes), ``messages`` (all that s
 recovered cluster skips), ``lineage`` (which cluster it replaces), ``status`` (what ``Node.status`` returns), ``figure``
 (a number that a state machine reports), ``histogram`` (durations, for statistics), ``client_id``, ``rights`` (of a
 limited client), ``places`` (a limit that namespaces share), ``clients`` (what operators see of them), ``event`` (the
-events that a client needs too), ``ending`` (of a call of a user's function), ``draws`` (an entry's random values).
+events that a client needs too), ``ending`` (of a call of a user's function), ``draws`` (an entry's random values),
+``dates`` (Unix time as a date).
 """

@@ -20,6 +20,7 @@ from functools import partial
 
 import trio
 
+from trio_raft._types.dates import utc_of
 from trio_raft.store._background.cron import Cron
 from trio_raft.store._background.process import this_process
 from trio_raft.store._client.leases import Lock
@@ -222,7 +223,7 @@ class Timetable:
 
     def _date(self, time: float) -> datetime:
         zone = self.rule.zone if isinstance(self.rule, Cron) else UTC
-        return datetime.fromtimestamp(time, zone)
+        return utc_of(time).astimezone(zone)
 
     def _text(self, time: float) -> str:
         return self._date(time).isoformat(" ", "seconds")

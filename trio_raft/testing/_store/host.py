@@ -8,7 +8,7 @@ import math
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import partial
 from typing import Any, cast
 
@@ -18,6 +18,7 @@ import trio.testing
 from trio_raft._bridge.blocking import real_timeout
 from trio_raft._bridge.thread import Bridge, BridgedCall
 from trio_raft._errors import NoLeader, TimedOutUnsent
+from trio_raft._types.dates import utc_of
 from trio_raft.store import Store, Timeouts, use_store
 from trio_raft.store._background.function import UserFunction
 from trio_raft.store._background.shutdown import GAP_SECONDS
@@ -99,7 +100,7 @@ class Host(Bridge):
     @property
     def date(self) -> datetime:
         """The current time on the store's clock, in UTC.  Any thread may read it."""
-        return datetime.fromtimestamp(self.server.began + self._clock.current_time(), UTC)
+        return utc_of(self.server.began + self._clock.current_time())
 
     async def advance(self, goal: float | datetime, *first: Callable[[], object]) -> datetime:
         """Move the store's clock forward, running each timer and expiry on the way, and return the new time.
