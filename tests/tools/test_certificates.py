@@ -334,3 +334,18 @@ def test_missing_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys
     monkeypatch.delitem(sys.modules, "trio_raft._cli.offline.certificates")
     create(tmp_path / "tls", "n1=host", status=2)
     assert "needs the extra 'tls', or just: pip install cryptography" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("words", [["n1 = h:1"], ["n1", "=", "h:1"], ["n1=", "h:1"], ["n1", "=h:1"]])
+def test_a_member_may_have_blanks_around_the_equals_sign(tmp_path, words):
+    for name, member in (("plain", ["n1=h:1"]), ("blanks", words)):
+        assert main(["certificates", str(tmp_path / name), *member, "n2=h:2", "client"]) == 0
+    plain, blanks = ({path.name for path in (tmp_path / name).rglob("*")} for name in ("plain", "blanks"))
+    assert plain == blanks
+
+
+@pytest.mark.parametrize("words", [["n1=", "client"], ["n1=", "n2=h"], ["n1", "="], ["=", "h"], ["n1", "h"], [""]])
+def test_a_member_without_its_id_or_host_is_refused(tmp_path, capsys, words):
+    with pytest.raises(SystemExit):
+        main(["certificates", str(tmp_path / "tls"), *words])
+    assert "a member is ID=HOST" in capsys.readouterr().err

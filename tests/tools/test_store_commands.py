@@ -36,6 +36,13 @@ def test_later_sources_win(tmp_path):
     assert config.snapshots == Snapshots(threshold_entries=7, keep=3, interval=2)
 
 
+@pytest.mark.parametrize("text", ["a = h:2, b = h:3", " a =h:2 b= h:3 ", "a\t=\th:2\nb=h:3", "a=h:2 b=h:3"])
+def test_members_may_have_blanks_around_the_equals_sign(text):
+    members = {"a": "h:2", "b": "h:3"}
+    assert config_of(MEMBERS=text, NODE_ID="a", INSECURE="true").members == members
+    assert config_of(None, {"members": text}, NODE_ID="a", INSECURE="true").members == members
+
+
 def test_empty_file_is_refused(tmp_path):
     (tmp_path / "n.toml").touch()
     with pytest.raises(ConfigurationError, match="has no settings"):
@@ -64,6 +71,9 @@ def test_variables_of_kubernetes_services_are_no_settings():
         ({"NODEID": "a"}, "did you mean TRIO_RAFT_NODE_ID"),
         ({"MEMBERS": "h:1"}, "ID=HOST:PORT"),
         ({"MEMBERS": "a=h:1,a=h:2"}, "twice"),
+        ({"MEMBERS": "a h:1"}, "ID=HOST:PORT"),
+        ({"MEMBERS": "a= b=h:2", "NODE_ID": "a"}, "members"),
+        ({"MEMBERS": "a = , b = h:2", "NODE_ID": "b"}, "members"),
         ({"MEMBERS": "n1=h:1,n2=h:2"}, "node_id: missing"),
         ({"INSECURE": "maybe"}, "true or false.*TRIO_RAFT_INSECURE"),
         ({"TIMEOUTS_DIAL_TIMEOUT": "nan"}, "timeouts.dial_timeout"),
