@@ -1,13 +1,17 @@
 """``log inspect`` shows commands as calls, finds them by that text, and reads beside a running node."""
 
+import dataclasses
 import json
+import os
 import re
 import tracemalloc
 from datetime import date
 from typing import Any
 from uuid import UUID
 
+import attrs
 import msgpack
+import pydantic
 import pytest
 import trio
 
@@ -23,6 +27,7 @@ from trio_raft._storage.log_segments import segment_path
 from trio_raft._types.entry import EntryKind, in_session, make_entry
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.store._format import batches, commands_v1, commands_v2
+from trio_raft.store._format.operations import Erase, Read, Transaction, pack_operation
 
 __all__ = ["config", "short_first_start"]
 
@@ -41,6 +46,28 @@ class Ledger(trio_raft.ReplicatedSQLite):
     @trio_raft.command
     def charge(self, cents: int) -> None:
         self.db.execute("insert into charges values (?)", [cents])
+
+
+@attrs.frozen
+class Room:
+    floor: int
+
+
+@dataclasses.dataclass
+class Office:
+    desks: int
+    rooms: list[Room]
+
+
+class Patch(pydantic.BaseModel, extra="allow"):
+    customer: str | None = None
+    seats: int = 0
+
+
+class Licences(trio_raft.Replicated):
+    @trio_raft.command
+    def change(self, patch: Patch, office: Office) -> None:
+        pass
 
 
 @pytest.fixture
@@ -107,6 +134,66 @@ async def test_a_store_shows_its_values_and_the_calls_of_its_class(config, find)
         assert (len(found), any(call.startswith("StoreBatchV2(commits=[") for call in found)) == (4, True)
 
 
+async def test_records_print_as_their_fields_and_are_found_by_them(config, find):
+    async with trio_raft.open_node(config, Licences()) as node:
+        patch = Patch.model_validate({"seats": 20, "tags": [{"note": "a: b"}]})
+        await node.propose(Licences.change(patch, Office(3, [Room(7)])))
+    call = (
+        "change(patch={'customer': None, 'seats': 20, 'tags': [{'note': 'a: b'}]}, "
+        "office={'desks': 3, 'rooms': [{'floor': 7}]})"
+    )
+    for text in "seats=20", "'seats': 20", "seats:", "desks=3", "floor=7", "note='a: b'":
+        assert find(config.data_directory, text) == [call], text
+    for text in "seats=3", "floor=20", "patch: {":
+        assert find(config.data_directory, text) == [], text
+
+
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        (["Patch", {"a": 1, b"": ["tuple", [["list", ["a"]], None, None]]}], "Patch(a=1)"),
+        (["f", {"a": {b"": ["tuple", 1]}}], "f(a={b'': ['tuple', 1]})"),
+        (["StoreWorkV3", {"holder": msgpack.packb({"pid": 7})}], "StoreWorkV3(holder={'pid': 7})"),
+        (["StoreClaimV3", {"holder": msgpack.packb({"pid": 7})}], "StoreClaimV3(holder={'pid': 7})"),
+        (["f", {"holder": b"9"}], "f(holder=b'9')"),
+    ],
+)
+def test_only_a_model_and_a_stores_holder_are_unpacked(command, text):
+    assert calls.call_text(entry_of(msgpack.packb(command))) == text
+
+
+async def test_a_key_finds_the_deletes_of_its_prefixes_only(config, find):
+    async with trio_raft.open_node(config, StoreMachine()) as node:
+        async with use_store(node) as store:
+            for prefix in "cache/", "App/db/", "app/Db/", "app/Db/urls", "app/Db/x":
+                await store.delete_prefix(prefix)
+        async with use_store(node, namespace="shop") as store:
+            await store.delete_prefix("cart/")
+
+    def prefixes(text):
+        return re.findall(r"prefix='(.*?)'", " ".join(find(config.data_directory, text)))
+
+    for text in "app/Db/url/1", "'app/Db/url/1'", "key=app/Db/url/1", "key='app/Db/url/1',":
+        assert prefixes(text) == ["app/Db/"], text
+    assert prefixes("cart/7") == prefixes("shop/cart/7") == ["shop/cart/"]
+    assert prefixes("app/db/url/1") == prefixes("bank/cart/7") == []
+
+
+@pytest.mark.parametrize(
+    ("operation", "is_found"),
+    [
+        (Erase("k1", "k5"), True),
+        (Transaction(failure=[Read("a"), Transaction(success=[Erase("shop/k1", "shop/k5")])]), True),
+        (Erase("k1", "k3"), False),
+        (Erase("k"), False),
+        (Transaction(success=[Read("k1", "k5"), Erase("a", "b")]), False),
+    ],
+)
+def test_a_key_finds_the_erase_of_a_range_that_has_it(operation, is_found):
+    entry = entry_of(msgpack.packb(["StoreTransactV2", {"operation": pack_operation(operation)}]))
+    assert search.Search(b"key=k3").finds(entry) == is_found
+
+
 def batch_of(*changes):
     """The data of a store's batch, with one commit for each change."""
     commits = [batches.pack_commit(commands_v2.StoreCommitV2([change], {}, "", "")) for change in changes]
@@ -150,6 +237,17 @@ def test_each_part_of_a_call_is_found_with_and_without_its_quotes(data):
     for part in text, *text.split(", "), *re.findall(r"[^ ()\[\]{},=]*\w", text):
         assert search.Search(part.encode()).finds(entry), part
         assert search.Search(re.sub(r"['\"]", "", part.replace("O\\'", "O")).encode()).finds(entry), part
+
+
+def test_long_bytes_are_formatted_only_if_the_text_may_be_inside_them(monkeypatch):
+    value = b"head" + b"\xff" * 50_000 + b"\xfeit's: 5" + b"\xff" * 50_000 + b"tail"
+    entry = entry_of(msgpack.packb(["StoreLockV2", {"key": "7", "value": msgpack.packb(value), "ttl": 5}]))
+    for text in b"key=7,", b"value=b'head", b"tail, ttl=5", b"its: 5", b"its=5", b"\\xfeits":
+        assert search.Search(text).finds(entry), text
+    lengths = []
+    monkeypatch.setattr(search.Search, "is_in", lambda _, call: lengths.append(len(call)))
+    search.Search(b"key=8,").finds(entry)
+    assert lengths[0] < 10_000
 
 
 def test_a_search_formats_no_entry_that_lacks_one_of_its_words(monkeypatch):
@@ -218,6 +316,32 @@ def test_beside_a_node_only_entries_are_listed(running, capsys):
         error = json.loads(capsys.readouterr().out)["error"]
         assert (error["type"], "--find" in error["message"]) == ("DirectoryInUse", words == ["inspect"])
     assert contents(running) == before
+
+
+@pytest.mark.parametrize(
+    ("words", "note"),
+    [
+        (["--find", "n=3"], "No entry in the log matches 'n=3'.\n"),
+        (["--find", "n=1", "--entries", "2:9", "--json"], "No entry from 2 to 9 matches 'n=1'.\n"),
+        (["--find", "n=1"], ""),
+        (["--entries", "8:9"], ""),
+    ],
+)
+def test_only_a_search_without_a_match_says_so(running, capsys, words, note):
+    assert main(["log", "inspect", str(running), *words]) == 0
+    output = capsys.readouterr()
+    assert (output.err, "No entry" in output.out) == (note, False)
+
+
+def test_a_search_outlasts_the_removal_of_its_files(running, find, monkeypatch):
+    def compact_and_open(*arguments, open_beside=commands.open_beside):
+        segment_path(running, 1).unlink()
+        return open_beside(*arguments)
+
+    monkeypatch.setattr(commands, "open_beside", compact_and_open)
+    descriptors = set(os.listdir("/dev/fd"))
+    assert find(running, "add") == ["add(n=1)", "add(n=2)"]
+    assert len(os.listdir("/dev/fd")) <= len(descriptors)
 
 
 def test_a_log_that_looks_damaged_beside_its_node_is_read_again(running, find, capsys, monkeypatch):
