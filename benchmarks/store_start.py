@@ -58,9 +58,12 @@ async def job(store: Store, _key: str, value: bytes) -> None:
 
 
 UNBATCHED = "put, one per entry"
+LONE = "lone put"
+"""One caller, so each put is applied in a batch of its own, whose cost a node underestimates the most."""
 LOADS: dict[str, Callable[[Store, str, bytes], Awaitable[object]]] = {
     "put": lambda store, key, value: store.put(key, value),
     UNBATCHED: lambda store, key, value: store.put(key, value),
+    LONE: lambda store, key, value: store.put(key, value),
     "put with a ttl": lambda store, key, value: store.put(key, value, ttl=3600),
     "add": lambda store, key, _value: store.add(f"counter/{key}"),
     "push": lambda store, _key, value: store.push(QUEUE, value),
@@ -97,7 +100,7 @@ async def write(store: Store, node: Node[Any], request: Request) -> None:
                 await call(own, key_of(number * STRIDE % request["keys"]), value)
 
     async with trio.open_nursery() as nursery:
-        for _ in range(CALLERS):
+        for _ in range(1 if request["load"] == LONE else CALLERS):
             nursery.start_soon(caller)
 
 
