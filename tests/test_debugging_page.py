@@ -1,4 +1,4 @@
-"""docs/debugging.md: the four recipes run as printed, on the directories of real nodes."""
+"""docs/debugging.md: the recipes run as printed, on the directories of real nodes."""
 
 import re
 import sys
@@ -92,6 +92,10 @@ def test_who_changed_a_value_in_place(recipe):
         "deliver(item='tea', grams=250) False [100, 250]",
         "sell(item='tea') False [100]",
     ]
+
+
+def test_who_changed_a_row(recipe):
+    assert [line.partition("Bank.")[2] for line in recipe("Who changed this row?")] == ["open(name='ada') [('ada', 0)]"]
 
 
 def test_the_debugger_opens_in_the_failed_method(recipe, monkeypatch):
