@@ -100,6 +100,8 @@ class Host:
         self.run("rm -r var/lib/trio-raft notes.db*")
 
     def _translate(self, text):
+        """Use this host's root directory, and our own user for the node's."""
+        text = text.replace("-o trio-raft -g trio-raft ", "").replace("runuser -u trio-raft -- ", "")
         return re.sub(r"(?<![\w/])/(etc|opt|var)/", rf"{self.root}/\1/", text)
 
 

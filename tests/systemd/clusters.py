@@ -5,7 +5,6 @@ import sqlite3
 from contextlib import closing
 
 from tests.systemd.host import boot, replace
-from tests.systemd.image import CHECKOUT
 from tests.systemd.manual import (
     DATA,
     adapted,
@@ -97,10 +96,11 @@ def database_steps(hosts):
         move_data_away(host)
         (site_packages(host) / "blog.py").write_text(blog)
         configure(host, machine="blog:Blog")
-    with closing(sqlite3.connect(n1.root / CHECKOUT / "old.db")) as old, old:
+    with closing(sqlite3.connect(n1.root / "opt/old.db")) as old, old:
         old.executescript(block("moving-data", "insert into posts"))
         old.executemany("insert into posts (title) values (hex(randomblob(400)))", [()] * 20_000)
-    do(n1, block("moving-data", "import old.db").replace("--to n1", f"--to {DATA}").replace("127.0.0.1", n1.address))
+    command = block("moving-data", "import old.db").replace("--to n1", f"--to {DATA}").replace("127.0.0.1", n1.address)
+    do(n1, f"cd /opt; install -d -o trio-raft -g trio-raft -m 0700 {DATA}; runuser -u trio-raft -- {command}")
     complete_new_cluster(hosts, "blog")
     yield "a deploy with a pause, whose index needs temporary files"
     do(n1, "trio-raft pause")
@@ -148,7 +148,7 @@ def complete_new_cluster(hosts, cluster_id):
         configure_to_join(host, cluster_id)
     for host in hosts[1:]:
         check_starts(host, SERVE)
-    do(hosts[0], block("runbook", "chown -R"))
+    do(hosts[0], block("runbook", "member add n2"))
 
 
 def check_store(hosts):
