@@ -5,8 +5,9 @@ import inspect
 import threading
 import time
 from contextlib import contextmanager
+from functools import update_wrapper, wraps
 from itertools import product
-from types import new_class
+from types import MethodType, new_class
 
 import attrs
 import pytest
@@ -338,6 +339,59 @@ def test_looking_at_a_slow_call_delays_none_of_its_generators(config, caplog, ca
         node.read(lambda _: None, timeout=PATIENCE)
         thread = ends[0][1]
         assert ends == [("dropped", thread), ("returns", thread), ("kept", thread)]
+
+
+def test_looking_at_a_slow_read_keeps_no_frame_of_its_caller(config, caplog):
+    """A stale read runs in the caller's thread."""
+    ends = []
+
+    def handler():
+        kept = offers("kept", ends)
+        next(kept)
+        node.query(Graph.search(), consistency="stale")
+
+    with serving(config, Graph()) as node:
+        made = in_thread(lambda: (handler(), threading.get_ident(), [*ends]))
+        logged(caplog)
+        RELEASED.set()
+        _, thread, ended = made.result(PATIENCE)
+    assert ended == [("kept", thread)]
+
+
+class Counted:
+    """A decorator that is a class."""
+
+    def __init__(self, function):
+        self.function = function
+        update_wrapper(self, function)
+
+    def __get__(self, instance, owner=None):
+        return self if instance is None else MethodType(self, instance)
+
+    def __call__(self, *arguments):
+        return self.function(*arguments)
+
+
+def counted(function):
+    @wraps(function)
+    def wrapper(self, *arguments):
+        return function(self, *arguments)
+
+    return wrapper
+
+
+@pytest.mark.parametrize("decorator", [counted, Counted])
+def test_a_hung_hook_is_named_behind_its_decorator(config, caplog, decorator):
+    class Checking(ByHand):
+        @decorator
+        def check(self, command: str) -> None:
+            hang()
+
+    with serving(config, Checking()) as node:
+        made = in_thread(lambda: node.submit("add"))
+        assert logged(caplog)[0].call == "check"
+        RELEASED.set()
+        made.result(PATIENCE)
 
 
 def test_many_slow_commands_are_no_hang(config):
