@@ -30,7 +30,8 @@ class Place(NamedTuple):
 
 def other_threads() -> set[int]:
     """The ids of all threads but this one."""
-    threads: set[int] = _uncollected(partial(set, chain.from_iterable(map(call, [_current_frames]))))
+    threads: set[int] = set()
+    _uncollected(partial(threads.update, chain.from_iterable(map(call, [_current_frames]))))
     return threads - {threading.get_ident()}
 
 
@@ -52,7 +53,7 @@ def _read_stack(thread: int, reader: Callable[[list[FrameType]], Iterable[Any]])
     """Return what an iterator, which ``reader`` makes of functions in C, yields for the frames of a thread.
 
     A frame that is held when its function returns keeps the variables alive.  A generator's ``finally`` would then run
-    late, and in this thread.  So one call of ``list`` takes the frames, reads them and drops them.
+    late, and in this thread.  So one call of ``any`` takes the frames, reads them and drops them.
     """
     frames: list[FrameType] = []
     found: list[Any] = []
@@ -60,7 +61,7 @@ def _read_stack(thread: int, reader: Callable[[list[FrameType]], Iterable[Any]])
     callers = map(attrgetter("f_back"), frames)
     take = partial(frames.extend, takewhile(bool, chain(innermost, callers)))
     steps: list[Callable[[], None]] = [take, partial(found.extend, reader(frames)), frames.clear]
-    _uncollected(partial(list, map(call, steps)))
+    _uncollected(partial(any, map(call, steps)))
     return found
 
 
