@@ -106,11 +106,17 @@ class Cluster:
         return Answer(done.returncode, done.stdout.decode())
 
     async def repeat(self, line, name="n1", *, until_it_says, status=0):
+        answer = None
+
         async def says_so():
+            nonlocal answer
             answer = await self.run(line, name)
             return answer.status == status and until_it_says in answer.output
 
-        await until(says_so, COMMAND_POLL_SECONDS)
+        try:
+            await until(says_so, COMMAND_POLL_SECONDS)
+        except trio.TooSlowError:
+            pytest.fail(f"{line} never said {until_it_says!r}. Its last answer: {answer}")
 
     def open_client(self, points):
         members = points_member.members(self.port)
