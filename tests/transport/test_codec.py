@@ -200,6 +200,7 @@ plain_messages = st.one_of(
         status=st.sampled_from(SnapshotStatus),
         offset=numbers,
         reason=ids,
+        is_busy=st.booleans(),
     ),
     st.builds(
         BootstrapStatement,
