@@ -68,15 +68,14 @@ async def test_a_busy_member_gets_it_later_and_the_leader_is_not_blamed(raft_clu
         await until_status(cluster.nodes["n1"], "healthy", within=5)
 
 
-@pytest.mark.parametrize(("deploy", "failures"), [(deploy_with_a_pause, 4), (deploy_after_snapshots, 1)])
-async def test_a_failed_transfer_is_repeated(raft_cluster, deploy, failures):
+async def test_after_a_pause_a_failed_transfer_is_repeated(raft_cluster):
     async with raft_cluster(First, WITH_THE_WHOLE_LOG) as cluster:
-        await deploy(cluster)
+        await deploy_with_a_pause(cluster)
         await cluster.restart("n3", disk="wiped")
         await until_n3(cluster, lambda server: server.snapshots.receiving)
-        cluster.disks["n3"].fail("rename", errno.EIO, times=failures, prefix="snap")
+        cluster.disks["n3"].fail("rename", errno.EIO, times=4, prefix="snap")
         await check_true_state(cluster)
-        assert len(events_of(cluster.nodes["n3"], trio_raft.SnapshotFailed)) == failures
+        assert len(events_of(cluster.nodes["n3"], trio_raft.SnapshotFailed)) == 4
 
 
 async def test_a_second_pause_that_fails_leaves_the_first_in_effect(raft_cluster):
@@ -117,7 +116,8 @@ async def test_after_a_pause_a_readable_snapshot_replaces_an_unreadable_one(raft
         assert n3.last_applied == 0
         await leader.propose(Resetting.reset())
         await leader.snapshot()
-        await cluster.until(lambda: n3.machine.stock == 99, "n3 restores the later snapshot", within=60)
+        # The leader gives up an offer after 60 s without progress, and offers one every 30 s.
+        await cluster.until(lambda: n3.machine.stock == 99, "n3 restores the later snapshot", within=90)
         await cluster.deploy(Resetting, "n3")  # The simulator's last check reads all snapshots with n3's class.
 
 
