@@ -23,7 +23,11 @@ class MemberStatus:
     term: Term | None = None
     commit_index: LogIndex | None = None
     lag: int | None = None
-    """Entries that the leader has committed, and this member has not applied."""
+    """Entries that the leader has committed, and this member has not applied.
+
+    For a member that has applied nothing, this is the leader's commit index.  That is more than the number of entries
+    after a restore or a recovery, which skip indexes.
+    """
     last_contact_age: float | None = None
     """Seconds since the leader last heard from this member."""
     disk_used: int | None = None

@@ -150,6 +150,7 @@ function versionsOf({ python_version: python, sqlite_version: sqlite, state_vers
 
 function showMembers() {
   const members = status.members.map(describe);
+  const committed = members.find(({ id }) => id === status.leader)?.commit_index;
   find("#members .empty").hidden = members.length > 0;
   drawMembers(find("#picture"), members);
   find("#picture").setAttribute("aria-label", members.map(({ id, role }) => `${id}: ${role}`).join(", "));
@@ -161,7 +162,8 @@ function showMembers() {
     write(".versions", versionsOf(member), row);
     write(".role", member.role, row);
     write(".note", member.notes.join("\n"), row);
-    write(".lag", number(member.lag), row);
+    // An empty member's lag is no count of entries after a restore, which skips indexes.
+    write(".lag", committed && member.lag === committed ? "all" : number(member.lag), row);
   });
 }
 
