@@ -37,12 +37,14 @@ async def seconds_until_released(setup, *, step):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("status", "reason"), [(FINISHING, ""), (REFUSED, SLOW_INSTALL)])
-@pytest.mark.parametrize(("lacks_room", "timeouts"), [(False, 186), (True, 6)])
+@pytest.mark.parametrize(
+    ("status", "reason", "lacks_room", "timeouts"),
+    [(FINISHING, "", True, 186), (REFUSED, SLOW_INSTALL, False, 186), (REFUSED, SLOW_INSTALL, True, 6)],
+)
 async def test_an_endless_install_counts_as_progress_for_a_time(
     autojump_clock, nursery, status, reason, lacks_room, timeouts
 ):
-    """The follower's check or its disk hangs.  It gets 30 minutes and its minute, or on a low disk the minute (N7)."""
+    """The follower's check or its disk hangs.  Only the wait for its disk is cut short if the leader's is low (N7)."""
     setup = await set_up(nursery, timeouts=IMPATIENT)
     setup.server.snapshots.lacks_room = lacks_room
     script = await setup.asked()

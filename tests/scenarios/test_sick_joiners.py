@@ -115,6 +115,35 @@ async def test_lasting_refusals_show_in_status_and_in_the_leaders_log(raft_clust
         cluster.repair()
 
 
+async def test_a_refusal_during_a_stall_is_logged_too(raft_cluster):
+    async with raft_cluster(Rows, SETTINGS) as cluster:
+        leader = await fill(cluster)
+        await write(leader, 10)
+        await begin_to_join(cluster, leader)
+        cluster.workers["n4"].stall(15)
+        cluster.disks["n4"].fail("write", errno.EIO, times=None, prefix="snap")
+        await trio.sleep(25)
+        stalls = [event for _, event in leader.recent_events() if isinstance(event, trio_raft.ReplicationStalled)]
+        assert ["Input/output error" in each.problem for each in stalls[:2]] == [False, True]
+        cluster.repair()
+
+
+async def test_a_slow_log_disk_at_the_end_of_the_install_costs_no_further_snapshot(raft_cluster):
+    async with raft_cluster(Rows, SETTINGS) as cluster:
+        leader = await fill(cluster)
+        node = await begin_to_join(cluster, leader)
+        with node.events() as events:
+            async for event in events:
+                if isinstance(event, trio_raft.SnapshotInstalled):
+                    break
+        cluster.workers["n4"].stall(80)
+        for _ in range(17):
+            await write(leader, 1)
+            await trio.sleep(5)
+        await cluster.until(lambda: node.last_applied >= leader.last_applied, "n4 catches up", within=30)
+        assert node.statistics().snapshots.installed == 1
+
+
 @pytest.mark.parametrize("end", ["is removed", "dies"])
 async def test_a_member_that_is_gone_leaves_nothing(raft_cluster, end):
     async with raft_cluster(Rows, SETTINGS) as cluster:
@@ -139,3 +168,16 @@ async def test_an_empty_members_lag_is_not_counted(raft_cluster):
         rows = [line.split() for line in status_lines(attrs.asdict(status))]
         assert [row[5] for row in rows if row[:1] == ["n1"]] == ["0"]
         assert [row[6] for row in rows if row[:1] == ["n4"]] == ["all"]
+
+
+async def test_a_write_that_waits_for_the_members_own_snapshot_blames_no_disk(raft_cluster):
+    """The simulator runs no slow code in a thread, so the test stages the two facts."""
+    async with raft_cluster(Rows, SETTINGS) as cluster:
+        leader = await fill(cluster)
+        [server] = [each for each in cluster.servers() if each.node_id == "n2"]
+        await trio.sleep(3)
+        for is_taking in (True, False):
+            server.snapshots.writing_since = server.environment.clock.now() - 5
+            server.snapshots.is_taking = is_taking
+            codes = [each.code for each in (await leader.status()).problems]
+            assert ("disk_stalled" in codes) is not is_taking

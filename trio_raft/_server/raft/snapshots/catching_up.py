@@ -7,7 +7,8 @@ transfer, and the follower would be sent one snapshot after another.
 * The follower first needs the snapshot's file and all entries after it.  Once it stores entries, it needs only the
   later ones.
 * Progress is a stored chunk or a stored entry.  An install counts too, but only for ``MAX_INSTALL_TIMEOUTS``, because a
-  slow disk looks like one that hangs.  It does not count while the leader's own disk is nearly full.
+  slow disk looks like one that hangs.  While the leader's own disk is nearly full, a wait for the follower's disk does
+  not count.
 * A follower has caught up when it has all committed entries, or is as close as a new voter must be.
 
 So a follower costs at most one open file, and the log that ``pinned_entries`` allows (``core/snapshot_state.py``).
@@ -27,7 +28,7 @@ def has_stalled(server: Server, follower: Follower, offer: OfferedSnapshot) -> b
     """Has ``follower`` made no progress for too long, or never answered the offer?"""
     timeout = server.config.timeouts.replication_stall_timeout
     progress_at = max(follower.chunk_taken_at, offer.advanced_at)
-    if not server.snapshots.lacks_room:
+    if not (offer.awaits_disk and server.snapshots.lacks_room):
         counts_until = offer.finishing_since + MAX_INSTALL_TIMEOUTS * timeout
         progress_at = max(progress_at, min(offer.installing_at, counts_until))
     return server.environment.clock.now() - progress_at > MAX_STALL_TIMEOUTS * timeout
@@ -51,8 +52,8 @@ def _has_caught_up(server: Server, follower: Follower, index: LogIndex) -> bool:
         return False
     if index >= server.state.commit_index:
         return True
-    # Under steady writes, a distant follower never reaches the commit index.  A learner's promotion counts the same
-    # rounds, so both must use the same limit.
+    # Under steady writes, a distant follower never reaches the commit index.  This call ends the rounds for which
+    # a learner's promotion waits too, so a stricter limit here would prevent that promotion.
     within = server.config.timeouts.election_timeout
     return follower.has_caught_up(server.state.log.last_index, server.environment.clock.now(), within=within)
 
