@@ -9,13 +9,15 @@ transfer, and the follower would be sent one snapshot after another.
 * Progress is a stored chunk or a stored entry.  An install counts too, but only for ``MAX_INSTALL_TIMEOUTS``, because a
   slow disk looks like one that hangs.  While the leader's own disk is nearly full, a wait for the follower's disk does
   not count.
-* A follower has caught up when it has all committed entries, or is as close as a new voter must be.
+* A follower has caught up when it has all committed entries, or is as close as a new voter must be.  A learner that
+  is to become a voter must be one first, because an outage before its promotion would cost another snapshot.
 
 So a follower costs at most one open file, and the log that ``pinned_entries`` allows (``core/snapshot_state.py``).
 
 House rule: only the follower's own ``ReplicateTask`` releases the file, because that task reads it.
 """
 
+from trio_raft._rules.progress import NEVER
 from trio_raft._server.raft.core.follower_progress import MAX_STALL_TIMEOUTS, Follower, OfferedSnapshot
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex
@@ -43,17 +45,20 @@ def note_stored(server: Server, follower: Follower, index: LogIndex) -> None:
         _forget_offer(server, follower)
         return
     offer.close()
+    offer.installing_at = NEVER
     offer.advanced_at = server.environment.clock.now()
     server.snapshots.pin(follower.id, index)
 
 
 def _has_caught_up(server: Server, follower: Follower, index: LogIndex) -> bool:
-    if not follower.progress.counts_for_quorum:
+    configuration = server.state.configuration
+    awaits_promotion = follower.id in configuration.planned_voters and not configuration.is_voter(follower.id)
+    if awaits_promotion or not follower.progress.counts_for_quorum:
         return False
     if index >= server.state.commit_index:
         return True
     # Under steady writes, a distant follower never reaches the commit index.  This call ends the rounds for which
-    # a learner's promotion waits too, so a stricter limit here would prevent that promotion.
+    # a spare's promotion waits too, so a stricter limit here would prevent that promotion.
     within = server.config.timeouts.election_timeout
     return follower.has_caught_up(server.state.log.last_index, server.environment.clock.now(), within=within)
 
