@@ -6,6 +6,7 @@ import trio
 from tests.raft.test_snapshot_sending import FINISHING, INSTALLED, REFUSED, WANTED, set_up
 from tests.tasks.parts import N2, receive_append, until
 from trio_raft import Timeouts
+from trio_raft._rules.progress import NEVER
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._types.messages import AppendEntriesReply, Purpose
 
@@ -80,3 +81,15 @@ async def test_the_log_after_the_snapshot_is_kept_for_a_minute_of_silence(autoju
     await until(lambda: setup.server.snapshots.pins == {N2: 21})
     assert not setup.store.reading
     assert 59 <= await seconds_until_released(setup, step=1) <= 72
+
+
+async def test_a_follower_that_wants_bytes_again_installs_no_longer(autojump_clock, nursery):
+    """It has restarted during the install.  Otherwise a fenced one would be promised no state during the transfer."""
+    setup = await set_up(nursery)
+    script = await setup.asked()
+    await script.answer(REFUSED, reason=SLOW_INSTALL)
+    script = await setup.asked()
+    assert setup.follower.offer.installing_at > NEVER
+    await script.answer(WANTED, 0)
+    await script.next()
+    assert setup.follower.offer.installing_at == NEVER

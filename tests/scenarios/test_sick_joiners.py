@@ -125,6 +125,13 @@ async def test_a_refusal_during_a_stall_is_logged_too(raft_cluster):
         await trio.sleep(25)
         stalls = [event for _, event in leader.recent_events() if isinstance(event, trio_raft.ReplicationStalled)]
         assert ["Input/output error" in each.problem for each in stalls[:2]] == [False, True]
+        await cluster.kill("n4")
+        await trio.sleep(40)
+        assert not [
+            event
+            for _, event in leader.recent_events()
+            if "answers heartbeats" in str(event) and "connecting" in str(event)
+        ]
         cluster.repair()
 
 
