@@ -143,5 +143,6 @@ def test_a_traced_member_names_a_command_that_holds_the_gil(tmp_path):
             assert time.monotonic() < deadline
             time.sleep(0.02)
         assert re.search(
-            r"entry (\d+) of term (\d+).* trio-raft reject \S+ --index \1 --term \2$", status(tmp_path).stderr
+            r"entry (\d+) of term (\d+).* Only if no member serves.* trio-raft reject \S+ --index \1 --term \2$",
+            status(tmp_path).stderr,
         )

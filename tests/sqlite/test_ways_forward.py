@@ -202,7 +202,7 @@ async def remedy_of_halted(cluster, name, *, offers_reject):
     remedy = (await problems(cluster.nodes[name], "fenced"))[name].remedy
     assert remedy.startswith("Add the guard `if self.entry.version < 3` to Unguarded.add")
     assert remedy.count("earlier code") == remedy.count("earlier code if it still starts") == 1
-    for way in "If no member has applied the entry, reject it", "trio-raft reject", "accept_replay":
+    for way in "If no member has applied the entry", "trio-raft reject", "accept_replay":
         assert (way in remedy) == offers_reject
     return remedy
 

@@ -251,6 +251,7 @@ async def test_an_exit_in_a_command_logs_the_command(config, kind, caplog):
             await trio.sleep_forever()
     [line] = [record.getMessage() for record in caplog.records if "trio-raft reject" in record.getMessage()]
     assert caplog.records[0].levelno == logging.ERROR
+    assert "start the node again. Only if no member serves" in line
     assert run_printed(line) == 0
     async with opened(config, kind) as node:
         assert await numbers_of(node) == []

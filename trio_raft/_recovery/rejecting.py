@@ -53,8 +53,9 @@ def _require_removable(position: LogPosition, is_used: bool | None) -> None:
         raise RecoveryRefused(f"{_named(position)} has no mark. trio-raft log inspect lists the marks")
     if is_used:
         raise RecoveryRefused(
-            f"this member has already passed {_named(position)} as rejected. If the others have applied it, start this "
-            f"one with an empty directory"
+            f"this member has already passed {_named(position)} as rejected, so the mark stays. Keep the data "
+            "directory, because the quorum may need it. Stop the writers, start all members, and run trio-raft verify. "
+            "If the states differ, see docs/runbook.md, 'Diverged replica'"
         )
 
 

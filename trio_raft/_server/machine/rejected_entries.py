@@ -24,6 +24,7 @@ from trio_raft._server.machine.reject_command import reject_command
 from trio_raft._server.notes import NotesFile, encode_notes, notes_in
 from trio_raft._types.entry import LogIndex, LogPosition, Term
 from trio_raft._types.messages import Incarnation
+from trio_raft._types.reject_advice import advice_to_reject
 from trio_raft.abc import Committed
 
 REJECTED_NOTES = "rejected"
@@ -80,8 +81,8 @@ class RejectedEntries:
                 raise ConfigurationError(
                     "",
                     f"entry {position.index} of term {position.term} is marked as rejected, but the state machine has "
-                    f"applied and stored it. Nothing was changed. To reject it, empty the storage of the state "
-                    f"machine, and the node builds the state again. To keep it, remove the mark: {command} --undo",
+                    f"applied and stored it, so a caller may have its result (docs/runbook.md, 'If a member has "
+                    f"applied the entry'). Nothing was changed. Remove the mark on every member: {command} --undo",
                 )
 
     def has(self, index: int, term: int) -> bool:
@@ -114,9 +115,9 @@ class RejectedEntries:
         """Log how to reject an entry whose command raised SystemExit or the like, which ``open_node`` does not wrap."""
         if command := self.command_for(index, term):
             logging.getLogger("trio_raft").error(
-                "the state machine has raised %s on entry %d of term %d, so the node stops. If no member has applied "
-                "the entry, you can reject it on each node that stopped: %s",
-                *(foreign_log_text(error), index, term, command),
+                "the state machine has raised %s on entry %d of term %d, so the node stops. Correct the cause, and "
+                "start the node again. %s",
+                *(foreign_log_text(error), index, term, advice_to_reject(command)),
             )
 
 

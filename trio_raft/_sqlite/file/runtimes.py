@@ -83,6 +83,8 @@ def error_of(refusal: RefusedReplay) -> ConfigurationError:
     """The error that stops a node which refuses to rebuild its database, and cannot get a leader's state instead."""
     return ConfigurationError(
         "",
-        f"{refusal.finding}. The log and the snapshots were left as they are. Start once with the earlier versions, or "
-        f"set accept_replay={refusal.last} to accept the new rows",
+        f"{refusal.finding}. The log and the snapshots were left as they are. If the database is on a volume that is "
+        "not mounted, mount it and copy the file, because the next start empties it. Start once with the earlier "
+        f"versions. Only if you cannot, copy the data directory, and set accept_replay={refusal.last} to accept the "
+        "new rows. In a cluster, keep the writers stopped until trio-raft verify succeeds",
     )
