@@ -65,6 +65,7 @@ class Result:
 def main() -> None:
     """Read the arguments, run, and end with the exit status that the help names."""
     arguments = read_arguments(__doc__ or "")
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it is ignored, the exit status of each child reads as 0.
     try:
         with ends_with_its_reader(), data_directory(arguments.directory) as directory:
             sys.exit(trio.run(run, arguments, directory))

@@ -1,0 +1,71 @@
+"""Programs that inherit an ignored SIGCHLD, and the order of ``atexit`` handlers."""
+
+import subprocess
+import sys
+
+import pytest
+
+import trio_raft
+import trio_raft.sync
+from tests.processes.programs import ROOT, TIMEOUT_SECONDS, environment
+from tests.support.manual import blocks
+from tests.support.ports import held_ports
+
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
+IGNORING_SIGCHLD = """
+import os, signal, sys
+signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
+"""
+
+
+def python(*arguments):
+    command = [sys.executable, *map(str, arguments)]
+    return subprocess.run(
+        command, env=environment(), capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
+    )
+
+
+@pytest.fixture
+def served(tmp_path):
+    """A store, and its address."""
+    with held_ports(1) as (port,):
+        address = f"127.0.0.1:{port}"
+        config = trio_raft.Config(
+            node_id="n1", cluster_id="store", members={"n1": address}, data_directory=tmp_path / "n1", max_clients=4
+        )
+        with trio_raft.sync.open_store(config) as store:
+            store.put("ready", 1)
+            yield store, address
+
+
+def test_lock_reports_a_failed_command_if_sigchld_is_ignored(served):
+    _, address = served
+    ended = python(
+        "-c", IGNORING_SIGCHLD, "-m", "trio_raft", "lock", "a", "--address", address, "--", "sh", "-c", "exit 42"
+    )
+    assert ended.returncode == 42, ended.stderr
+
+
+def test_a_failed_backup_removes_nothing_if_sigchld_is_ignored(tmp_path):
+    backups = [tmp_path / f"auto-2020010{day}T000000Z.snapshot" for day in range(1, 8)]
+    for each in backups:
+        each.touch()
+    recipe = ROOT / "examples" / "recipes" / "rotate_backups.py"
+    assert python("-c", IGNORING_SIGCHLD, recipe, tmp_path / "absent", tmp_path).returncode != 0
+    assert sorted(tmp_path.glob("auto-*")) == backups
+
+
+@pytest.mark.parametrize("is_in_order", [True, False])
+def test_an_exit_handler_can_use_the_store_if_it_was_registered_after_the_first_call(served, tmp_path, is_in_order):
+    store, address = served
+    [shown] = blocks("without-trio", "Exit handlers and log handlers")
+    lines = shown.splitlines() if is_in_order else reversed(shown.splitlines())
+    program = tmp_path / "program.py"
+    opening = ["import atexit, trio_raft.sync", f"store = trio_raft.sync.connect_store([{address!r}])"]
+    program.write_text("\n".join([*opening, *lines]))
+    ended = python(program)
+    assert ended.returncode == 0, ended.stderr
+    assert ("ClosedResourceError" in ended.stderr) is not is_in_order, ended.stderr
+    assert (store.get("workers/w1") is None) is is_in_order
