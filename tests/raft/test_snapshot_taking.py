@@ -312,7 +312,7 @@ async def test_take_the_machine_fails(case: str, autojump_clock: MockClock, nurs
 @pytest.mark.parametrize(
     ("failure", "reason"),
     [
-        (StorageFull(Path("/data"), 7), "the file system of /data has no free space for another 7 bytes"),
+        (StorageFull(Path("/data"), 7), "the file system of /data has no free space or inodes for another 7 bytes"),
         (
             StorageError(Path("/data/s"), "writing", "input/output error"),
             "writing of /data/s failed: input/output error",
