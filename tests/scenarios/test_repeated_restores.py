@@ -4,6 +4,7 @@ The simulator has one cluster for a whole run.  So these are plain nodes with re
 """
 
 import itertools
+import re
 import shutil
 import sqlite3
 from contextlib import asynccontextmanager, closing
@@ -198,7 +199,7 @@ async def test_meeting_later(open_site, autojump_clock, how):
         for name in NAMES:
             problem = (await site.problems(name))["refused"]
             assert {each for each in NAMES if f"{each}:1" in problem.text} == {*NAMES} - {name}
-            assert "member add" in problem.remedy
+            assert re.search("stop the writers.*Choose one.*back up.*data away.*member add", problem.remedy)
         await site.keep("n3")
 
 
