@@ -6,12 +6,31 @@ stays stuck.  It knows which code it has deployed, and which machine is lost.  W
 
 import re
 from contextlib import suppress
+from enum import StrEnum
 from functools import partial
 
 import trio
 
 from trio_raft import RaftError, StateMachineError
 from trio_raft.testing._progress_check import _owes_progress
+
+
+class Phrase(StrEnum):
+    """The patterns by which the operator finds its steps.  ``tests/advice/test_deploys.py`` checks that each occurs."""
+
+    IS_CHOSEN = "has chosen this member's state"
+    OTHER_IS_CHOSEN = r"has chosen the state of (n\d+)"
+    NEEDED = r"The quorum needs (n\d+)"
+    REPLACE = "trio-raft member replace"
+    GO_BACK = "go back to the earlier code"
+    GUARD = "Add the guard"
+    TRANSFER = "trio-raft transfer"
+    UNFENCE_FIRST = r"run this on (n\d+): trio-raft unfence"
+    UNFENCE_SIDE = r"trio-raft unfence on the right one of (n\d+(?:, n\d+)*)"
+    UNFENCE = "run trio-raft unfence on it"
+    MOVE_AWAY = r"If (n\d+) is wrong, and a right member leads"
+    MOVE_OTHERS_AWAY = "take the others one at a time"
+    ACCEPT = r"start it with accept_replay=(\d+)"
 
 
 class Operator:
@@ -72,12 +91,12 @@ class Operator:
 
     @property
     def chosen(self):
-        own = {each.member for each in self.status.problems if "has chosen this member's state" in each.remedy}
-        return own | self.named(r"has chosen the state of (n\d+)")
+        own = {each.member for each in self.status.problems if Phrase.IS_CHOSEN in each.remedy}
+        return own | self.named(Phrase.OTHER_IS_CHOSEN)
 
     @property
     def needed(self):
-        return self.named(r"The quorum needs (n\d+)")
+        return self.named(Phrase.NEEDED)
 
     @property
     def right_leader(self):
@@ -88,36 +107,36 @@ class Operator:
     def replacements(self, problem):
         # A status may share a round of reports that has begun before the replacement.
         is_lost = problem.member in self.run.gone and problem.member in self.cluster.configuration.voters
-        if is_lost and "trio-raft member replace" in problem.remedy and self.cluster.leader():
+        if is_lost and Phrase.REPLACE in problem.remedy and self.cluster.leader():
             yield partial(self.replace, problem.member)
 
     def corrections(self, problem):
-        if re.search("[Gg]o back to the earlier code|Add the guard", problem.remedy):
+        if Phrase.GO_BACK in problem.remedy or Phrase.GUARD in problem.remedy:
             for member in sorted(self.run.flawed() - self.needed):
                 yield partial(self.correct_the_code, member)
 
     def transfers(self, problem):
-        if "trio-raft transfer" in problem.remedy and self.status.leader not in (None, *self.chosen):
+        if Phrase.TRANSFER in problem.remedy and self.status.leader not in (None, *self.chosen):
             yield partial(self.transfer, min(self.chosen))
 
     def decisions(self, problem):
         member = problem.member
         remedy = problem.remedy
         leader = self.right_leader
-        for first in re.findall(r"run this on (n\d+): trio-raft unfence", remedy):
+        for first in re.findall(Phrase.UNFENCE_FIRST, remedy):
             yield partial(self.unfence, first)
-        for sides in re.findall(r"trio-raft unfence on the right one of ([n\d, ]+)", remedy):
+        for sides in re.findall(Phrase.UNFENCE_SIDE, remedy):
             yield partial(self.unfence, self.random.choice(sides.split(", ")))
-        if f"If {member} is wrong, and a right member leads" in remedy and leader not in (None, member):
+        if member in re.findall(Phrase.MOVE_AWAY, remedy) and leader not in (None, member):
             yield partial(self.move_data_away, member)
-        if "take the others one at a time" in remedy and leader == member:
+        if Phrase.MOVE_OTHERS_AWAY in remedy and leader == member:
             for other in sorted({each.id for each in self.status.members} - {member} - self.renewed):
                 yield partial(self.move_data_away, other)
         if member in self.needed or self.chosen or (leader and self.random.random() < 0.7):
             return
-        if "run trio-raft unfence on it" in remedy:
+        if Phrase.UNFENCE in remedy:
             yield partial(self.unfence, member)
-        for index in re.findall(r"start it with accept_replay=(\d+)", remedy):
+        for index in re.findall(Phrase.ACCEPT, remedy):
             yield partial(self.accept_replay, member, int(index))
 
     # ------------------------------------------------------------------------------------ the steps
