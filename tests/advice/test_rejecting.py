@@ -180,6 +180,7 @@ async def test_the_log_of_a_halted_member_says_how_to_check_before_a_rejection(r
         assert sorted(fenced) == halted
         await cluster.kill(*halted)
         if len(fenced) == 3:
+            assert len(fenced["n1"].remedy + " /var/lib/trio-raft --index 1234567 --term 123") <= MAX_TEXT_CHARS
             config_of = cluster._config_of
             cluster._config_of = lambda each: attrs.evolve(config_of(each), accept_replay=ticket.index)
         else:

@@ -166,6 +166,7 @@ def test_the_status_of_a_machine_in_a_thread_has_the_place_and_the_command(confi
         place = line_of(ByHand.apply, "hang()")
         assert f"at entry {stall.index} of term {stall.term}, in ByHand.apply at {place}," in problem.text
         assert problem.remedy.endswith(stall.reject_command)
+        assert str(stall).endswith(problem.remedy)
 
 
 @pytest.mark.parametrize("is_in_script", [False, True])

@@ -41,7 +41,7 @@ def error_line(error: RaftError) -> str:
             return f"{error.operation} of {error.path} failed: {error.problem}{advice}"
         case StorageFull():
             problem = f"the file system of {error.path} has no space for {error.needed} more bytes"
-            return f"{problem}; free some space, then try again"
+            return f"{problem}; free some space or inodes, then try again"
         case LogCorrupt():
             where = f"{error.path} is damaged at byte {error.offset}, near log index {error.index}"
             return f"{where}: {error.problem}. A crash cannot cause this damage"
