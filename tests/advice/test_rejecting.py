@@ -21,8 +21,8 @@ from trio_raft.__main__ import main
 from trio_raft._recovery.rejecting import set_mark
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.machine.reject_command import reject_command
-from trio_raft._server.status.reporting import MAX_TEXT_CHARS
 from trio_raft._sqlite.file import runtimes
+from trio_raft._transport.frames import MAX_TEXT
 from trio_raft._types.reject_advice import advice_for_hang
 from trio_raft.events import Fenced, Quarantined
 from trio_raft.testing._cluster import DIRECTORY
@@ -124,7 +124,7 @@ async def test_the_refusal_of_one_member_saves_an_entry_that_hangs_the_majority(
 
 
 def test_the_advice_fits_into_the_status_with_a_long_path():
-    assert len(advice_for_hang(reject_command(Path("/" + "d" * 150), 10**12, 10**6))) <= MAX_TEXT_CHARS
+    assert len(advice_for_hang(reject_command(Path("/" + "d" * 150), 10**12, 10**6))) <= MAX_TEXT
 
 
 @pytest.mark.parametrize("passed", [["n3"], ["n2", "n3"]])
@@ -144,6 +144,7 @@ async def test_members_that_cannot_undo_a_rejection_are_replaced_one_at_a_time(r
             with pytest.raises(RecoveryRefused) as refusal:
                 mark(cluster, name, ticket, undo=True)
             says(refusal.value, "Keep the data directory", "start all members", "verify", "'Diverged replica'")
+            says(refusal.value, "keep that of a member which has applied the entry, even against a majority")
         await cluster.start()
         await trio.sleep(10)
         assert (await (await cluster.wait_leader()).verify()).diverged
@@ -180,7 +181,7 @@ async def test_the_log_of_a_halted_member_says_how_to_check_before_a_rejection(r
         assert sorted(fenced) == halted
         await cluster.kill(*halted)
         if len(fenced) == 3:
-            assert len(fenced["n1"].remedy + " /var/lib/trio-raft --index 1234567 --term 123") <= MAX_TEXT_CHARS
+            assert len(fenced["n1"].remedy + " /var/lib/trio-raft --index 1234567 --term 123") <= MAX_TEXT
             config_of = cluster._config_of
             cluster._config_of = lambda each: attrs.evolve(config_of(each), accept_replay=ticket.index)
         else:

@@ -13,7 +13,7 @@ import attrs
 from trio_raft import ClusterStatus, events
 from trio_raft._errors import one_line
 
-MAX_TEXT_CHARS = 600
+MAX_TEXT_CHARS = 1000
 
 _SEE_LOG = "; the log has the details"
 

@@ -82,7 +82,8 @@ class RejectedEntries:
                     "",
                     f"entry {position.index} of term {position.term} is marked as rejected, but the state machine has "
                     f"applied and stored it, so a caller may have its result (docs/runbook.md, 'If a member has "
-                    f"applied the entry'). Nothing was changed. Remove the mark on every member: {command} --undo",
+                    f"applied the entry'). Nothing was changed. Remove the mark on every member. The command for this "
+                    f"member is: {command} --undo",
                 )
 
     def has(self, index: int, term: int) -> bool:
