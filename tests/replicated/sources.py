@@ -26,7 +26,7 @@ def load(tmp_path):
 
     def forget():
         sys.path[:] = [each for each in sys.path if not each.startswith(str(tmp_path))]
-        for name in [each for each in sys.modules if each.partition(".")[0] in ("shop", "rules", "pricing")]:
+        for name in [each for each in sys.modules if each.partition(".")[0] in ("shop", "rules", "pricing", "bundled")]:
             del sys.modules[name]
         importlib.invalidate_caches()
 
