@@ -31,7 +31,7 @@ ENCODINGS = (
 class Known(NamedTuple):
     name: str
     reference: str
-    """Words of its sentence in ``docs/class-guarantees.md``."""
+    """Words of its sentence in ``docs/code-changes.md``."""
     faults: tuple[Fault, ...] = ()
     """Those that it excuses.  None, if the generator does not draw the case, or sees a changed behaviour in it."""
     applies: Callable | None = None

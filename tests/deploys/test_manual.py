@@ -92,4 +92,4 @@ def test_a_set_becomes_a_list_safely_only_without_writes(has_writes, faults):
 
 @pytest.mark.parametrize("known", EXCEPTIONS, ids=lambda known: known.name)
 def test_the_reference_has_each_exception(known):
-    assert known.reference in " ".join((DOCS / "class-guarantees.md").read_text(encoding="utf-8").split())
+    assert known.reference in " ".join((DOCS / "code-changes.md").read_text(encoding="utf-8").split())
