@@ -31,7 +31,7 @@ ENCODINGS = (
 class Known(NamedTuple):
     name: str
     reference: str
-    """Words of its sentence in ``docs/code-changes.md``."""
+    """Words of its sentence in ``docs/code-changes.md`` or ``docs/class-guarantees.md``."""
     faults: tuple[Fault, ...] = ()
     """Those that it excuses.  None, if the generator does not draw the case, or sees a changed behaviour in it."""
     applies: Callable | None = None
@@ -170,7 +170,7 @@ EXCEPTIONS = [
         "a factory makes another value", "If a factory makes another value", (Fault.REPLAY_REFUSED,), changes_a_factory
     ),
     Known(
-        "a factory makes another complex", "If both values hold a `complex`", (Fault.FENCED,), changes_a_complex_factory
+        "a factory makes another complex", "values both contain a `complex`", (Fault.FENCED,), changes_a_complex_factory
     ),
     Known(
         "a snapshot needs an undeclared class",
@@ -221,10 +221,10 @@ EXCEPTIONS = [
         (Fault.CRASH,),
         unites_like_collections,
     ),
-    Known("an old list looks like a union's value", "misreads an old list"),
+    Known("an old list looks like a union's value", "the new code misreads that list"),
     Known("an announcement does not tell all that a decoder refuses", "The leader misses a few changes of type"),
     Known("a tuple becomes a named tuple", "A named tuple is a record"),
-    Known("a new computed field counts for a hash", "If the field counts for the record's hash"),
+    Known("a new computed field counts for a hash", "If the new field counts for the record's `hash()`"),
     Known("a constructor sets an undeclared attribute", "a deleted undeclared attribute may return"),
     Known("a constructor makes a lock and a shared part", "a restore may replace them with copies"),
     Known("one place has values of several kinds", "if it mixes kinds", (Fault.NEEDLESS_SKIP,), mixes_kinds),

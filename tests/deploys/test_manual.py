@@ -92,4 +92,5 @@ def test_a_set_becomes_a_list_safely_only_without_writes(has_writes, faults):
 
 @pytest.mark.parametrize("known", EXCEPTIONS, ids=lambda known: known.name)
 def test_the_reference_has_each_exception(known):
-    assert known.reference in " ".join((DOCS / "code-changes.md").read_text(encoding="utf-8").split())
+    pages = [(DOCS / name).read_text(encoding="utf-8") for name in ("code-changes.md", "class-guarantees.md")]
+    assert any(known.reference in " ".join(page.split()) for page in pages)
