@@ -6,6 +6,7 @@ import tracemalloc
 import pytest
 
 from tests.replicated.test_code_hashes import hashes_of
+from trio_raft._classes.code_hashes.tables import without_tables
 
 SHOP = """
 import trio_raft
@@ -47,6 +48,15 @@ TABLES = {
 }
 
 
+def peak_of(function):
+    tracemalloc.start()
+    try:
+        function()
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
 def hash_with(load, table, old="", new=""):
     source = RULES.format(table=table)
     assert old in source
@@ -56,14 +66,6 @@ def hash_with(load, table, old="", new=""):
 
 @pytest.mark.parametrize("table", TABLES.values(), ids=TABLES)
 def test_a_large_table_takes_a_fraction_of_its_trees_memory(load, table):
-    def peak_of(function):
-        tracemalloc.start()
-        try:
-            function()
-            return tracemalloc.get_traced_memory()[1]
-        finally:
-            tracemalloc.stop()
-
     source = RULES.format(table=table.replace(ROWS, ROWS * 4))
     cls = load(SHOP, {"rules.py": source})
     assert 4 * peak_of(lambda: hashes_of(cls)) < peak_of(lambda: ast.parse(source))
@@ -76,6 +78,7 @@ def test_a_large_table_takes_a_fraction_of_its_trees_memory(load, table):
         ("    500:", "    5000:"),
         ("it's", "its"),
         ("(1,)", "(1)"),
+        ("(1,)", "(\n1\n)"),
         ("UNUSED=2", "UNUSED=3"),
         ("BASE = 7", "BASE = 8"),
         ('SUFFIX = "!"', 'SUFFIX = "?"'),
@@ -94,6 +97,8 @@ def test_an_edit_of_a_table_or_of_what_it_names_counts(load, old, new):
         ("\n", "\r\n"),
         (", None),", ",\n        None,  # No tax\n    ),"),
         ("loud()],", "loud()]"),
+        ("(1,)", "(\n1,\n)"),
+        ("'1.5')", "'1.5',\n)"),
         ("UNUSED=2", "UNUSED = 2"),
         ("UNUSED = 1", "UNUSED = 2"),
     ],
@@ -103,7 +108,14 @@ def test_the_formatting_of_a_table_does_not_count(load, old, new):
 
 
 def test_a_tables_hash_is_the_same_on_every_python(load):
-    assert tuple(hash_with(load, TABLES["a dict"])) == (17265448762465, 0)
+    assert tuple(hash_with(load, TABLES["a dict"])) == (109529406106267, 0)
+
+
+@pytest.mark.parametrize("quote", ['"', "'", '"""', "'''"])
+def test_a_long_text_takes_no_memory_for_its_escapes(quote):
+    source = f"TEXT = {quote}".encode() + b"\\n(" * 100_000 + f"{quote}\nZONES = {{{ROWS}}}".encode()
+    assert peak_of(lambda: without_tables(source)) < 10 * len(source)
+    assert without_tables(source).endswith(b", Decimal}")
 
 
 def test_a_long_list_of_parameters_is_no_table(load):

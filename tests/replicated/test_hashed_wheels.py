@@ -4,6 +4,7 @@ import marshal
 import runpy
 import sys
 from importlib.util import MAGIC_NUMBER
+from pathlib import Path
 
 import pytest
 
@@ -69,12 +70,22 @@ def compiled(source):
 
 @pytest.mark.parametrize(
     "client",
-    [{"bundled/client.py": CLIENT + "#" * 600_000}, {"bundled/client.pyc": compiled(CLIENT)}],
-    ids=["too large", "no source"],
+    [
+        {"bundled/client.py": CLIENT + "#" * 600_000},
+        {"bundled/client.pyc": compiled(CLIENT)},
+        {"bundled/client.py": CLIENT + 'T = "' + '\\"' * 1_100_000 + '"'},
+    ],
+    ids=["too large", "no source", "a text beyond the limit"],
 )
 def test_a_module_that_cannot_be_hashed_is_left_out_alone(load, client):
     files = wheel("shop", OWN, SECOND, {"bundled/__init__.py": ""}, client)
     assert counted(load, files) == "own second"
+    assert hashed(load, files, "site-packages").left_out == ["bundled.client"]
+
+
+def test_a_module_that_was_compiled_after_its_install_is_named_as_left_out(load):
+    files = wheel("shop", OWN, SECOND, BUNDLED) | {"bundled/client.pyc": compiled(CLIENT)}
+    del files["bundled/client.py"]
     assert hashed(load, files, "site-packages").left_out == ["bundled.client"]
 
 
@@ -129,3 +140,13 @@ def test_a_script_has_the_hashes_of_its_import(load):
     imported = sys.modules.pop("shop")
     assert imported.HASHES.methods
     assert runpy.run_path(imported.__file__, run_name="__main__")["HASHES"] == imported.HASHES
+
+
+def test_so_has_a_script_of_a_wheel_behind_a_link(load, tmp_path):
+    """Its package is unknown, and its path is not that of its imports."""
+    script = {"pricing/app.py": SCRIPT.replace("from rules", "from pricing.helper")}
+    helper = {"pricing/helper.py": "def price(app):\n    return 2"}
+    load("from pricing.app import App", wheel("shop", OWN, script, helper))
+    imported = sys.modules["pricing.app"]
+    (tmp_path / "current").symlink_to(Path(imported.__file__).parents[1])
+    assert runpy.run_path(f"{tmp_path}/current/pricing/app.py", run_name="__main__")["HASHES"] == imported.HASHES
