@@ -336,11 +336,11 @@ def test_tally_ignores_non_voters() -> None:
 
 def test_tally_text() -> None:
     """The text counts the votes of each set of voters that needs a majority."""
-    assert str(tally()) == "1 of 2 votes needed for term 6"
+    assert str(tally()) == "the election for term 6 needs 2 votes, and this node has 1"
     joint = tally(Configuration((N1, N2, N3), old_voters=(N3, N4, N5)))
     joint.count(N2, vote())
     joint.count(N4, vote())
-    assert str(joint) == "2 of 2 votes needed for term 6, and 1 of 2 from the old voters"
+    assert str(joint).endswith("needs 2 votes, and this node has 2; it also needs 2 from the old voters, and has 1")
     assert not joint.won
 
 

@@ -84,9 +84,9 @@ async def test_no_leader_has_the_reason(autojump_clock: object) -> None:
         await trio.sleep(5)
         with pytest.raises(NoLeader) as caught:
             await leader.propose(b"a")
-        assert "1 of 2 pre-votes needed for term 2" in caught.value.why
+        assert "for term 2 needs 2 votes, and this node has 1" in caught.value.why
         for name in cluster.others(leader):
-            assert f"{name} not reached" in caught.value.why
+            assert f"cannot reach {name}" in caught.value.why
         assert leader.statistics().why_no_leader == caught.value.why
 
 

@@ -187,7 +187,7 @@ async def test_every_call_ends(autojump_clock: object) -> None:
         async with client_of(cluster) as client:
             await cluster.kill("n1", "n2")
             began = trio.current_time()
-            with pytest.raises(NoLeader, match=r"pre-votes.*\(at n3\); .*refused \(at n1, n2\)"):
+            with pytest.raises(NoLeader, match=r"needs 2 votes.*\(at n3\); .*refused \(at n1, n2\)"):
                 await client.propose(b"a")
             assert trio.current_time() - began < 20
             with pytest.raises(NoLeader):
@@ -216,7 +216,7 @@ async def test_calls_without_a_cluster_end_together(autojump_clock: object) -> N
 @pytest.mark.parametrize(
     ("has_certificates", "reason"),
     [
-        (False, r"it serves no clients, or has reached its limit\. Raise"),
+        (False, r"the node refuses clients\. Set max_clients"),
         (True, r"n\d has 4 clients\. To serve more"),
     ],
 )

@@ -28,7 +28,7 @@ class Phrase(StrEnum):
     UNFENCE_FIRST = r"run this on (n\d+): trio-raft unfence"
     UNFENCE_SIDE = r"trio-raft unfence on the right one of (n\d+(?:, n\d+)*)"
     UNFENCE = "run trio-raft unfence on it"
-    MOVE_AWAY = r"If (n\d+) is wrong, and a right member leads"
+    MOVE_AWAY = r"If (n\d+)'s state is wrong and the leader's is right"
     MOVE_OTHERS_AWAY = "take the others one at a time"
     ACCEPT = r"start it with accept_replay=(\d+)"
 

@@ -222,7 +222,8 @@ async def test_members_that_have_all_halted_go_on_by_each_way_of_the_remedy(raft
         await trio.sleep(10)
         for name in cluster.ids:
             assert f"accept_replay={ticket.index}," in await remedy_of_halted(cluster, name, offers_reject=True)
-        assert (await problems(cluster.nodes["n1"], "no_leader"))[""].remedy == "Follow the remedy for n1"
+        remedy = (await problems(cluster.nodes["n1"], "no_leader"))[""].remedy
+        assert remedy == "See the problem of n1, and follow its remedy"
         await cluster.kill(*cluster.ids)
         if way == "reject":
             for name in cluster.ids:

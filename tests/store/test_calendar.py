@@ -215,7 +215,8 @@ async def test_waiting_for_log_time_to_meet_the_clocks_writes_nothing(raft_clust
         await trio.sleep(120)
         assert leader.commit_index - before <= 2  # The client keeps its sessions.
         [problem] = [each for each in (await leader.status()).problems if each.code == "clock_skew"]
-        assert "5 % longer until it has met them, in 39h" in problem.remedy
+        assert "corrects itself in 39h" in problem.remedy
+        assert "until then, leases and periods last 5 % longer" in problem.remedy
         assert "Cron follows the wall clocks" in problem.remedy
         assert "restart" not in problem.remedy
 
@@ -226,7 +227,7 @@ async def test_status_warns_against_a_restart_while_log_time_is_behind(raft_clus
         await trio.sleep(40)
         leader = await cluster.wait_leader()
         [problem] = [each for each in (await leader.status()).problems if each.code == "clock_skew"]
-        assert "do not restart a lone server, or all servers together" in problem.remedy
+        assert "do not restart a lone node, or all members together" in problem.remedy
         assert "keys with a ttl would end early" in problem.remedy
         assert "no action" not in problem.remedy
         assert problem.text.endswith("The difference shrinks by 3 s a minute")

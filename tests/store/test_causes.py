@@ -91,7 +91,7 @@ async def test_a_lost_quorum_comes_first_and_like_a_restart_causes_no_early_warn
         await store.put("key", 2)
         await cluster.crash("n1", "n2")
         await trio.sleep(8)
-        assert "1 of 2 pre-votes needed" in store.why_not_connected[:120]
+        assert "needs 2 votes, and this node has 1" in store.why_not_connected[:120]
         await cluster.start("n1", "n2")
     assert warnings(caplog) == []
 

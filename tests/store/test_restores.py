@@ -228,7 +228,7 @@ async def test_several_restores(autojump_clock, open_site):
                 await site.restore(first, "store-4")
                 assert (await store.get("a")).value == (await late.get("a")).value == 1
             async with site.connect("other", "late") as late:
-                with pytest.raises(NoLeader, match="another cluster than 'other'"):
+                with pytest.raises(NoLeader, match="another cluster, not to 'other'"):
                     await late.get("a")
 
 
@@ -301,7 +301,7 @@ async def test_own_machine_stays_with_its_cluster(autojump_clock, open_site):
             backup = await site.backup()
             await site.stop()
             await site.restore(backup, "store-2")
-            with pytest.raises(NoLeader, match="another cluster than 'store'"):
+            with pytest.raises(NoLeader, match="another cluster, not to 'store'"):
                 await store.get("a")
 
 

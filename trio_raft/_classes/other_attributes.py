@@ -107,8 +107,9 @@ def _advice_for_class(value: object) -> str:
     if isinstance(value, PurePath):
         return "Remove it, and the code that loads or saves that file: the node stores the state"
     return for_hidden_state(type(value)) or (
-        f"{_MAKE_IT_STATE} that is constant, and remove this assignment. A value from an argument, the clock or chance "
-        f"must be set by a command. If it never changes, such as a path, keep it in the module"
+        "Declare it in the class body with a constant default, as in `items: list[str] = []`, and remove this "
+        "assignment. If its first value comes from an argument, the clock or a random number, set it in a command. If "
+        "it never changes, make it a constant of the module instead"
     )
 
 

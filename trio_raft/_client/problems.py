@@ -20,7 +20,7 @@ NAMES_CHARACTERS = 80
 CAUSES_CHARACTERS = 1000
 """The length of an error text from which further causes are only counted, not described."""
 
-_REFUSED = "the members of the cluster %r do not serve this client, which keeps trying: %.500s"
+_REFUSED = "the members of the cluster %r do not serve this client: %.500s. The client keeps trying"
 
 logger = logging.getLogger("trio_raft")
 

@@ -211,7 +211,10 @@ class Tally:
 
     def __str__(self) -> str:
         """The votes received and needed.  A joint configuration needs a majority of the old voters, too."""
-        counts = [f"{len(self.votes & {*each})} of {len(each) // 2 + 1}" for each in self.configuration.voter_sets]
-        kind = "pre-votes" if self.pre_vote else "votes"
-        text = f"{counts[0]} {kind} needed for term {self.term}"
-        return text if len(counts) == 1 else f"{text}, and {counts[1]} from the old voters"
+        counts = [(len(each) // 2 + 1, len(self.votes & {*each})) for each in self.configuration.voter_sets]
+        (needed, received), *of_old_voters = counts
+        votes = "vote" if needed == 1 else "votes"
+        text = f"the election for term {self.term} needs {needed} {votes}, and this node has {received}"
+        for needed, received in of_old_voters:
+            text += f"; it also needs {needed} from the old voters, and has {received}"
+        return text

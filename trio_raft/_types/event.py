@@ -98,8 +98,9 @@ class LoopBlocked(Event, subsystem="node", level=logging.WARNING):
 
     def __str__(self) -> str:
         return (
-            f"{self.call} blocked the event loop for {self.seconds:.3f} s; if a call takes longer than "
-            f"timeouts.heartbeat_timeout, the others elect a new leader"
+            f"{self.call} blocked the event loop for {self.seconds:.3f} s. If that is your code, make it faster, or "
+            f"split it. If a leader is blocked for longer than timeouts.heartbeat_timeout (1 s by default), the other "
+            f"members elect a new leader"
         )
 
 
