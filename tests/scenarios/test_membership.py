@@ -96,7 +96,7 @@ async def test_founder_that_names_only_itself(autojump_clock: object) -> None:
             await founder.add_member(name, f"{name}:1")
         [event] = [event for name in THREE for event in cluster.seen(name, trio_raft.CannotReturn)]
         assert event == trio_raft.CannotReturn((trio_raft.ServerId("n2"),))
-        assert "members with the settings address and join. In join, list the addresses of n2" in str(event)
+        assert "Set address to its own host:port, and list the addresses of n2" in str(event)
 
 
 async def test_founder_that_joins_only_itself(autojump_clock: object) -> None:
