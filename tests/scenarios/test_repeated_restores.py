@@ -307,3 +307,21 @@ async def test_former_address(open_site, autojump_clock, monkeypatch, there, set
         await site.stop("n3")
         await trio.sleep(3)
         assert not await site.problems("n1")
+
+
+async def test_a_newcomers_percentage_counts_from_the_restore(open_site, autojump_clock):
+    """The indexes begin above 10**15, so the restored snapshot alone would be 99 % of all entries."""
+    never = trio_raft.Snapshots(threshold_entries=0, threshold_bytes=0)
+    async with open_site() as site:
+        await site.make("restore", "n1")
+        await site.start("n1", join=["n1"], snapshots=never)
+        leader = site.nodes["n1"]
+        for ticket in [await leader.submit(Tickets.take()) for _ in range(1000)]:
+            await ticket.wait()
+        site.network.set_bandwidth("n1", "n2", 20_000)
+        await site.start("n2", join=["n1"], snapshots=never)
+        await leader.add_member("n2", "n2:1")
+        await trio.sleep(1)
+        percents = [each.percent for _, each in leader.recent_events() if isinstance(each, trio_raft.CatchingUp)]
+        assert (percents[0], percents[-1]) == (0, 100)
+        assert percents[1] < 90

@@ -17,6 +17,7 @@ So a follower costs at most one open file, and the log that ``pinned_entries`` a
 House rule: only the follower's own ``ReplicateTask`` releases the file, because that task reads it.
 """
 
+from trio_raft._rules.membership import successors
 from trio_raft._rules.progress import NEVER
 from trio_raft._server.raft.core.follower_progress import MAX_STALL_TIMEOUTS, Follower, OfferedSnapshot
 from trio_raft._server.raft.core.server import Server
@@ -51,14 +52,13 @@ def note_stored(server: Server, follower: Follower, index: LogIndex) -> None:
 
 
 def _has_caught_up(server: Server, follower: Follower, index: LogIndex) -> bool:
-    configuration = server.state.configuration
-    awaits_promotion = follower.id in configuration.planned_voters and not configuration.is_voter(follower.id)
+    awaits_promotion = follower.id in successors(server.state.configuration, server.wanted_voters)
     if awaits_promotion or not follower.progress.counts_for_quorum:
         return False
     if index >= server.state.commit_index:
         return True
-    # Under steady writes, a distant follower never reaches the commit index.  This call ends the rounds for which
-    # a spare's promotion waits too, so a stricter limit here would prevent that promotion.
+    # Under steady writes, a distant follower never reaches the commit index.  This call ends the rounds by which
+    # a spare may replace an absent one too, so a stricter limit here would prevent that.
     within = server.config.timeouts.election_timeout
     return follower.has_caught_up(server.state.log.last_index, server.environment.clock.now(), within=within)
 
