@@ -1,4 +1,4 @@
-"""Programs that inherit an ignored SIGCHLD, and the order of ``atexit`` handlers."""
+"""Programs that inherit an ignored SIGCHLD, and exit handlers and log handlers that call the store."""
 
 import subprocess
 import sys
@@ -8,7 +8,7 @@ import pytest
 import trio_raft
 import trio_raft.sync
 from tests.processes.programs import ROOT, TIMEOUT_SECONDS, environment
-from tests.support.manual import blocks
+from tests.support.manual import blocks, section
 from tests.support.ports import held_ports
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
@@ -69,3 +69,38 @@ def test_an_exit_handler_can_use_the_store_if_it_was_registered_after_the_first_
     assert ended.returncode == 0, ended.stderr
     assert ("ClosedResourceError" in ended.stderr) is not is_in_order, ended.stderr
     assert (store.get("workers/w1") is None) is is_in_order
+
+
+LOGGING_TO_THE_STORE = """
+import contextlib, logging, logging.handlers, queue, sys, threading, trio_raft.sync
+timeouts = trio_raft.Timeouts(heartbeat_timeout=0.2, election_timeout=0.2)  # The client warns after this time.
+store = trio_raft.sync.connect_store([sys.argv[1]], timeouts=timeouts)
+has_handled_warning = threading.Event()
+
+class ToStore(logging.Handler):
+    def emit(self, record):
+        with contextlib.suppress(trio_raft.NoLeader, TimeoutError):
+            store.put("log", record.getMessage(), timeout=1)
+        if record.name == "trio_raft":
+            has_handled_warning.set()
+
+listener = logging.handlers.QueueListener(queue.SimpleQueue(), ToStore())
+listener.start()
+logging.root.addHandler(logging.handlers.QueueHandler(listener.queue))
+logging.warning("hello")
+has_handled_warning.wait()
+print("goes on")
+"""
+
+
+def test_a_log_handler_behind_a_queue_may_call_a_store_that_refuses_it(tmp_path):
+    """Without the queue, the client's warning would wait for the lock of the handler that waits for that client."""
+    assert "`logging.handlers.QueueHandler`" in section("without-trio", "Exit handlers and log handlers")
+    with held_ports(1) as (port,):
+        address = f"127.0.0.1:{port}"
+        config = trio_raft.Config(
+            node_id="n1", cluster_id="store", members={"n1": address}, data_directory=tmp_path / "n1", max_clients=0
+        )
+        with trio_raft.sync.open_store(config):
+            ended = python("-c", LOGGING_TO_THE_STORE, address)
+    assert (ended.returncode, ended.stdout) == (0, "goes on\n"), ended.stderr
