@@ -1,12 +1,15 @@
 """A large table is hashed without its syntax tree, and still counts as the code that it is."""
 
 import ast
+import decimal
+import sys
 import tracemalloc
 
 import pytest
 
 from tests.replicated.test_code_hashes import hashes_of
-from trio_raft._classes.code_hashes.tables import without_tables
+from trio_raft._state.large_tables import without_tables
+from trio_raft._state.modules import imported_from
 
 SHOP = """
 import trio_raft
@@ -122,3 +125,23 @@ def test_a_long_list_of_parameters_is_no_table(load):
     parameters = ", ".join(f"p{number}=1" for number in range(4000))
     table = f"def ZONES({parameters}): pass"
     assert hash_with(load, table, "p77=1", "p77=2") != hash_with(load, table)
+
+
+def test_the_memory_for_a_table_of_statements_is_linear(load):
+    """Each of these statements defines the table, and also uses it."""
+
+    def peak_with(count):
+        table = "ZONES = {}\n" + "".join(f"ZONES[{number}] = 1\n" for number in range(count))
+        cls = load(SHOP, {"rules.py": RULES.format(table=table)})
+        return peak_of(lambda: hashes_of(cls))
+
+    assert peak_with(800) < 6 * peak_with(200)
+
+
+@pytest.mark.parametrize("end", ["", "import math"], ids=["imports first", "a late import"])
+def test_the_search_for_a_modules_imports_parses_no_table(load, end):
+    source = f"from decimal import Decimal\nZONES = {{\n{ROWS * 4}}}\ndef fee(code): pass\n{end}"
+    load(SHOP, {"rules.py": source})
+    rules = sys.modules["rules"]
+    assert 4 * peak_of(lambda: imported_from(rules)) < peak_of(lambda: ast.parse(source))
+    assert imported_from(rules) == [decimal]

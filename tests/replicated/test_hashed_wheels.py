@@ -150,3 +150,17 @@ def test_so_has_a_script_of_a_wheel_behind_a_link(load, tmp_path):
     imported = sys.modules["pricing.app"]
     (tmp_path / "current").symlink_to(Path(imported.__file__).parents[1])
     assert runpy.run_path(f"{tmp_path}/current/pricing/app.py", run_name="__main__")["HASHES"] == imported.HASHES
+
+
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_the_package_of_an_installed_script_is_no_second_package(load, tmp_path, is_linked):
+    """In a second package, the function that builds a global would not count."""
+    script = {"pricing/app.py": SCRIPT.replace("from rules", "from pricing.helper")}
+    helper = {"pricing/helper.py": "def build():\n    return 2\nRATE = build()\ndef price(app):\n    return RATE"}
+    load("from pricing.app import App", libraries=wheel("shop", OWN, script, helper))
+    imported = sys.modules["pricing.app"]
+    link = tmp_path / "link.py"
+    link.symlink_to(imported.__file__)
+    assert (
+        runpy.run_path(str(link) if is_linked else imported.__file__, run_name="__main__")["HASHES"] == imported.HASHES
+    )

@@ -11,6 +11,7 @@ What a state consists of:
 * ``layouts.py``: where the objects of one class keep their parts.
 * ``declared.py``: the types that a class declares, and the classes that a snapshot may name.
 * ``modules.py``: the modules of a class, and those that they import.
+* ``large_tables.py``: shortens a module's source before it is parsed, also for the code hashes.
 * ``constants.py``: the program's constants, which come back as themselves.
 
 Saving it:
