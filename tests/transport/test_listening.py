@@ -165,7 +165,7 @@ async def test_only_loopback_is_reported(
         advice = f'listen = "0.0.0.0:{port}"'
         assert event == OnlyLoopback(("127.0.1.1",), (trio_raft.ServerId("n2"),), advice)
         text = f"listens only on 127.0.1.1, a loopback address, so n2 cannot connect to it. Set {advice}"
-        assert node.statistics().why_no_leader.endswith(f". This server {text}")
+        assert node.statistics().why_no_leader.endswith(f". This node {text}")
         assert f"n1: {text}" in caplog.messages
 
 

@@ -27,7 +27,7 @@ def offering_fresh_start(host: MachineHost, *, is_lone: bool) -> Iterator[None]:
 
 def offer_fresh_start(error: RaftError, host: MachineHost) -> None:
     file = "" if host.storage is None else ", and a fresh file for the database"
-    advice = f"Or, if the data may be thrown away, start with a fresh data directory{file}"
+    advice = f"Only if the data may be thrown away, start with a fresh data directory{file}"
     error.args = (f"{str(error).removesuffix('.')}. {advice}",)
     if isinstance(error, ConfigurationError):
         error.problem += f". {advice}"

@@ -38,7 +38,7 @@ def add_worker(verbs: Verbs) -> None:
     for flag, read, default, text in (
         ("--time-limit", duration, None, "a longer call fails its attempt (default: no limit)"),
         ("--ttl", duration, 30, "the jobs of a dead worker return after this time (default: 30s)"),
-        ("--backoff", _duration_or_zero, 5, "the pause before a job's second attempt; it doubles (default: 5s)"),
+        ("--backoff", _duration_or_zero, 5, "the delay before a job's second attempt; it doubles (default: 5s)"),
         ("--grace", _duration_or_zero, 5, "how long running jobs may go on after a signal (default: 5s)"),
     ):
         parser.add_argument(flag, type=read, default=default, metavar="TIME", help=text)
