@@ -122,7 +122,7 @@ async def test_founder_that_joins_only_itself(autojump_clock: object) -> None:
         await join(cluster, "n1")
         await wait_until(cluster, lambda: bool(cluster.seen("n1", trio_raft.WaitsForAdmission)))
         [waits] = cluster.seen("n1", trio_raft.WaitsForAdmission)
-        assert "the setting join names no other server. Add the address of a member" in str(waits)
+        assert "the setting join names no other node. Add the address of a member" in str(waits)
         cluster.adjust_config = lambda config: config
         await cluster.kill("n1")
         cluster.heal()

@@ -32,7 +32,7 @@ from trio_raft._transport.channel import ChannelBroken
 from trio_raft._types.messages import JoinReply, JoinRequest, Purpose, ServerId
 from trio_raft.events import WaitsForAdmission
 
-NOBODY_TO_ASK = "the setting join names no other server. Add the address of a member"
+NOBODY_TO_ASK = "the setting join names no other node. Add the address of a member"
 """The reason reported when a joining server knows no address to ask but its own."""
 
 NO_LEADER = (
