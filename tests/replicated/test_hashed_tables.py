@@ -145,3 +145,10 @@ def test_the_search_for_a_modules_imports_parses_no_table(load, end):
     rules = sys.modules["rules"]
     assert 4 * peak_of(lambda: imported_from(rules)) < peak_of(lambda: ast.parse(source))
     assert imported_from(rules) == [decimal]
+
+
+def test_the_search_for_a_modules_imports_scans_no_text_without_its_end(load):
+    """A cut at ``@media`` would leave this text open.  Its scan would take hours, and so fail by the tests' limit."""
+    text = '\\"' * 300_000
+    load(SHOP, {"rules.py": f'from decimal import Decimal\nPAGE = """{text}\n@media print\n"""\ndef fee(code): pass'})
+    assert imported_from(sys.modules["rules"]) == [decimal]

@@ -152,15 +152,52 @@ def test_so_has_a_script_of_a_wheel_behind_a_link(load, tmp_path):
     assert runpy.run_path(f"{tmp_path}/current/pricing/app.py", run_name="__main__")["HASHES"] == imported.HASHES
 
 
-@pytest.mark.parametrize("is_linked", [False, True])
-def test_the_package_of_an_installed_script_is_no_second_package(load, tmp_path, is_linked):
+INSTALLED_SCRIPT = SCRIPT.replace("from rules", "from pricing.helper")
+BUILT_RATE = "def build():\n    return 2\nRATE = build()\ndef price(app):\n    return RATE\n"
+BASE = """
+import trio_raft
+
+class Base(trio_raft.Replicated):
+    @trio_raft.command
+    def ping(self) -> None:
+        pass
+"""
+
+
+def hashes_of_script(path):
+    return runpy.run_path(str(path), run_name="__main__")["HASHES"]
+
+
+@pytest.mark.parametrize("has_base", [False, True], ids=["one package", "a base in another package"])
+def test_the_package_of_an_installed_script_is_no_second_package(load, tmp_path, has_base):
     """In a second package, the function that builds a global would not count."""
-    script = {"pricing/app.py": SCRIPT.replace("from rules", "from pricing.helper")}
-    helper = {"pricing/helper.py": "def build():\n    return 2\nRATE = build()\ndef price(app):\n    return RATE"}
-    load("from pricing.app import App", libraries=wheel("shop", OWN, script, helper))
+    script = INSTALLED_SCRIPT
+    if has_base:
+        script = script.replace("class App(trio_raft.Replicated)", "from rules import Base\nclass App(Base)")
+    files = {"pricing/app.py": script, "pricing/helper.py": BUILT_RATE, "rules/__init__.py": BASE}
+    load("from pricing.app import App", libraries=wheel("shop", OWN, files))
     imported = sys.modules["pricing.app"]
-    link = tmp_path / "link.py"
-    link.symlink_to(imported.__file__)
-    assert (
-        runpy.run_path(str(link) if is_linked else imported.__file__, run_name="__main__")["HASHES"] == imported.HASHES
-    )
+    file = Path(imported.__file__)
+    (tmp_path / "link.py").symlink_to(file)
+    (tmp_path / "current").symlink_to(file.parent)
+    for path in file, tmp_path / "link.py", tmp_path / "current/app.py":
+        assert hashes_of_script(path) == imported.HASHES
+
+
+@pytest.mark.parametrize(
+    "helper",
+    [
+        {"pricing/helper.py": BUILT_RATE + "#" * 2_200_000},
+        {"pricing/helper/__init__.pyc": compiled(BUILT_RATE)},
+    ],
+    ids=["too large", "no source"],
+)
+def test_a_package_that_cannot_be_hashed_leaves_its_script_checked(load, helper):
+    def hashes_with(rate):
+        script = {"pricing/app.py": INSTALLED_SCRIPT.replace("price(self)", f"price(self) * {rate}")}
+        load("from pricing.app import App", libraries=wheel("shop", OWN, script, helper))
+        return hashes_of_script(sys.modules["pricing.app"].__file__)
+
+    before = hashes_with(1)
+    assert before.left_out == ["pricing"]
+    assert before.methods["sell"] == hashes_with(1).methods["sell"] != hashes_with(2).methods["sell"]
