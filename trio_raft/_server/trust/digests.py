@@ -2,6 +2,9 @@
 
 The leader appends a *mark*: a no-op entry with the data ``MARK``.  Every server calls ``StateMachine.state_digest``
 when it reaches that entry, so all look at the same state.  To earlier releases it is an ordinary no-op entry.
+
+A member that restarts with a higher ``state_version`` asks for two early marks (``status/early_comparison.py``), if its
+state has at most about 10,000 small records.  A follower can do so only with the setting ``forwarding``.
 """
 
 from collections import Counter, deque
