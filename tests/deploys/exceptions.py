@@ -187,7 +187,7 @@ EXCEPTIONS = [
     Known("a set becomes a sequence", "Before you turn a set into a sequence", (Fault.ORDER_DIFFERS,), orders_a_set),
     Known(
         "only unused members of an undeclared enum shift",
-        "even if only unused members have other values",
+        "even if your data holds none of the changed values",
         (Fault.FENCED, Fault.REPLAY_REFUSED),
         shifts_a_hidden_enum,
     ),

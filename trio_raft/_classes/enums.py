@@ -7,6 +7,9 @@ The outline (``evolution.py``) describes the stored types (``_values/vocabulary.
 one that stood in the same place of these types, whatever the names of their classes.  If there was none, it continues
 the one of the same name.
 
+An enum that no annotation names is in no outline.  A database never checks its values.  From format 4 on, a
+``Replicated`` class checks those that occur in its snapshot.  Its digests also depend on the unused values.
+
 Aliases and combinations of flags may move: their values are stored under the names of other members, too.
 """
 
