@@ -2,10 +2,10 @@
 
 import argparse
 
-from trio_raft._cli.console import Bar, program, say, say_json
+from trio_raft._cli.console import Bar, say, say_json
 from trio_raft._cli.machine_option import load_machine_class
 from trio_raft._cli.offline.commands import FILES
-from trio_raft._cli.offline.output import settings_lines
+from trio_raft._cli.offline.output import settings_lines, steps_to_add_members
 from trio_raft._errors import ConfigurationError
 from trio_raft._recovery.databases import NOT_IN_FILE, export_to, import_to
 from trio_raft._recovery.rebuild import Target
@@ -35,7 +35,7 @@ def import_file(options: argparse.Namespace) -> int:
     say(*settings_lines(created, options.machine))
     say(f"The node builds its database at its first start, in a new file. Do not give it {options.file.name}.")
     say("To keep that path, first move the file away, together with its -wal and -shm.")
-    say(f"Start the others with empty directories and the setting join, then run {program()} member add.")
+    say(*steps_to_add_members())
     return 0
 
 
