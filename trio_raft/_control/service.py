@@ -15,7 +15,17 @@ import attrs
 import trio
 
 from trio_raft._control.address import Address, is_trusted, renew_address, user_of_peer
-from trio_raft._control.requests import Identify, ListClients, Operated, Plain, Refused, Request, RunSql, Subscribe
+from trio_raft._control.requests import (
+    Identify,
+    ListClients,
+    NewRepair,
+    Operated,
+    Plain,
+    Refused,
+    Request,
+    RunSql,
+    Subscribe,
+)
 from trio_raft._errors import DESCRIPTOR_ADVICE, MemberFenced, NoLeader, NotLeader, RaftError, error_text
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._runtime.forks import close_socket_in_children
@@ -55,6 +65,7 @@ class ControlService:
     _list_clients: ListClients
     _run_sql: RunSql
     _identify: Identify
+    _new_repair: NewRepair
     _connections: int = attrs.field(default=0, init=False)
     _followers: int = attrs.field(default=0, init=False)
 
@@ -123,7 +134,14 @@ class ControlService:
             return _failure(error)
         wall_time = self._environment.clock.wall_time
         request = Request(
-            self._node, self._subscribe, caller.send, wall_time, self._list_clients, self._run_sql, self._identify
+            self._node,
+            self._subscribe,
+            caller.send,
+            wall_time,
+            self._list_clients,
+            self._run_sql,
+            self._identify,
+            self._new_repair,
         )
         answer: Plain = {}
         async with trio.open_nursery() as nursery:

@@ -24,13 +24,13 @@ and the parts of Raft that the figure leaves out::
     linearizable reads (section 8)                              reads.py
     the first configuration (not in the paper)                  bootstrap.py
     committed logs that contradict (not in the paper)           divergence.py
-    states that are in doubt (not in the paper)                 trust.py
+    states that are in doubt (not in the paper)                 trust.py, repair.py
     how much may be in flight to a follower (not in the paper)  window.py
 
 Majorities are in ``trio_raft/_types/configuration.py``, because snapshots and the network know configurations, too.
 
 Reading order: log, progress, state; then request_vote, append_entries, commit, install_snapshot, reads, membership,
-bootstrap; last window, tail, divergence and trust.
+bootstrap; last window, tail, divergence, trust and repair.
 
 House rule: every check is a ``raise`` statement, since ``python -O`` removes ``assert``.
 

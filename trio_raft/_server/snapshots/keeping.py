@@ -54,8 +54,8 @@ def _is_whole(data: bytes) -> bool:
     return bool(data)
 
 
-async def keep_state(server: Server, notes: NotesFile) -> bool:
-    """Back up the machine's state into ``notes``, as a snapshot file.  False if the log store has no such files.
+async def keep_state(server: Server, notes: NotesFile) -> int:
+    """Back up the machine's state into ``notes``, as a snapshot file.  Returns its size; 0 if there are no such files.
 
     Raises SnapshotUnavailable, StorageError and StorageFull.
     """
@@ -71,7 +71,7 @@ async def keep_state(server: Server, notes: NotesFile) -> bool:
     file = _File(notes, SnapshotEncoder(meta))
     try:
         if not await io.run(Worker.SNAPSHOT, file.begin):
-            return False
+            return 0
         while step := await _next_step(server, pieces):
             await io.run(Worker.SNAPSHOT, file.add, step)
         await io.run(Worker.SNAPSHOT, file.finish)
@@ -80,7 +80,7 @@ async def keep_state(server: Server, notes: NotesFile) -> bool:
         raise
     finally:
         io.abandon(UnreadPieces(pieces))
-    return True
+    return file.size
 
 
 def _reached(server: Server) -> LogIndex:
@@ -103,16 +103,22 @@ class _File:
 
     _notes: NotesFile
     _encoder: SnapshotEncoder
+    size: int = 0
 
     def begin(self) -> bool:
-        return self._notes.write_part(self._encoder.header(), is_first=True)
+        return self._write(self._encoder.header())
 
     def add(self, step: list[bytes]) -> None:
         for piece in self._encoder.add(b"".join(step)):
-            self._notes.write_part(bytes(piece), is_first=False)
+            self._write(bytes(piece))
 
     def finish(self) -> None:
-        self._notes.write_part(b"".join(self._encoder.end()), is_first=False)
+        self._write(b"".join(self._encoder.end()))
+
+    def _write(self, data: bytes) -> bool:
+        is_first = self.size == 0
+        self.size += len(data)
+        return self._notes.write_part(data, is_first=is_first)
 
     def abort(self) -> None:
         with suppress(StorageError, StorageFull):

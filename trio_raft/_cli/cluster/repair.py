@@ -1,0 +1,61 @@
+"""The command ``trio-raft repair``: it prints each phase as it begins, and at the end what the operator must know."""
+
+import argparse
+import sys
+from collections.abc import Iterator
+
+from trio_raft._cli.cluster.connection import SILENCE, Plain, ask
+from trio_raft._cli.console import say, say_error, say_json
+from trio_raft._cli.location import data_directory
+from trio_raft._types.figure import size_text
+
+_CAUSES = (
+    "If no deploy has caused this, a command is probably not deterministic, or another program writes to the database. "
+    "To find such a command, call the function trio_raft.testing.check_machine in a test."
+)
+
+
+def repair(options: argparse.Namespace) -> int:
+    def hear(line: Plain) -> None:
+        if "phase" in line:
+            say(line["phase"], stream=sys.stderr if options.json else None)
+
+    arguments = {"keep": options.keep, "yes": options.yes}
+    found = ask(data_directory(options), "repair", arguments, silence=SILENCE, limit=options.timeout, hear=hear)
+    *facts, refusal = found.pop("refusal", "").split("\n")
+    if refusal and found["paused"]:
+        refusal += ". The writes are paused, and wait for trio-raft resume"
+    if options.json:
+        error = {"error": {"type": "Refused", "message": refusal}} if refusal else {}
+        say_json({"ok": not refusal, **error, **found})
+    elif refusal:
+        say(*_kept_lines(found), *facts, *([] if found["replaced"] else ["No state was replaced."]))
+    else:
+        say(*_kept_lines(found), *_last_lines(found))
+    if refusal:
+        say_error("Refused", refusal, as_json=False)
+    return 1 if refusal else 0
+
+
+def _kept_lines(found: Plain) -> Iterator[str]:
+    for each in found["kept_files"]:
+        if each["file"]:
+            yield (
+                f"{each['member']} has saved its earlier state in its data directory, as {each['file']} "
+                f"({size_text(each['size'])}). You may delete that file."
+            )
+
+
+def _last_lines(found: Plain) -> Iterator[str]:
+    cause = found["cause"]
+    if found["replaced"]:
+        yield f"The states are equal now. Replaced: {', '.join(found['replaced'])}."
+    else:
+        yield "The states are equal, so nothing was replaced."
+    if found["paused"]:
+        yield f"The writes are paused, because {cause}." if cause else "The writes are paused."
+        yield "First restart all members with the same, correct code. Then run trio-raft resume."
+    elif cause:
+        yield f"But {cause}. If that code acts differently, the states will differ again."
+    elif found["replaced"]:
+        yield _CAUSES
