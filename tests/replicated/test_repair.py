@@ -1,0 +1,178 @@
+"""``Node.repair`` in staged accidents.  ``tests/simulation/`` draws the interleavings."""
+
+import itertools
+
+import attrs
+import pytest
+import trio
+
+import trio_raft
+from tests.replicated.deploys import OLD, hotel
+from tests.replicated.doubts import WITH_LOG, both_kinds, differ, income, kept_files, lead, left_in_doubt, pay, problems
+from tests.scenarios.test_status import Renamed
+from trio_raft import HandshakeRefused
+from trio_raft._server.status.reporting import Reporter
+from trio_raft._transport.channel import ChannelBroken, dial
+from trio_raft._types.messages import CLIENT, Purpose, RepairOrder, StatusReply
+from trio_raft._types.rights import Rights
+
+pytestmark = pytest.mark.slow
+
+
+def shop(price):
+    class Shop(trio_raft.Replicated):
+        prices: list[int] = []
+
+        @trio_raft.command
+        def sell(self) -> int:
+            self.prices.append(price())
+            return self.prices[-1]
+
+        @trio_raft.query
+        def sales(self) -> list[int]:
+            return self.prices
+
+    return Shop
+
+
+CHEAP, DEAR = shop(lambda: 100), shop(lambda: 120)
+
+
+async def sell(cluster, told, times=3):
+    for _ in range(times):
+        told.append(await (await cluster.wait_leader()).propose(CHEAP.sell()))
+        await trio.sleep(0.5)
+
+
+async def incomes(cluster):
+    return [await income(node) for node in cluster.nodes.values()]
+
+
+async def test_equal_states_stay_as_they_are(raft_cluster):
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
+        await pay(await cluster.wait_leader(), 10)
+        for node, keep in itertools.product(cluster.nodes.values(), (None, "n2")):
+            assert await node.repair(keep) == ()
+            assert not node.writes_paused
+        assert not any(kept_files(cluster, name) for name in cluster.ids)
+        with pytest.raises(ValueError, match="n9 is not a member"):
+            await cluster.nodes["n1"].repair("n9")
+
+
+@both_kinds
+async def test_a_fenced_member_repairs_itself_and_keeps_its_state(raft_cluster, program):
+    async with raft_cluster(program(), WITH_LOG) as cluster:
+        leader = await differ(cluster, program, n3=1)
+        await cluster.deploy(program(), "n3", orderly=True)
+        await trio.sleep(3)
+        assert await cluster.nodes["n3"].repair() == ("n3",)
+        assert await incomes(cluster) == [10, 10, 10]
+        assert [*kept_files(cluster, "n3")] == ["fenced-state.notes"]
+        assert (await leader.status()).health == "healthy"
+        assert not leader.writes_paused
+
+
+async def test_a_member_that_is_down_prevents_any_change(raft_cluster):
+    async with raft_cluster(OLD, left_in_doubt(WITH_LOG)) as cluster:
+        leader = await differ(cluster, hotel, n3=1)
+        await cluster.kill("n2")
+        with pytest.raises(ValueError, match="n2 does not answer"):
+            await leader.repair()
+        assert not kept_files(cluster, "n3")
+        assert "n3" in await problems(leader, "fenced")
+
+
+async def test_a_member_that_knows_no_orders_prevents_any_change(raft_cluster, monkeypatch):
+    report = Reporter.report
+
+    async def report_as_before(self):
+        reply = await report(self)
+        return attrs.evolve(reply, taken_at=-1) if self.server.node_id == "n2" else reply
+
+    async with raft_cluster(OLD, left_in_doubt(WITH_LOG)) as cluster:
+        leader = await differ(cluster, hotel, n3=1)
+        monkeypatch.setattr(Reporter, "report", report_as_before)
+        with pytest.raises(ValueError, match=r"n2 .* too old for a repair. Upgrade it.*manual way"):
+            await leader.repair()
+        assert not kept_files(cluster, "n3")
+
+
+async def test_the_recommendation_outlasts_restarts_and_forgets_a_repaired_accident(raft_cluster):
+    async with raft_cluster(CHEAP, WITH_LOG) as cluster:
+        cluster.expect_divergence()
+        told = []
+        for code, order in (DEAR, ("n1", "n2", "n3")), (CHEAP, ("n3", "n2", "n1")):
+            await lead(cluster, order[-1])
+            for name in order:
+                await cluster.deploy(code, name, orderly=True)
+                await sell(cluster, told, 6)
+            with pytest.raises(ValueError, match=f"Recommended: {order[-1]}"):
+                await cluster.nodes["n2"].repair()
+            await cluster.nodes["n2"].repair(order[-1])
+            for node in cluster.nodes.values():
+                assert told == await node.query(CHEAP.sales())
+
+
+async def test_a_command_that_is_not_deterministic_leaves_the_writes_paused(raft_cluster):
+    code = shop(itertools.count().__next__)
+    async with raft_cluster(code, WITH_LOG) as cluster:
+        cluster.expect_divergence()
+        leader = await lead(cluster, "n1")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(sell, cluster, [], 1000)
+            await trio.sleep(3)
+            assert await leader.repair("n1") == ("n2", "n3")
+            nursery.cancel_scope.cancel()
+        assert leader.writes_paused
+        assert sorted(len(kept_files(cluster, name)) for name in cluster.ids) == [0, 1, 2]
+        await cluster.deploy(CHEAP, *cluster.ids, orderly=True)
+        await (await cluster.wait_leader()).resume_writes()
+        await sell(cluster, [])
+        assert await cluster.nodes["n3"].repair() == ()
+
+
+@pytest.mark.parametrize(
+    ("name", "certificate"),
+    [
+        (CLIENT, CLIENT),
+        (CLIENT, Rights("n1", may_write=True).uri),
+        ("n1", Rights("n1", may_write=True).uri),
+        ("n9", "n9"),
+    ],
+)
+async def test_only_a_member_gives_an_order(raft_cluster, name, certificate):
+    """Not a client, a namespace with a member's name, or a node that claims to be in a later configuration (A1)."""
+    async with raft_cluster(OLD, attrs.evolve(WITH_LOG, max_clients=2)) as cluster:
+        leader = await lead(cluster, "n1")
+        await pay(leader, 10)
+        server = leader._server
+        handshake = attrs.evolve(server.handshake, config=Renamed(server.config, name), named_at=lambda: 1000)
+        cluster.network.certificates["outside"] = certificate
+        with pytest.raises((HandshakeRefused, ChannelBroken)):
+            await give_order(cluster, handshake)
+        await trio.sleep(3)
+        assert not kept_files(cluster, "n3")
+        assert (await leader.status()).health == "healthy"
+
+        cluster.expect_divergence()
+        cluster.network.certificates["outside"] = "n1"
+        await give_order(cluster, server.handshake)
+        await trio.sleep(5)
+        assert kept_files(cluster, "n3")
+
+
+async def give_order(cluster, handshake):
+    server = cluster.nodes["n1"]._server
+    channel = await dial(
+        cluster.network.transport("outside"),
+        "n3:1",
+        handshake,
+        receiver="n3",
+        purpose=Purpose.STATUS,
+        environment=server.environment,
+        timeouts=server.config.timeouts,
+    )
+    try:
+        await channel.request(RepairOrder(("n1",), server.state.commit_index), StatusReply)
+    finally:
+        await channel.drop()
