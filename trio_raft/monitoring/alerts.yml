@@ -106,7 +106,9 @@ groups:
         expr: max by (cluster_id, member) (max_over_time(trio_raft_diverged_index[5m]))
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.member }} has diverged: its state differs at log index {{ printf "%.0f" $value }}.'
+          summary: >-
+            {{ $labels.member }} has diverged: its state differs at log index {{ printf "%.0f" $value }}.
+            Stop any deploy, and run trio-raft repair.
 
       # The excluded codes have their own alerts above. The range bridges the retries of a snapshot that keeps failing.
       - alert: TrioRaftDegraded
