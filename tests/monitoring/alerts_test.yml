@@ -132,7 +132,7 @@ tests:
         eval_time: 4m
         exp_alerts:
           - exp_labels: {cluster_id: c, member: n3, severity: critical}
-            exp_annotations: {summary: "n3 has diverged: its state differs at log index 12345678."}
+            exp_annotations: {summary: "n3 has diverged: its state differs at log index 12345678. Stop any deploy, and run trio-raft repair."}
   # n1 is busy, n2 is idle, and n3 halts after 2m.
   - interval: 1m
     input_series:
