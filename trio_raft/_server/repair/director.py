@@ -32,7 +32,7 @@ from trio_raft._server.trust.refusal import obey
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.figure import size_text
-from trio_raft._types.messages import RepairOrder, ServerId, StatusReply
+from trio_raft._types.messages import RepairOrder, ServerId, StatusReply, StatusRequest
 
 MAX_ATTEMPTS = 4
 """How often a comparison, or a transfer of the leadership, is tried."""
@@ -71,8 +71,8 @@ class Repair:
         self._keep = None if keep is None else ServerId(keep)
         self._is_confirmed = is_confirmed
         self._tell = tell
-        self._taken_at = LogIndex(0)
-        """The last snapshot that the kept member had taken when this repair began.  A later one is another state."""
+        self._kept_at = LogIndex(0)
+        """What the kept member had applied when this repair began.  If it takes a later snapshot, its state is gone."""
         self._orders = Counter[ServerId]()
         self._kept_files: list[dict[str, Any]] = []
         self._cause = ""
@@ -81,6 +81,9 @@ class Repair:
 
     async def run(self) -> tuple[ServerId, ...]:
         """Make the states equal, and return the members whose states were replaced.  Raises ValueError."""
+        if self._keep and self._keep in self._server.state.configuration.members:
+            # Asked alone, because a round of reports waits for slow members, and the state may be replaced meanwhile.
+            self._kept_at = LogIndex((await self._send(self._keep, StatusRequest())).last_applied)
         answers = await self._gather()
         if self._keep:
             await self._protect(self._keep, answers.reports[self._keep])
@@ -123,7 +126,6 @@ class Repair:
 
     async def _protect(self, keep: ServerId, report: StatusReply) -> None:
         """Cancel an earlier repair's order to the member that is to be kept, before that order takes its state away."""
-        self._taken_at = LogIndex(report.taken_at)
         if is_taking(report):
             if not self._is_confirmed:
                 raise ValueError(
@@ -137,7 +139,7 @@ class Repair:
         host = self._server.host
         answers, index = await self._compare()
         reports = answers.reports.values()
-        if self._keep and answers.reports[self._keep].taken_at > self._taken_at:
+        if self._keep and answers.reports[self._keep].taken_at > self._kept_at:
             raise ValueError(_TOO_LATE.format(self._keep))
         difference = code_difference(answers)
         self._now = Situation(
@@ -177,7 +179,7 @@ class Repair:
 
     async def _choose(self, source: ServerId) -> None:
         """Declare the state of ``source`` right, unless it has taken another meanwhile.  Raises ValueError."""
-        if is_fenced(await self._send(source, RepairOrder((source,), self._taken_at))):
+        if is_fenced(await self._send(source, RepairOrder((source,), self._kept_at))):
             raise ValueError(_TOO_LATE.format(source))
 
     async def _replace(self, answers: Answers, step: Step, source: ServerId) -> None:
@@ -259,16 +261,17 @@ class Repair:
             elif self._clock.now() > deadline:
                 raise ValueError(f"{min(members)} makes no progress. Follow trio-raft status, and repair again")
 
-    async def _send(self, member: ServerId, order: RepairOrder) -> StatusReply:
-        """Give an order, and return the member's report after it.  Raises ValueError."""
+    async def _send(self, member: ServerId, request: RepairOrder | StatusRequest) -> StatusReply:
+        """Return the member's report, after it has obeyed any order.  Raises ValueError."""
         server = self._server
         if member == server.node_id:
-            await obey(server, order)
+            if isinstance(request, RepairOrder):
+                await obey(server, request)
             return await self._gatherer.reporter.report()
         try:
             channel = await dial_for_status(server, member)
             try:
-                return await channel.request(order, StatusReply, within=server.config.timeouts.request_timeout)
+                return await channel.request(request, StatusReply, within=server.config.timeouts.request_timeout)
             finally:
                 await channel.drop()
         except (ChannelBroken, ProtocolError):
