@@ -143,8 +143,8 @@ async def test_members_that_cannot_undo_a_rejection_are_replaced_one_at_a_time(r
         for name in passed:
             with pytest.raises(RecoveryRefused) as refusal:
                 mark(cluster, name, ticket, undo=True)
-            says(refusal.value, "Keep the data directory", "start all members", "verify", "'Diverged replica'")
-            says(refusal.value, "keep that of a member which has applied the entry, even against a majority")
+            says(refusal.value, "Keep the data directory", "start all members", "verify", "repair --keep")
+            says(refusal.value, "with a member that has applied the entry, even against a majority")
         await cluster.start()
         await trio.sleep(10)
         assert (await (await cluster.wait_leader()).verify()).diverged

@@ -164,7 +164,7 @@ def test_without_the_setting_a_forgotten_pause_is_named_in_a_warning(make_cluste
         member.wait_for("is serving on")
     [warning] = [line for line in member.output.splitlines() if "the code of sell has changed" in line]
     assert "WARNING" in warning
-    assert "trio-raft pause" in warning
+    assert "stop the deploy, and run trio-raft status" in warning
 
 
 def test_with_the_setting_an_edit_starts_only_by_the_recipe(make_cluster, edit):

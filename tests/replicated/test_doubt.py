@@ -57,7 +57,7 @@ async def test_the_first_subscriber_learns_of_a_fence_from_before_the_start(raft
             async for event in events:
                 if isinstance(event, Fenced):
                     break
-        assert "differed from the majority's" in event.reason
+        assert "differed from other members'" in event.reason
 
 
 @pytest.mark.parametrize("in_thread", [False, True])

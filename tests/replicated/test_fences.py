@@ -78,7 +78,7 @@ async def test_a_wrong_leader_is_found_by_its_outcomes_and_replaced(tmp_path):
         async with trio_raft.open_client([members.configs["n3"].members["n3"]], "test", OLD) as client:
             await make_past(members["n1"])
             fenced = await members.until("fenced", "n3")
-            assert "to a safe place" in fenced.remedy
+            assert "trio-raft repair" in fenced.remedy
             assert any(isinstance(each, trio_raft.events.OutcomesDiffer) for _, each in members["n3"].recent_events())
             await require_fenced(members, "n3")
             assert await client.query(OLD.show()) == PAST

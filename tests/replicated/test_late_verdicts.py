@@ -87,7 +87,7 @@ async def test_a_distant_wrong_member_is_fenced(autojump_clock, round_trip, time
         move_away(cluster, wrong, round_trip)
         await leader.propose(Shop.sell())
         await trio.sleep(25 * round_trip)
-        with pytest.raises(NoLeader, match="differed from the majority"):
+        with pytest.raises(NoLeader, match="differed from other members"):
             await cluster.nodes[wrong].query(Shop.total())
         assert {*cluster.ids} == {*(await leader.verify()).digests}
 
@@ -100,7 +100,7 @@ async def test_a_wrong_member_that_missed_the_comparison_is_fenced(autojump_cloc
         third = {*cluster.ids} - {wrong, leader.node_id}
         await miss_comparison(cluster, leader, wrong, *([third] if hears_leader else []))
         await trio.sleep(30)
-        with pytest.raises(NoLeader, match="differed from the majority"):
+        with pytest.raises(NoLeader, match="differed from other members"):
             await cluster.nodes[wrong].query(Shop.total())
         assert await leader.query(Shop.total()) == 10
         await assert_no_more_marks(leader)

@@ -150,12 +150,13 @@ def test_disputed_member_that_asks_a_trusted_leader(monkeypatch):
         ("standstill", None, Broken.NO_COMMAND),
         ("_is_within_reach", True, Broken.NO_COMMAND),
         ("possible_leaders", [], Broken.FALSE_STANDSTILL),
-        ("_can_spare", True, Broken.HARMFUL_STEP),
+        ("_repair", "stop n1", Broken.HARMFUL_STEP),
+        ("_is_difference", False, Broken.HARMFUL_STEP),
     ],
     ids=label,
 )
 def test_wrong_advice(method, result, broken, monkeypatch):
-    """The search notices a missing command, and a step that loses the quorum (V6)."""
+    """The search notices a missing command, a needless way back, and a step that stops a member (V6)."""
     monkeypatch.setattr(Advisor, method, lambda *_: result)
     with pytest.raises(Counterexample) as raised:
         check_status()

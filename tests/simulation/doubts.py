@@ -298,7 +298,7 @@ class Doubts(HotelRun):
         cluster = self.cluster
         has_served = False
         with cluster.clock.move_on_after(SERVICE_SECONDS):
-            while _owes_progress(cluster):
+            while _owes_progress(cluster) and not self.is_paused():
                 leader = cluster.leader()
                 has_served = has_served or (leader and await self.call(leader))
                 if has_served and not self.without_a_vote():
@@ -308,6 +308,10 @@ class Doubts(HotelRun):
             self.counts["looks at which the cluster needs the operator"] += 1
             return
         raise cluster.too_slow("a wiped member returns" if has_served else "a quorum serves without the operator")
+
+    def is_paused(self):
+        """A repair may pause the writes, and then they wait for the operator."""
+        return any(each.is_paused and each.trust.may.apply for each in self.cluster.servers())
 
     def without_a_vote(self):
         cluster = self.cluster
@@ -337,7 +341,7 @@ class Doubts(HotelRun):
         are_trusted = all(each.trust.value is Trust.TRUSTED and each.trust.may.apply for each in servers)
         is_whole = [each.node_id for each in servers] == sorted(self.cluster.configuration.voters)
         is_healthy = status and all(each.code == "lagging" or not each.degrades for each in status.problems)
-        return is_healthy and is_whole and are_trusted
+        return is_healthy and is_whole and are_trusted and not self.is_paused()
 
     async def check_ledgers(self):
         cluster = self.cluster
@@ -440,7 +444,7 @@ class Doubts(HotelRun):
             sides = [other for other, each in others.items() if not (each.is_fenced and self.trusts[other] in FENCED)]
             assert sides, f"a fenced member has made a tie with {member}: {voices}"
         else:
-            has_choice = self.counts["operator: unfence"]
+            has_choice = self.counts["operator: unfence"] or self.counts["operator: repair"]
             assert has_choice or is_quorum(originals), f"copies have ended the doubt about {member}: {voices}"
             self.copies.discard(member)
 

@@ -130,8 +130,8 @@ class HotelRun:
         vars(life.machine)["apply"] = watched_apply
         publish = server.events.publish
 
-        def watched_publish(event):
-            publish(event)
+        def watched_publish(event, **options):
+            publish(event, **options)
             if isinstance(event, COUNTED):
                 self.counts[type(event).__name__] += 1
 

@@ -15,7 +15,7 @@ SLOW = make_config(timeouts=Timeouts(heartbeat_timeout=2, election_timeout=2))
 
 
 class Events(list):
-    def publish(self, event, host=""):
+    def publish(self, event, host="", *, is_logged=False):
         self.append(event)
 
     publish_finding = publish_problem = publish

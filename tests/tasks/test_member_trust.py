@@ -146,7 +146,7 @@ def test_only_a_snapshot_of_the_whole_replay_ends_a_refusal():
         member.trust.stop_waiting()
         member.trust.note_restored(8)
         check(member, SavedTrust(value, 5), ApplyCondition.REFUSED)
-        assert ("majority" in member.trust.fence().reason) is (value in (WRONG, REPLACED))
+        assert ("differed from" in member.trust.fence().reason) is (value in (WRONG, REPLACED))
         member.trust.note_restored(index)
         check(member, SavedTrust(value, 5))
         assert member.trust.refusal is None

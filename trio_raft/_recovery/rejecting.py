@@ -55,8 +55,8 @@ def _require_removable(position: LogPosition, is_used: bool | None) -> None:
         raise RecoveryRefused(
             f"this member has already passed {_named(position)} as rejected, so the mark stays. Keep the data "
             "directory, because the quorum may need it. Stop the writers, start all members, and run trio-raft verify. "
-            "If the states differ, keep that of a member which has applied the entry, even against a majority, and "
-            "follow docs/runbook.md, 'Diverged replica'"
+            "If the states differ, run trio-raft repair --keep with a member that has applied the entry, even against "
+            "a majority"
         )
 
 

@@ -31,7 +31,8 @@ class Broken(enum.Enum):
     NO_RETURN = "a member gets no state from a leader that serves"
     NO_COMMAND = "the cluster does not serve, and the command of status does not end that"
     FALSE_STANDSTILL = "status says that no voter can lead, but one can"
-    HARMFUL_STEP = "status advises to stop a member that the cluster needs"
+    HARMFUL_STEP = "status advises to stop a member, or is wrong about going back to the earlier code"
+    SEVERAL_REMEDIES = "status gives several remedies for states that differ"
 
 
 class Violation(Exception):
