@@ -26,6 +26,7 @@ def shop(price):
         @trio_raft.command
         def sell(self) -> int:
             self.prices.append(price())
+            self.publish("prices", self.prices[-1])
             return self.prices[-1]
 
         @trio_raft.query
@@ -111,6 +112,60 @@ async def test_the_recommendation_outlasts_restarts_and_forgets_a_repaired_accid
             await cluster.nodes["n2"].repair(order[-1])
             for node in cluster.nodes.values():
                 assert told == await node.query(CHEAP.sales())
+
+
+async def test_a_new_leader_blames_nobody_for_entries_that_another_has_answered(raft_cluster):
+    async with raft_cluster(CHEAP, left_in_doubt(WITH_LOG)) as cluster:
+        cluster.expect_divergence()
+        await cluster.deploy(DEAR, "n2", orderly=True)
+        await cluster.deploy(shop(lambda: 130), "n3", orderly=True)
+        leader = await lead(cluster, "n1")
+        await sell(cluster, [])
+        await leader.transfer_leadership("n2")
+        await trio.sleep(3)
+        with pytest.raises(ValueError, match=r"(?s)n1: [^\n]*never differed.*Recommended: n1"):
+            await leader.repair()
+
+
+async def test_a_member_that_an_interrupted_repair_has_replaced_cannot_be_kept(raft_cluster):
+    async with raft_cluster(OLD, WITH_LOG) as cluster:
+        leader = await differ(cluster, hotel, n2=1, n3=2)
+        await cluster.deploy(OLD, "n2", "n3", orderly=True)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(leader.repair, "n1")
+            while not kept_files(cluster, "n2"):  # noqa: ASYNC110  # A disk has no event.
+                await trio.sleep(0.01)
+            nursery.cancel_scope.cancel()
+        await trio.sleep(5)
+        with pytest.raises(ValueError, match=r"n2 cannot be kept, because .* the state of n1\. .*--keep n1"):
+            await leader.repair("n2")
+        assert await leader.repair("n1") == ("n3",)
+
+
+async def test_a_subscriber_of_a_wrong_member_gets_the_kept_state(raft_cluster):
+    async def follow(client):
+        async with client.subscribe(CHEAP.sales(), "prices") as updates:
+            async for update in updates:
+                seen.append(update)
+                view[:] = update.value if isinstance(update, trio_raft.State) else [*view, update.value]
+
+    seen, view = [], []
+    async with raft_cluster(CHEAP, attrs.evolve(WITH_LOG, max_clients=2)) as cluster:
+        cluster.expect_divergence()
+        await cluster.deploy(DEAR, "n2", orderly=True)
+        await cluster.deploy(shop(lambda: 130), "n3", orderly=True)
+        await lead(cluster, "n1")
+        await sell(cluster, [], 1)
+        await cluster.deploy(CHEAP, "n2", "n3", orderly=True)
+        async with cluster.open_client(members=["n2"]) as client, trio.open_nursery() as nursery:
+            nursery.start_soon(follow, client)
+            await trio.sleep(2)
+            assert seen[0].value == [120]
+            await cluster.nodes["n1"].repair("n1")
+            await sell(cluster, [], 1)
+            await trio.sleep(10)
+            assert view == [100, 100]
+            nursery.cancel_scope.cancel()
 
 
 async def test_a_command_that_is_not_deterministic_leaves_the_writes_paused(raft_cluster):

@@ -16,8 +16,10 @@ OUTVOTING = [LEADER._replace(differed_from=10), MOST._replace(differed_from=10),
 TIE = [A._replace(differed_from=5), B._replace(differed_from=9, leads=True), C]
 
 
-def situation(members, compared_at=25, **more):
-    return Situation({f"n{number}": each for number, each in enumerate(members, 1)}, compared_at, **more)
+def situation(members, last_command=25, **more):
+    return Situation(
+        {f"n{number}": each for number, each in enumerate(members, 1)}, 99, last_command=last_command, **more
+    )
 
 
 def unconfirmed(members, **more):
@@ -65,7 +67,7 @@ STEPS = {
     "consent overrules": (situation([LEADER, MOST, FENCED], keep="n3"), Step("n3", ("n1", "n2"))),
     "the recommended member overrules": (unconfirmed(OUTVOTING, keep="n3"), Step("n3", ("n1", "n2"))),
     "just enough room": (
-        situation([sized(LEADER, 100), sized(MOST, 0), sized(FENCED, 200)]),
+        situation([sized(LEADER, 125), sized(MOST, 0), sized(FENCED, 250)]),
         Step("n1", ("n3",)),
     ),
 }
@@ -86,6 +88,7 @@ REFUSALS = {
     "the leader was outvoted": (situation(OUTVOTING), Refusal.CONTESTED, "n3"),
     "another state was chosen": (situation([LEADER, MOST, B._replace(is_chosen=True)]), Refusal.CONTESTED, "n3"),
     "keep has refused": (situation([A, B, REFUSED], keep="n3"), Refusal.CANNOT_KEEP, "n3"),
+    "keep is a copy": (situation([A, A._replace(is_copy=True), C], keep="n2"), Refusal.CANNOT_KEEP, "n2"),
     "keep is a learner": (situation([A, B._replace(is_voter=False)], keep="n2"), Refusal.CANNOT_KEEP, "n2"),
     "keep overrules": (unconfirmed([LEADER, MOST, FENCED], keep="n3"), Refusal.OVERRULES, None),
     "other code": (unconfirmed([LEADER, MOST, FENCED], code_differs=True), Refusal.NEEDS_PAUSE, None),
@@ -96,7 +99,7 @@ REFUSALS = {
         None,
     ),
     "differs in a pause": (situation([A, B._replace(orders=2), C], keep="n1"), Refusal.DIFFERS_IN_PAUSE, None),
-    "no room to take": (situation([sized(LEADER), sized(MOST), sized(FENCED, 199)]), Refusal.NO_ROOM, "n3"),
+    "no room to take": (situation([sized(LEADER), sized(MOST), sized(FENCED, 249)]), Refusal.NO_ROOM, "n3"),
     "no room to give": (situation([sized(LEADER, 99), sized(MOST), sized(FENCED)]), Refusal.NO_ROOM, "n1"),
     "no room for a pause": (
         situation([sized(LEADER), sized(MOST, 99), sized(FENCED)], code_differs=True),
@@ -104,9 +107,9 @@ REFUSALS = {
         "n2",
     ),
     "no room for the last member": (situation([sized(A), sized(B), sized(C, 199)], keep="n1"), Refusal.NO_ROOM, "n3"),
-    "no room to restore": (situation([sized(LEADER), sized(MOST), sized(FENCED, 299, 299)]), Refusal.NO_ROOM, "n3"),
+    "no room to restore": (situation([sized(LEADER), sized(MOST), sized(FENCED, 499, 499)]), Refusal.NO_ROOM, "n3"),
     "no room beside the database": (
-        situation([sized(LEADER), sized(MOST), sized(FENCED, 999, 99)]),
+        situation([sized(LEADER), sized(MOST), sized(FENCED, 999, 249)]),
         Refusal.NO_ROOM,
         "n3",
     ),

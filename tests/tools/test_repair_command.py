@@ -39,6 +39,14 @@ class Shop(trio_raft.Replicated):
         return self.prices
 
 
+class HoardingShop(Shop):
+    ballast: list[str] = []
+
+    @trio_raft.command
+    def hoard(self) -> None:
+        self.ballast = [f"{number:01000}" for number in range(2000)]
+
+
 class EditedShop(Shop):
     @trio_raft.command
     def sell(self) -> int:
@@ -151,14 +159,28 @@ def test_a_wrong_follower_needs_room_and_overrules_only_with_yes(site, monkeypat
     if os.path.isdir("/proc/self/fd"):  # Deleting an open file would free no space.
         opened = [os.path.realpath(each) for each in Path("/proc/self/fd").iterdir()]
         assert not [each for each in opened if "fenced-state" in each]
+    assert "fenced-state.notes" in site.run("repair -d n1", 0)  # The first run may have been interrupted.
     Path("n3/fenced-state.notes").unlink()
 
     site.sell(n3=5)
     found = json.loads(site.run("repair -d n2 --keep n3 --yes --json", 0))
     assert (found["ok"], found["replaced"], found["paused"]) == (True, ["n1", "n2"], False)
-    for each in found["kept_files"]:
+    files = [each for each in found["kept_files"] if each["member"] != "n3"]
+    assert len(files) == 2
+    for each in files:
         assert Path(each["member"], each["file"]).stat().st_size == each["size"]
     assert site.sales() == [[0, 5]] * 3
+
+
+def test_a_large_state_from_small_commands_needs_room_too(site, monkeypatch):
+    for name in IDS:
+        site.start(name, HoardingShop)
+        site.wait_for(f"status -d {name}", 0)
+    site.wait_for("transfer n1 -d n1", 0)
+    site.nodes["n1"].propose(HoardingShop.hoard())
+    site.sell(n3=5)
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda _, path: 1 << 20 if "n3" in Path(path).parts else 1 << 40)
+    assert re.search(r"No state was replaced.*n3 needs about \S+MiB", site.run("repair -d n1", 1), re.DOTALL)
 
 
 def test_a_tie_has_a_recommendation_in_text_and_fields(site):

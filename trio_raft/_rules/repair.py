@@ -19,6 +19,12 @@ from trio_raft._types.messages import ServerId
 
 _NEVER = 1 << 64
 
+_RESTORE_COPIES = 2
+"""A database is restored from a snapshot into a temporary file, and from there into its WAL."""
+
+_MARGIN = 1.25
+"""The factor by which a disk must have more space than the copies take, because the log and the state go on growing."""
+
 
 class Facts(NamedTuple):
     """What a repair knows of one member, after the states were compared at one entry."""
@@ -43,6 +49,8 @@ class Facts(NamedTuple):
     """The first entry whose result differed from that of the leader of the time, since all states were equal."""
     copied_from: str = ""
     """The member whose state a repair has given it, since all states were equal."""
+    is_copy: bool = False
+    """Does that member still have its own state?  Then an operator who names this one expects a state that is gone."""
     orders: int = 0
     """How often this repair has replaced its state."""
     state_bytes: int = 0
@@ -53,7 +61,7 @@ class Facts(NamedTuple):
 
     @property
     def can_be_kept(self) -> bool:
-        return self.is_voter and not self.has_refused and not self.is_taking
+        return self.is_voter and not (self.has_refused or self.is_taking or self.is_copy)
 
     @property
     def agreed_until(self) -> int:
@@ -67,6 +75,8 @@ class Situation(NamedTuple):
     compared_at: int = 0
     """The entry at which the states were compared; 0 if no voter could lead."""
     keep: ServerId | None = None
+    last_command: int = 0
+    """The entry of the last command.  Later entries, such as those of comparisons, had no results."""
     is_confirmed: bool = True
     """May the repair pause the writes, and overrule a majority?"""
     code_differs: bool = False
@@ -151,7 +161,8 @@ def recommended(now: Situation) -> ServerId | None:
         return None
     for member, each in candidates.items():
         entries_before_fence = each.doubted_at - candidates[best].agreed_until
-        if each.is_fenced and each.differed_from is None and entries_before_fence > now.compared_at - each.doubted_at:
+        entries_after_fence = max(now.last_command - each.doubted_at, 0)
+        if each.is_fenced and each.differed_from is None and entries_before_fence > entries_after_fence:
             return member
     return best
 
@@ -166,8 +177,8 @@ def bytes_needed(now: Situation, step: Step, member: ServerId) -> int:
         received = now.members[step.source].state_bytes
         needed += each.state_bytes + received
         if each.database_free_bytes is not None:
-            needed += received  # A database is restored from the snapshot into a file of its own.
-    return needed
+            needed += _RESTORE_COPIES * received
+    return int(needed * _MARGIN)
 
 
 def _scheme(digest: str) -> str:
@@ -240,4 +251,4 @@ def _has_room(now: Situation, step: Step, member: ServerId) -> bool:
         return False
     if each.database_free_bytes is None or member not in step.wrong or step.source is None:
         return True
-    return each.database_free_bytes >= now.members[step.source].state_bytes
+    return each.database_free_bytes >= _RESTORE_COPIES * _MARGIN * now.members[step.source].state_bytes

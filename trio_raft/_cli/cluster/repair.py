@@ -29,7 +29,7 @@ def repair(options: argparse.Namespace) -> int:
         error = {"error": {"type": "Refused", "message": refusal}} if refusal else {}
         say_json({"ok": not refusal, **error, **found})
     elif refusal:
-        say(*_kept_lines(found), *facts, *([] if found["replaced"] else ["No state was replaced."]))
+        say(*_kept_lines(found), *facts, _what_has_changed(found))
     else:
         say(*_kept_lines(found), *_last_lines(found))
     if refusal:
@@ -37,13 +37,18 @@ def repair(options: argparse.Namespace) -> int:
     return 1 if refusal else 0
 
 
+def _what_has_changed(found: Plain) -> str:
+    if found["unfinished"]:
+        return f"The replacement of {', '.join(found['unfinished'])} has begun, but is not finished."
+    return f"Replaced so far: {', '.join(found['replaced'])}." if found["replaced"] else "No state was replaced."
+
+
 def _kept_lines(found: Plain) -> Iterator[str]:
     for each in found["kept_files"]:
-        if each["file"]:
-            yield (
-                f"{each['member']} has saved its earlier state in its data directory, as {each['file']} "
-                f"({size_text(each['size'])}). You may delete that file."
-            )
+        yield (
+            f"{each['member']} saved its earlier state in its data directory, as {each['file']} "
+            f"({size_text(each['size'])}). You may delete that file."
+        )
 
 
 def _last_lines(found: Plain) -> Iterator[str]:

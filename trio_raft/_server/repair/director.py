@@ -22,12 +22,12 @@ from trio_raft._rules.repair import Situation, Step, next_step, recommended
 from trio_raft._rules.trust import ApplyCondition, Trust
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.repair.facts import applies, code_difference, facts_at, is_taking
-from trio_raft._server.repair.wording import MANUAL_WAY, NOT_DETERMINISTIC, refusal_text, why_not_kept
+from trio_raft._server.repair.wording import NOT_DETERMINISTIC, refusal_text, why_not_kept
 from trio_raft._server.requests.forwarding import ask_leader, find_read_index
 from trio_raft._server.status.comparing import digests_at
 from trio_raft._server.status.gathering import Answers, Gatherer, dial_for_status
 from trio_raft._server.status.verifying import MAX_WAIT_SECONDS, Verifier
-from trio_raft._server.trust.advice import is_fenced, trust_of
+from trio_raft._server.trust.advice import MANUAL_WAY, is_fenced, trust_of
 from trio_raft._server.trust.refusal import obey
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._types.entry import LogIndex
@@ -74,24 +74,30 @@ class Repair:
         self._kept_at = LogIndex(0)
         """What the kept member had applied when this repair began.  If it takes a later snapshot, its state is gone."""
         self._orders = Counter[ServerId]()
-        self._kept_files: list[dict[str, Any]] = []
+        self._replaced: set[ServerId] = set()
+        self._kept_files: dict[tuple[ServerId, str], int] = {}
+        """The size of each file in which a member has saved its state, also for an earlier, interrupted repair."""
         self._cause = ""
         """Why the states would differ again with the next writes; empty if no reason is known."""
         self._now = Situation({})
 
     async def run(self) -> tuple[ServerId, ...]:
         """Make the states equal, and return the members whose states were replaced.  Raises ValueError."""
+        if not self._server.state.is_member:
+            raise ValueError(f"{self._server.node_id} is not a member of a cluster. Run the repair on a member")
         if self._keep and self._keep in self._server.state.configuration.members:
             # Asked alone, because a round of reports waits for slow members, and the state may be replaced meanwhile.
             self._kept_at = LogIndex((await self._send(self._keep, StatusRequest())).last_applied)
         answers = await self._gather()
         if self._keep:
             await self._protect(self._keep, answers.reports[self._keep])
-        for _ in range(MAX_ROUNDS_PER_MEMBER * len(answers.members)):
+        for round_number in range(MAX_ROUNDS_PER_MEMBER * len(answers.members)):
             answers, step = await self._decide()
             if step.source is None or not (step.wrong or self._now.members[step.source].is_fenced):
                 return tuple(sorted(self._orders))
             _require_no_obstacle(answers, [step.source, *step.wrong])
+            if round_number == 0 and await self._measure(step.source):
+                continue
             if self._keep:
                 await self._choose(step.source)
             if step.wrong and self._now.compared_at:
@@ -114,8 +120,11 @@ class Repair:
             for member, each in self._now.members.items()
         ]
         return {
-            "replaced": sorted({each["member"] for each in self._kept_files}),
-            "kept_files": self._kept_files,
+            "replaced": sorted(self._replaced),
+            "unfinished": sorted(self._orders.keys() - self._replaced),
+            "kept_files": [
+                {"member": member, "file": file, "size": size} for (member, file), size in self._kept_files.items()
+            ],
             "paused": self._server.is_paused if self._server.trust.may.apply else self._now.is_paused,
             "cause": self._cause or None,
             "recommended": recommended(self._now),
@@ -146,6 +155,7 @@ class Repair:
             facts_at(answers, index, self._orders, any_version=host.has_digest_of_all_versions),
             index,
             self._keep,
+            last_command=max(each.last_command for each in reports),
             is_confirmed=self._is_confirmed,
             code_differs=bool(difference),
             is_paused=any(problem.code == "paused" for each in reports for problem in each.problems),
@@ -157,6 +167,17 @@ class Repair:
         if step.refusal:
             raise ValueError(refusal_text(self._now, step, answers))
         return answers, step
+
+    async def _measure(self, source: ServerId) -> bool:
+        """Have ``source`` take a snapshot, if the size of its state is only a guess, and matters.  True if it did."""
+        facts = self._now.members[source]
+        if facts.database_free_bytes is not None or facts.free_bytes is None or facts.is_fenced:
+            return False
+        index = LogIndex(self._now.compared_at)
+        await self._say(f"{source} takes a snapshot, to learn how much disk space the repair needs.")
+        await self._send(source, RepairOrder((), index, only_snapshot=True))
+        await self._wait(source, [source], lambda _, report: report.snapshot_index >= index)
+        return True
 
     async def _compare(self) -> tuple[Answers, LogIndex]:
         """Return reports with the digests at a new entry, and its index; 0 if no voter may lead.  Raises ValueError."""
@@ -203,7 +224,7 @@ class Repair:
                 return False
             if report.taken_at <= before or trust_of(report) is Trust.CHOSEN:
                 raise ValueError(f"{member} was restarted or unfenced. If its state is still wrong, repair again")
-            self._kept_files.append({"member": member, "file": report.kept_file or None, "size": report.kept_bytes})
+            self._replaced.add(member)
             return True
 
         await self._wait(source, [member], has_taken)
@@ -290,6 +311,8 @@ class Repair:
         if self._keep is not None and self._keep not in answers.members:
             raise ValueError(f"{self._keep} is not a member; the members are {', '.join(answers.members)}")
         for member, report in sorted(answers.reports.items()):
+            if report.kept_file:
+                self._kept_files[member, report.kept_file] = report.kept_bytes
             if report.taken_at < 0:
                 raise ValueError(
                     f"{member} runs trio_raft {report.version}, which is too old for a repair. Upgrade it, and leave "
