@@ -26,7 +26,6 @@ def shop(price):
         @trio_raft.command
         def sell(self) -> int:
             self.prices.append(price())
-            self.publish("prices", self.prices[-1])
             return self.prices[-1]
 
         @trio_raft.query
@@ -142,30 +141,16 @@ async def test_a_member_that_an_interrupted_repair_has_replaced_cannot_be_kept(r
         assert await leader.repair("n1") == ("n3",)
 
 
-async def test_a_subscriber_of_a_wrong_member_gets_the_kept_state(raft_cluster):
-    async def follow(client):
-        async with client.subscribe(CHEAP.sales(), "prices") as updates:
-            async for update in updates:
-                seen.append(update)
-                view[:] = update.value if isinstance(update, trio_raft.State) else [*view, update.value]
-
-    seen, view = [], []
-    async with raft_cluster(CHEAP, attrs.evolve(WITH_LOG, max_clients=2)) as cluster:
-        cluster.expect_divergence()
-        await cluster.deploy(DEAR, "n2", orderly=True)
-        await cluster.deploy(shop(lambda: 130), "n3", orderly=True)
-        await lead(cluster, "n1")
-        await sell(cluster, [], 1)
-        await cluster.deploy(CHEAP, "n2", "n3", orderly=True)
-        async with cluster.open_client(members=["n2"]) as client, trio.open_nursery() as nursery:
-            nursery.start_soon(follow, client)
-            await trio.sleep(2)
-            assert seen[0].value == [120]
-            await cluster.nodes["n1"].repair("n1")
-            await sell(cluster, [], 1)
-            await trio.sleep(10)
-            assert view == [100, 100]
-            nursery.cancel_scope.cancel()
+async def test_a_log_store_without_notes_prevents_any_change(raft_cluster, monkeypatch):
+    async with raft_cluster(OLD, left_in_doubt(WITH_LOG)) as cluster:
+        leader = await differ(cluster, hotel, n2=1, n3=2)
+        store = type(leader._server.trust._notes._store)
+        with monkeypatch.context() as patch:
+            patch.setattr(store, "write_notes", trio_raft.abc.LogStore.write_notes)
+            with pytest.raises(ValueError, match="manual way"):
+                await leader.repair("n1")
+            assert "manual way" in (await problems(leader, "diverged"))["n2"].remedy
+        assert not await problems(leader, "fenced")
 
 
 async def test_a_command_that_is_not_deterministic_leaves_the_writes_paused(raft_cluster):

@@ -33,7 +33,6 @@ class Member:
         self.snapshots = SimpleNamespace(restore_due=False)
         self.host = SimpleNamespace(code_key=code)
         self.standing = SimpleNamespace(bootstrap=SimpleNamespace(incarnations={"n1": incarnation}))
-        self.trust = SimpleNamespace(told="")
         self.buffer = MessageBuffer(self)
         self.outbox = self.buffer.outbox
 

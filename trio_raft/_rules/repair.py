@@ -83,7 +83,7 @@ class Situation(NamedTuple):
     is_paused: bool = False
     can_pause: bool = True
     can_replace: bool = True
-    """Does the state machine guard its state, and take snapshots?"""
+    """Can every member save its state, and take another?"""
 
 
 class Refusal(enum.Enum):
@@ -172,10 +172,11 @@ def bytes_needed(now: Situation, step: Step, member: ServerId) -> int:
     each = now.members[member]
     # A pause makes every member take a snapshot.  Otherwise only the one that gives its state does.
     takes_snapshot = step.pauses or (member not in step.wrong and (each.leads or member == step.source))
-    needed = each.state_bytes if takes_snapshot else 0
-    if member in step.wrong and step.source:
-        received = now.members[step.source].state_bytes
-        needed += each.state_bytes + received
+    received = now.members[step.source or member].state_bytes
+    own = max(each.state_bytes, received)  # Only the source's size is measured.
+    needed = own if takes_snapshot else 0
+    if member in step.wrong:
+        needed += own + received
         if each.database_free_bytes is not None:
             needed += _RESTORE_COPIES * received
     return int(needed * _MARGIN)

@@ -155,12 +155,12 @@ class Repair:
             facts_at(answers, index, self._orders, any_version=host.has_digest_of_all_versions),
             index,
             self._keep,
-            last_command=max(each.last_command for each in reports),
+            last_command=max(each.last_command for each in reports) or index,  # A restart forgets it.
             is_confirmed=self._is_confirmed,
             code_differs=bool(difference),
             is_paused=any(problem.code == "paused" for each in reports for problem in each.problems),
             can_pause=not host.report().store_format,
-            can_replace=host.guards_state and all(each.snapshot_index >= 0 for each in reports),
+            can_replace=all(each.can_be_replaced for each in reports),
         )
         step = next_step(self._now)
         self._cause = difference or (NOT_DETERMINISTIC if step.differs_again else self._cause)
