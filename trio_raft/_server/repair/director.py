@@ -75,6 +75,8 @@ class Repair:
         """What the kept member had applied when this repair began.  If it takes a later snapshot, its state is gone."""
         self._orders = Counter[ServerId]()
         self._replaced: set[ServerId] = set()
+        self._refusing: set[ServerId] = set()
+        """The members that have refused their replay.  They may take the chosen state without an order."""
         self._kept_files: dict[tuple[ServerId, str], int] = {}
         """The size of each file in which a member has saved its state, also for an earlier, interrupted repair."""
         self._cause = ""
@@ -94,10 +96,12 @@ class Repair:
         for round_number in range(MAX_ROUNDS_PER_MEMBER * len(answers.members)):
             answers, step = await self._decide()
             if step.source is None or not (step.wrong or self._now.members[step.source].is_fenced):
-                return tuple(sorted(self._orders))
+                self._replaced |= self._refusing
+                return tuple(sorted(self._replaced))
             _require_no_obstacle(answers, [step.source, *step.wrong])
             if round_number == 0 and await self._measure(step.source):
                 continue
+            self._refusing |= {member for member in step.wrong if self._now.members[member].has_refused}
             if self._keep:
                 await self._choose(step.source)
             if step.wrong and self._now.compared_at:
