@@ -85,6 +85,31 @@ tests:
         exp_alerts:
           - exp_labels: {cluster_id: c, node_id: n1, severity: warning}
             exp_annotations: {summary: "Writes to the log of n1 take over half a second. Check its disk."}
+  - interval: 1m  # The disks of the cluster d are equally slow.
+    input_series:
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="c", node_id="n1", le="0.005"}', values: 0+0x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="c", node_id="n1", le="0.05"}', values: 0+0x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="c", node_id="n1", le="0.1"}', values: 0+9x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="c", node_id="n1", le="+Inf"}', values: 0+9x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="c", node_id="n2", le="0.005"}', values: 0+9x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="c", node_id="n2", le="0.05"}', values: 0+9x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="c", node_id="n2", le="0.1"}', values: 0+9x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="c", node_id="n2", le="+Inf"}', values: 0+9x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="d", node_id="n1", le="0.005"}', values: 0+0x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="d", node_id="n1", le="0.05"}', values: 0+0x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="d", node_id="n1", le="0.1"}', values: 0+9x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="d", node_id="n1", le="+Inf"}', values: 0+9x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="d", node_id="n2", le="0.005"}', values: 0+0x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="d", node_id="n2", le="0.05"}', values: 0+0x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="d", node_id="n2", le="0.1"}', values: 0+9x20}
+      - {series: 'trio_raft_fsync_seconds_bucket{cluster_id="d", node_id="n2", le="+Inf"}', values: 0+9x20}
+    alert_rule_test:
+      - {alertname: TrioRaftDiskSlowerThanOthers, eval_time: 5m}
+      - alertname: TrioRaftDiskSlowerThanOthers
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {cluster_id: c, node_id: n1, severity: warning}
+            exp_annotations: {summary: "The disk of n1 is ten times slower than another member's. Check it."}
   - interval: 1m
     input_series:
       - {series: 'trio_raft_disk_stalled{cluster_id="c", node_id="n1"}', values: 0 1 0 1x5}

@@ -60,6 +60,16 @@ groups:
         annotations:
           summary: "Writes to the log of {{ $labels.node_id }} take over half a second. Check its disk."
 
+      # Such a disk is too quick for disk_slow, but it slows the calls that its member serves.
+      - alert: TrioRaftDiskSlowerThanOthers
+        expr: >-
+          histogram_quantile(0.5, rate(trio_raft_fsync_seconds_bucket[5m])) > 0.05 > on (cluster_id) group_left
+          10 * min by (cluster_id) (histogram_quantile(0.5, rate(trio_raft_fsync_seconds_bucket[5m])))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.node_id }} is ten times slower than another member's. Check it."
+
       - alert: TrioRaftDiskStalled
         expr: trio_raft_disk_stalled == 1
         for: 1m
