@@ -276,3 +276,28 @@ def test_each_alert_is_tested_and_in_the_manual():
 def test_promtool_accepts_the_rules():
     subprocess.run(["promtool", "check", "rules", str(PACKAGE / "alerts.yml")], check=True)
     subprocess.run(["promtool", "test", "rules", ALERT_TESTS], check=True)
+
+
+@pytest.mark.slow
+@needs_prometheus
+def test_the_rate_of_committed_entries_ignores_a_member_that_joins(tmp_path):
+    """Its commit index jumps from 0, in the second minute.  It also takes the lead soon after that."""
+    values = {
+        ("commit_index", "n1"): "1000000+1500x20",
+        ("commit_index", "n2"): "0x7 1012000+1500x12",
+        ("is_leader", "n1"): "1x9 0x10",
+        ("is_leader", "n2"): "0x9 1x10",
+    }
+    series = [
+        {"series": f'trio_raft_{name}{{cluster_id="c",node_id="{node}"}}', "values": each}
+        for (name, node), each in values.items()
+    ]
+    panels = json.loads((PACKAGE / "dashboard.json").read_text())["panels"]
+    [target] = next(each["targets"] for each in panels if each["title"] == "Committed entries")
+    query = target["expr"].replace("$cluster", "c").replace("$__rate_interval", "1m")
+    usual = [{"labels": "{}", "value": 100}]
+    expected = {"1m30s": usual, "2m15s": usual, "2m30s": [], "4m": usual}
+    checks = [{"expr": f"round({query})", "eval_time": when, "exp_samples": each} for when, each in expected.items()]
+    test = {"interval": "15s", "input_series": series, "promql_expr_test": checks}
+    (tmp_path / "test.yml").write_text(json.dumps({"tests": [test]}))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True)
