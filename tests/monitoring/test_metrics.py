@@ -1,6 +1,7 @@
 """The collector, and the files and tables that depend on its names."""
 
 import asyncio
+import json
 import re
 import subprocess
 import threading
