@@ -16,6 +16,7 @@ from contextlib import AsyncExitStack, suppress
 
 import pytest
 import trio
+import trio.testing
 
 import trio_raft
 from tests.etcd.test_http import post, site, until
@@ -382,5 +383,7 @@ async def test_the_gateway_frees_a_request_that_it_gets_in_part(site, sent):
     await client.stream.send_eof()
     await client.rest()
     await until(lambda: not site.server.connections.open)
+    await trio.testing.wait_all_tasks_blocked()
     site.asked.clear()
+    site.ends.clear()  # These would keep the conversation, and so hide its cycles.
     assert set() == labels_in_garbage()
