@@ -85,6 +85,9 @@ class Database(Methods, trio_raft.ReplicatedSQLite):
         "create table child (number references positive deferrable initially deferred)",
     ]
 
+    def connection_opened(self, db):
+        db.create_collation("failing", lambda _a, _b: 1 / 0)
+
     @trio_raft.command
     def write(self, how: str, value: bytes) -> int:
         return self.act(how)
@@ -166,6 +169,7 @@ WITH_LEADER = [
     ("query with wrong SQL", [Database], ask("select * from nowhere"), (sqlite3.Error, MethodFailed, ValueError)),
     ("query waits", CLASSES, ask("wait"), TimeoutError),
     ("query waits with a cause", CLASSES, ask("wait with a cause"), TimeoutError),
+    ("collation fails", [Database], ask("select 'a' union all select 'b' order by 1 collate failing"), Exception),
     ("query writes", [Database], ask("insert into positive values (1)"), Exception),
     ("query hangs", [Database], ask("hang"), TimeoutError),
     ("read failed", CLASSES, read, KeyError),
