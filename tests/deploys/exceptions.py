@@ -180,7 +180,7 @@ EXCEPTIONS = [
     ),
     Known(
         "a class runs with the leader's state, and closes the way back",
-        "a rollback may fail over a changed default",
+        "a node may refuse the rollback because the default has changed",
         (Fault.STRANDED,),
         has_run_with_another_default,
     ),
@@ -211,7 +211,7 @@ EXCEPTIONS = [
     ),
     Known(
         "two types of a parameter have one encoding",
-        "Types that are sent alike are not refused",
+        "Do not switch a parameter between types that are sent alike",
         (Fault.WRONG_STATE, Fault.WRONG_RESULT, Fault.FENCED, Fault.REPLAY_REFUSED, Fault.RESTORE_CHANGED),
         unites_one_encoding,
     ),
@@ -231,7 +231,7 @@ EXCEPTIONS = [
     Known("a type of another kind converts no value", "if you retype it while its values are all `None`"),
     Known(
         "an old call does not fit a type with the same outline",
-        "A start may notice a change of type only",
+        "a start may fail with `StateMachineError` when it replays an old call",
         (Fault.STOPPED_AT_START,),
         replays_another_library,
     ),
