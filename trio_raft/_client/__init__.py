@@ -1,5 +1,6 @@
 """Programs outside the cluster.  Nothing here imports the server.
 
 Reading order: ``client``, ``members`` with ``crowd`` and ``spare``, ``link`` with ``probes``, ``outage``, ``problems``,
-``renewal``, ``listing``, ``expected``, ``subscriber``, ``sync``, and ``direct`` with ``loan`` and ``lendable``.
+``renewal``, ``slow_follower``, ``listing``, ``expected``, ``subscriber``, ``sync``, and ``direct`` with ``loan`` and
+``lendable``.
 """
