@@ -1,0 +1,186 @@
+"""A node warns once if its commands have other decimal settings than the program had, and changes no result."""
+
+import asyncio
+import decimal
+from contextlib import ExitStack
+from contextvars import Context, copy_context
+from decimal import ROUND_HALF_UP, Decimal
+
+import pytest
+import trio
+
+import trio_raft
+import trio_raft.aio
+import trio_raft.sync
+from tests.support.ports import held_ports
+
+
+def rounded():
+    return str(Decimal("0.125").quantize(Decimal("0.01")))
+
+
+def round_half_up():
+    decimal.getcontext().rounding = ROUND_HALF_UP
+
+
+def compute():
+    Decimal(1) / 3  # This stores a context and sets its flags, which are no settings.
+
+
+def do_nothing():
+    pass
+
+
+class Till(trio_raft.Replicated):
+    @trio_raft.command
+    def sell(self) -> str:
+        return rounded()
+
+    @trio_raft.command
+    def sell_in_own_context(self) -> str:
+        with decimal.localcontext(decimal.Context(prec=9, rounding=ROUND_HALF_UP)):
+            return rounded()
+
+    @trio_raft.command
+    def set_precision(self) -> None:
+        decimal.getcontext().prec = 4
+
+
+class StoredTill(trio_raft.ReplicatedSQLite):
+    migrations = ("create table sales (price text)",)
+
+    @trio_raft.command
+    def sell(self) -> str:
+        return rounded()
+
+
+class ThreadedTill(trio_raft.StateMachine[str, str]):
+    runs_in_thread = True
+
+    def apply(self, entry):
+        return rounded()
+
+
+MACHINES = {
+    "class": lambda directory: (Till(), Till.sell()),
+    "database": lambda directory: (StoredTill(directory / "till.db"), StoredTill.sell()),
+    "thread": lambda directory: (ThreadedTill(), "sell"),
+}
+
+
+@pytest.fixture
+def configs(tmp_path):
+    """The configurations of three lone nodes."""
+    with held_ports(3) as ports:
+        yield [
+            trio_raft.Config(
+                node_id=name, cluster_id="till", members={name: f"127.0.0.1:{port}"}, data_directory=tmp_path / name
+            )
+            for name, port in zip(["n1", "n2", "n3"], ports, strict=True)
+        ]
+
+
+async def sell_twice(open_node, config, machine, command, inside):
+    async with open_node(config, machine) as node:
+        await node.wait_leader()
+        inside()
+        return [await node.propose(command) for _ in range(2)]
+
+
+def under_trio(*arguments):
+    return trio.run(sell_twice, trio_raft.open_node, *arguments)
+
+
+def under_asyncio(*arguments):
+    return asyncio.run(sell_twice(trio_raft.aio.open_node, *arguments))
+
+
+def in_plain_python(config, machine, command, inside):
+    with trio_raft.sync.open_node(config, machine) as node:
+        node.wait_leader(timeout=30)
+        inside()
+        return [node.propose(command, timeout=30) for _ in range(2)]
+
+
+STYLES = [under_trio, under_asyncio, in_plain_python]
+
+
+def run_program(style, config, machine, command, *, before=do_nothing, inside=do_nothing):
+    """Run a program that begins without a decimal context, as a new process does."""
+    context = Context()
+    context.run(before)
+    return context.run(style, config, machine, command, inside)
+
+
+def warnings_in(caplog):
+    return [message for message in caplog.messages if "compute decimals" in message]
+
+
+@pytest.mark.parametrize("kind", MACHINES)
+@pytest.mark.parametrize(
+    ("style", "before", "inside", "result", "warnings"),
+    [
+        (under_trio, round_half_up, do_nothing, "0.13", 0),
+        (under_trio, compute, round_half_up, "0.13", 1),
+        (under_trio, do_nothing, round_half_up, "0.12", 0),
+        (under_asyncio, round_half_up, do_nothing, "0.12", 1),
+        (under_asyncio, compute, round_half_up, "0.12", 0),
+        (in_plain_python, round_half_up, do_nothing, "0.12", 1),
+        (in_plain_python, compute, round_half_up, "0.12", 0),
+    ],
+)
+def test_a_node_warns_once_if_its_commands_round_otherwise_than_the_opener(
+    tmp_path, configs, caplog, kind, style, before, inside, result, warnings
+):
+    assert [result] * 2 == run_program(style, configs[0], *MACHINES[kind](tmp_path), before=before, inside=inside)
+    assert warnings == len(warnings_in(caplog))
+
+
+def test_a_command_that_changes_the_precision_of_later_commands_is_reported(configs, caplog):
+    run_program(under_trio, configs[0], Till(), Till.set_precision())
+    [warning] = warnings_in(caplog)
+    assert "n1 compute decimals with 4 digits and ROUND_HALF_EVEN, but your program had 28 digits" in warning
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_a_context_of_the_commands_own_gives_one_result_and_no_warning(configs, caplog, style):
+    assert run_program(style, configs[0], Till(), Till.sell_in_own_context(), before=compute) == ["0.13"] * 2
+    assert not warnings_in(caplog)
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_a_node_stores_no_decimal_context_in_its_caller(configs, style):
+    values = []
+    run_program(style, configs[0], Till(), Till.sell(), inside=lambda: values.extend(copy_context().values()))
+    assert not any(isinstance(value, decimal.Context) for value in values)
+
+
+def test_a_plain_store_does_not_warn(configs, caplog):
+    with decimal.localcontext(prec=4), trio_raft.sync.open_store(configs[0]) as store:
+        store.put("price", "9.50", timeout=30)
+    assert not warnings_in(caplog)
+
+
+def test_a_class_beside_the_store_is_reported(configs, caplog):
+    with decimal.localcontext(prec=4), trio_raft.sync.open_store(configs[0], machine=Till()) as store:
+        store.put("price", "9.50", timeout=30)
+    assert len(warnings_in(caplog)) == 1
+
+
+@pytest.mark.parametrize(("inside", "result", "warnings"), [(do_nothing, "0.12", 0), (round_half_up, "0.13", 1)])
+async def test_a_simulated_node_warns_like_a_real_one(raft_cluster, caplog, inside, result, warnings):
+    with decimal.localcontext(prec=9):
+        async with raft_cluster(Till) as cluster:
+            inside()
+            assert result == await cluster.client().propose(Till.sell())
+    assert 3 * warnings == len(warnings_in(caplog))
+
+
+def test_each_node_of_a_process_is_compared_with_its_own_opening(configs, caplog):
+    with ExitStack() as stack:
+        for config, digits in zip(configs, [28, 4, 28], strict=True):
+            with decimal.localcontext(prec=digits):
+                node = stack.enter_context(trio_raft.sync.open_node(config, Till()))
+            node.propose(Till.sell(), timeout=30)
+    [warning] = warnings_in(caplog)
+    assert "commands of n2" in warning
