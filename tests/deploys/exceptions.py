@@ -199,7 +199,7 @@ EXCEPTIONS = [
     ),
     Known(
         "the factory of a new field calls a TypedDict",
-        "a module or a global, even a `TypedDict`",
+        "a module or your `TypedDict` class",
         (Fault.CHANGE_REFUSED,),
         adds_a_typed_dict,
     ),
