@@ -84,3 +84,7 @@ async def test_pause_during_a_pre_vote(mock_clock: MockClock, nursery: trio.Nurs
     for voter in (N2, N3):
         campaign_round._handle_reply(voter, RequestVoteReply(Term(3), True, True, Term(4)))
     assert (server.state.role, server.state.current_term) == (Role.CANDIDATE, 3)
+    assert server.candidacy.report == (
+        "the election for term 4 needs 2 votes, and this node has 3; the votes came too late to count, so this node "
+        "asks again. Check if its host is overloaded"
+    )

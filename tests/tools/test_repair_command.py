@@ -172,6 +172,16 @@ def test_a_wrong_follower_needs_room_and_overrules_only_with_yes(site, monkeypat
     assert site.sales() == [[0, 5]] * 3
 
 
+@pytest.mark.parametrize("verb", ["pause", "resume"])
+def test_a_fenced_member_neither_pauses_nor_resumes(site, verb):
+    site.sell(n3=5)
+    wait_until(lambda: "[fenced] n3" in site.run("status -d n3", 3))
+    refusal = site.run(f"{verb} -d n3", 4)
+    assert re.search(f"n3 is fenced: .*A fenced member cannot {verb} the writes. Run trio-raft status", refusal)
+    assert "Nothing was written" not in refusal
+    assert not site.nodes["n1"].writes_paused
+
+
 def test_a_large_state_from_small_commands_needs_room_too(site, monkeypatch):
     for name in IDS:
         site.start(name, HoardingShop)
