@@ -91,7 +91,7 @@ def hides_a_default(deploy, detail):
 def adds_a_typed_dict(deploy, detail):
     added = [mark.other for slot in deploy.slots for mark in marks_of(slot) if mark.change == "add a field"]
     has_one = any(part.kind == "TypedDict" for kind in added for _, part in kind.walk())
-    return has_one and "may give each server another default" in detail
+    return has_one and "may give each member another default" in detail
 
 
 def blurs_a_default(deploy, detail):

@@ -377,7 +377,7 @@ async def test_leader_that_is_found_too_late(autojump_clock: object) -> None:
                 except NoLeader as error:
                     reasons.append(error.why)
         assert all(reasons)
-        assert any(why.endswith(" leads, but this server is not connected to it yet") for why in reasons)
+        assert any(why.endswith(" leads, but this node is not connected to it yet") for why in reasons)
 
 
 async def heal_after(cluster: Scenario, seconds: float) -> None:

@@ -188,7 +188,7 @@ async def test_transfer_without_another_voter(autojump_clock: object) -> None:
     """A server that is the only voter leads on, also if there is a learner (T2)."""
     async with running_scenario(1) as cluster:
         leader = await cluster.elected()
-        assert await failure_of(leader) == "no other server can vote; add a voter first"
+        assert await failure_of(leader) == "no other member can vote; add a voter first"
         await leader.step_down()
         assert leader.role == "leader"
     async with running_scenario(2) as cluster:
@@ -196,7 +196,7 @@ async def test_transfer_without_another_voter(autojump_clock: object) -> None:
         learner = cluster.others(leader)[0]
         for node in cluster.running():
             node._server.state.configuration = Configuration(voters=(leader.node_id,), learners=(ServerId(learner),))
-        assert await failure_of(leader) == "no other server can vote; add a voter first"
+        assert await failure_of(leader) == "no other member can vote; add a voter first"
 
 
 async def test_transfer_from_a_follower(autojump_clock: object) -> None:

@@ -456,7 +456,7 @@ def test_open_of_a_snapshot_without_a_log() -> None:
         assert (caught.value.path, caught.value.index) == (DIRECTORY, 7)
         assert disk.operations == ["make_directory data"]
     disk.overwrite(segment_path(DIRECTORY, 1), bytes(4096))
-    with pytest.raises(LogCorrupt, match="votes of this server are lost"):
+    with pytest.raises(LogCorrupt, match="votes of this member are lost"):
         recover(disk, snapshot=position(7, 2))
     assert disk.contents(segment_path(DIRECTORY, 1)) == bytes(4096)
 

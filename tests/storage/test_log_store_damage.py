@@ -425,7 +425,7 @@ def test_foreign_directory_is_refused(stranger: StoreIdentity, field: str) -> No
         (entry(9, 1).record, "does not continue"),
         (entry(3, 0).record, "lower term"),
         (make_entry(index=LogIndex(0), term=Term(0), kind=EntryKind.VOTE, data=b"\xc0").record, "term falls"),
-        (make_entry(index=LogIndex(0), term=Term(5), kind=EntryKind.VOTE, data=b"\x07").record, "not for a server"),
+        (make_entry(index=LogIndex(0), term=Term(5), kind=EntryKind.VOTE, data=b"\x07").record, "not for a member"),
         (make_entry(index=LogIndex(0), term=Term(5), kind=EntryKind.VOTE, data=b"\xc1").record, "not msgpack"),
         (
             make_entry(index=LogIndex(0), term=Term(0), kind=EntryKind.BOOTSTRAP, data=b"\x07").record,

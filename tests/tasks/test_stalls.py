@@ -28,8 +28,8 @@ def cpu(monkeypatch):
         (True, 0.3, False, "apply"),
         (False, 0.3, False, "apply"),
         (True, 0.3, True, "a garbage collection"),
-        (True, 0.001, False, "a pause of the whole process, or a wait in apply,"),
-        (False, 0.001, False, "a pause of the whole process"),
+        (True, 0.001, False, "a freeze of the whole process, or a wait in apply,"),
+        (False, 0.001, False, "a freeze of the whole process"),
     ],
 )
 def test_cause_and_remedy(cpu, has_own_machine, worked, collects, cause):

@@ -33,7 +33,7 @@ def test_settings_of_a_lone_server(environment, flags, may_begin):
 
 @pytest.mark.parametrize("members", ["", " , "])
 def test_empty_list_of_members(members):
-    with pytest.raises(ConfigurationError, match=r"is empty.*join.*lone server"):
+    with pytest.raises(ConfigurationError, match=r"is empty.*join.*lone node"):
         read_settings(None, {}, {"members": members}, snapshots=Snapshots())
 
 

@@ -111,7 +111,7 @@ async def kill_contradicted(machines: Machines) -> None:
         for line in list(machines.cluster.feed.lines):
             name, _, text = line.text.partition(": ")
             # The leader reports a contradiction, too, and must go on.
-            refuses = "contradicts what this server knows for certain" in text and "from the leader's" not in text
+            refuses = "contradicts what this node knows for certain" in text and "from the leader's" not in text
             if refuses or text.startswith(f"{name} is quarantined"):
                 node = machines.cluster.children[name]
                 if node.condition is Condition.RUNNING:

@@ -360,14 +360,14 @@ def test_decoder_bad_magic(data: bytes) -> None:
 @pytest.mark.parametrize("data", [b"\x16\x03\x01\x02\x00", b"\x15\x03\x03" + b"\x00" * 60])
 def test_decoder_tls(data: bytes) -> None:
     """A peer that begins a TLS handshake, or refuses one, is told from other programs."""
-    assert refusal(data) == "it speaks TLS, but this server does not"
+    assert refusal(data) == "it speaks TLS, but this node does not"
 
 
 @pytest.mark.parametrize("version", [0, 2, 255])
 def test_decoder_other_version(version: int) -> None:
     """A frame of another version is refused, and the refusal names both versions (W2)."""
     data = raw_frame(7, msgpack.packb(HEARTBEAT), version=version)
-    assert refusal(data) == f"it sent a frame of version {version}, but this server knows only version 1"
+    assert refusal(data) == f"it sent a frame of version {version}, but this node knows only version 1"
 
 
 @pytest.mark.parametrize(("flags", "group"), [(1, 0), (0x8000, 0), (0, 1)])

@@ -36,7 +36,7 @@ def problem_of(error: ChannelBroken | ProtocolError, address: str) -> WhyNot:
     """Describe a failed connection without its address, so that members with the same problem can be grouped."""
     text = error.reason.replace(f"connecting to {address} failed: ", "connecting failed: ")
     if not isinstance(error, RefusedByPeer) or error.code == "certificate":
-        text = re.sub(r"\bthis server\b", "this client", text)
+        text = re.sub(r"\bthis node\b", "this client", text)
     return WhyNot(cause_of(error), text)
 
 

@@ -279,7 +279,7 @@ class RaftState:
     def check_later_term(self, term: Term, source: ServerId) -> None:
         """Raise Contradiction if ``term`` is so high that elections cannot have reached it (A5)."""
         if term > HIGHEST_JUMP and term > self.current_term + NEXT_TERMS:
-            raise Contradiction(source, f"it names term {term}, but this server is in term {self.current_term}")
+            raise Contradiction(source, f"it names term {term}, but this node is in term {self.current_term}")
 
     def raise_commit(self, index: LogIndex) -> None:
         """Set ``commit_index``, which "increases monotonically" (Figure 2).

@@ -20,17 +20,17 @@ _NO_CERTIFICATE = "PEER_DID_NOT_RETURN_A_CERTIFICATE"
 
 _TLS_REASONS = {
     _NO_CERTIFICATE: "it has no certificate, or sent none",
-    "NO_SHARED_CIPHER": "TLS found no shared cipher; perhaps this server has no certificate",
+    "NO_SHARED_CIPHER": "TLS found no shared cipher; perhaps this node has no certificate",
     **dict.fromkeys(_NO_TLS, "it does not speak TLS"),
 }
 """A plain explanation for each of these OpenSSL error reasons."""
 
 
 _ALERTS = {
-    "unknown ca": ", which means that it does not trust the CA of this server's certificate",
+    "unknown ca": ", which means that it does not trust the CA of this node's certificate",
     "decrypt error": ", which may mean that it trusts another CA with the same name",
-    "certificate required": ", which means that this server has sent none",
-    "certificate expired": ", which refers to this server's certificate. If that is still valid, compare the clocks",
+    "certificate required": ", which means that this node has sent none",
+    "certificate expired": ", which refers to this node's certificate. If that is still valid, compare the clocks",
 }
 """The explanation to append to each of these TLS alerts when a peer sends it."""
 
@@ -65,12 +65,12 @@ def _tls_reason(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         problem = error.verify_message.removesuffix(".")
         if error.verify_code in _UNKNOWN_SIGNER:
-            return f"its certificate is not signed by a CA that this server trusts ({problem})"
+            return f"its certificate is not signed by a CA that this node trusts ({problem})"
         return f"its certificate is not accepted: {problem}"
     if _is_silent_end(error):
         return (
             "it ended the TLS connection without a reason. If it always does, it does not speak TLS, or does not "
-            "accept this server's certificate: see its log"
+            "accept this node's certificate: see its log"
         )
     name: str = getattr(error, "reason", None) or ""
     words = name.replace("_", " ").lower() or error.strerror or str(error)

@@ -92,7 +92,7 @@ class LoopBlocked(Event, subsystem="node", level=logging.WARNING):
 
     call: str
     """What blocked the loop: the state machine's ``apply`` or ``snapshot``, a query, a read function, a log handler or
-    an inline write of the log; or what else took the time: a garbage collection, or a pause of the whole process.
+    an inline write of the log; or what else took the time: a garbage collection, or a freeze of the whole process.
     The name of a replicated method follows in parentheses."""
     seconds: float
 

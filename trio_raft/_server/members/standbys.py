@@ -77,7 +77,7 @@ class Standbys:
         request_id = channel.next_request_id()
         await channel.send(request, request_id=request_id)
         if self.nursery is None:
-            raise ChannelBroken(channel.peer, "this server is closing")
+            raise ChannelBroken(channel.peer, "this node is closing")
         due = standby.due = trio.Event()
         self.nursery.start_soon(self._receive, standby, request_id, due, name=f"standby[{channel.peer}]")
         await due.wait()

@@ -70,7 +70,7 @@ def ask_before_own_vote() -> list[Patch]:
 
     async def campaign_before_the_vote_is_durable(server: Server) -> None:
         if not server.may_campaign():
-            server.step_down("this server may not campaign now")
+            server.step_down("this node may not campaign now")
             return
         pre_vote = server.candidacy.term != server.state.current_term
         server.candidacy.term = None

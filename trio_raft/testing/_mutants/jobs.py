@@ -26,7 +26,7 @@ def count_from_the_leadership(self: LeadershipScope) -> tuple[Term, LogIndex]:
 @replaces("check-without-a-clock", "Q2", leader_jobs, "why_no_lease")
 def trust_own_state(server: Server, leadership: Leadership) -> str:
     """a job goes on although no majority has answered its leader for long"""
-    return "" if server.leadership is leadership else "this server no longer leads"
+    return "" if server.leadership is leadership else "this node no longer leads"
 
 
 @replaces("job-during-earlier-lease", "Q5", leader_jobs, "earlier_lease_lasts")
