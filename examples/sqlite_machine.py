@@ -111,7 +111,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--port", type=int, default=7401, help="of n1; n2 and n3 use the next two (default: 7401)")
     actions = parser.add_subparsers(dest="action", required=True)
-    server = actions.add_parser("serve", help="Run a server.")
+    server = actions.add_parser("serve", help="Run a node.")
     server.add_argument("node_id", choices=NODES)
     server.add_argument("--directory", type=Path, default=Path(tempfile.gettempdir()) / "trio_raft-box-office")
     for kind in (BoxOffice.hold, BoxOffice.buy):
