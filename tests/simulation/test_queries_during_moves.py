@@ -145,6 +145,12 @@ def test_queries_do_not_delay_the_move(trouble):
         else:
             await scene.leader.pause_writes()
         await scene.begin_move_behind_write()
+        if trouble == "slow disk":
+            # The queries must wait for a later entry than the write.  Otherwise their answers are ready in the same
+            # instant as its reply, and the order of two tasks decides which is first on the slow link.
+            await trio.sleep(2.0)  # The old member has begun to store the write.
+            await cluster.nodes[scene.new].propose(Counter.add())
+            assert cluster.machines[scene.old].count == 2
         await trio.sleep(0.1)
         cluster.network.set_bandwidth("app", scene.old, SLOW_LINK)
         cluster.network.set_bandwidth(scene.old, "app", SLOW_LINK)
