@@ -188,7 +188,7 @@ async def test_a_tie_ends_with_the_new_code(raft_cluster):
         await differ(cluster, hotel, n2=1, n3=2)
         await cluster.deploy(hotel(fee=3), orderly=True)
         leader = await lead(cluster, "n1")
-        assert "delete nothing, and run trio-raft repair" in (await problems(leader, "diverged"))["n1"].remedy
+        assert "only when told to, and run trio-raft repair" in (await problems(leader, "diverged"))["n1"].remedy
         await leader.unfence()
         for name in "n2", "n3":
             await cluster.restart(name, disk="wiped")
