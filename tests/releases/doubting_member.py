@@ -45,6 +45,13 @@ class Member(member.Member):
     async def unfence(self):
         await self.node.unfence()
 
+    async def repair(self, keep):
+        """Returns the replaced members, or the text of the refusal."""
+        try:
+            return await self.node.repair(keep)
+        except ValueError as error:
+            return str(error)
+
     async def wait_problem(self, name, words):
         """Until the status says this about that member."""
         while not any(  # noqa: ASYNC110
