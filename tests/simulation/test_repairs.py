@@ -1,39 +1,49 @@
-"""A sample of the repairs under faults, and staged cases of what they have found.  ``make soak`` runs 500 seeds."""
+"""A sample of the drawn repairs, and staged cases of what they have found.  ``make soak`` runs 500 seeds."""
+
+from functools import partial
 
 import pytest
 import trio
 
 from tests.simulation import repairs
+from tests.simulation.repair_accidents import AccidentRun
+from tests.simulation.repair_faults import FaultRun, shop_class
 from tests.support.catching import check_some_seed_fails
 from tests.support.extent import extent
 from trio_raft import Snapshots
 from trio_raft.testing import ClusterSettings
 
-Shop = repairs.shop_class(100)
+Shop = shop_class(100)
 WITH_LOG = ClusterSettings(snapshots=Snapshots())
+OTHER_STATE = "the chosen state has|have kept"
 
 
-@pytest.mark.parametrize("seed", extent(range(5), range(40)))
-def test_a_repair_leaves_the_chosen_state_on_every_member(seed):
-    """No acknowledged command is lost, and repeating an interrupted repair finishes it (V7)."""
+@pytest.mark.parametrize("seed", extent((2, 3, 4, 5, 6, 10, 14, 19, 25), range(40)))
+def test_an_operator_who_obeys_the_messages_and_a_disturbed_repair_both_reach_equal_states(seed):
+    """No acknowledged command is lost (V7).  The seeds of the gate have each cause of an accident."""
     assert repairs.run_seed(seed)["repairs that succeeded"] > 0
 
 
 @pytest.mark.parametrize(
-    ("name", "likely_seed"),
-    [("repair-ends-early", 0), pytest.param("kept-state-unwatched", 76, marks=pytest.mark.soak)],
+    ("name", "half", "likely_seed", "failure"),
+    [
+        ("majority-always-wins", AccidentRun, 42, "has replaced a better state"),
+        ("outvoted-leader-first", AccidentRun, 25, "are lost"),
+        ("repair-ends-early", FaultRun, 0, OTHER_STATE),
+        pytest.param("kept-state-unwatched", FaultRun, 76, OTHER_STATE, marks=pytest.mark.soak),
+    ],
 )
-def test_the_repairs_catch_each_mutant(name, likely_seed):
+def test_the_repairs_catch_each_mutant(name, half, likely_seed, failure):
     """A change of the protocol may move the mistake to another seed."""
     with repairs.REPAIR_MUTANTS[name].applied():
-        check_some_seed_fails(repairs.run_seed, (likely_seed, *range(100)), match="the chosen state has|have kept")
+        check_some_seed_fails(partial(repairs.run_seed, halves=[half]), (likely_seed, *range(100)), match=failure)
 
 
 async def make_tie(cluster):
     """The members get the prices 100, 110 and 120, and n1 leads."""
     cluster.expect_divergence()
-    await cluster.deploy(repairs.shop_class(110), "n2", orderly=True)
-    await cluster.deploy(repairs.shop_class(120), "n3", orderly=True)
+    await cluster.deploy(shop_class(110), "n2", orderly=True)
+    await cluster.deploy(shop_class(120), "n3", orderly=True)
     if (leader := await cluster.wait_leader()).node_id != "n1":
         await leader.transfer_leadership("n1")
     await cluster.nodes["n1"].propose(Shop.sell(0, None))
