@@ -2,9 +2,6 @@
 
 A cache is no state, so a restore forgets it.  But a constructor may also assign one.  So from format 4 on, a record
 with an unsaved attribute stores a hash of each immutable cached value.  No digest counts it, and it is never set.
-
-A constructor should not read a cached property.  If a restore runs it, the property may keep a stale value from that
-run.
 """
 
 import inspect

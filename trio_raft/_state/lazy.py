@@ -6,20 +6,7 @@ Python 3.15, or an import inside a function.
 A restore first asks the program's modules for a missing name (``load_name``).  If a class is still missing, it runs the
 imports that it finds in the source of the methods (``load_used``).  Neither adds to the classes that a state may hold.
 
-An import that fails, and that the state does not need, is only logged.  These values cannot be saved:
-
-* an enum or a subclass of a built-in type that only a function imports, or that a module's ``__getattr__`` returns
-  without storing it in the module;
-* a sentinel behind ``lazy import``.
-
-These are saved, but a restarted node refuses the snapshot:
-
-* a class or sentinel that is loaded by a computed name, or through a plugin registry;
-* a lazily loaded class or sentinel that has the name of another lazily loaded one;
-* a sentinel that only a function assigns.
-
-A module that opens the node while it is being imported must import the state's classes first.  Otherwise a lazy load
-could get stuck for 5 s (``unfinished.py``), and importing that module later may raise ``ImportError``.
+An import that fails, and that the state does not need, is only logged.
 
 House rule: only the program's own code names a module to import.  A snapshot never does.
 """

@@ -4,8 +4,7 @@ A call into C keeps the GIL until it returns.  So one that takes a second stops 
 Each function here gives the same result as that call, but often comes back to Python, where other threads get a turn.
 
 Encoding a large call still blocks the event loop for up to half of the time that it takes.  It blocks without a break
-in ``Node.submit_nowait``, and for a record's attributes of unsupported types.  Cancelling a command or a client's call
-waits while a result of over 64 KiB is being decoded.
+for a record's attributes of unsupported types.
 """
 
 import heapq
