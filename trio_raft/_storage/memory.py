@@ -14,9 +14,9 @@ from pathlib import Path
 import attrs
 import trio
 
-from trio_raft._errors import DirectoryMismatch, LogCorrupt, SnapshotCorrupt, StorageError
+from trio_raft._errors import SNAPSHOT_WITHOUT_LOG, DirectoryMismatch, LogCorrupt, SnapshotCorrupt, StorageError
 from trio_raft._storage.log_format import NO_VOTE
-from trio_raft._storage.log_recovery import SNAPSHOT_WITHOUT_LOG, NotCovered, Reconciliation, reconcile
+from trio_raft._storage.log_recovery import NotCovered, Reconciliation, reconcile
 from trio_raft._storage.snapshot_files import (
     not_announced,
     require_cluster,
