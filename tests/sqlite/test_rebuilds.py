@@ -8,6 +8,8 @@ import pytest
 import trio
 
 import trio_raft
+from tests.advice.test_deploys import says
+from tests.advice.test_refused_rebuilds import other_causes
 from tests.sqlite.machines import Sql, plain_rows, with_migrations
 from trio_raft.testing import ClusterSettings
 
@@ -82,8 +84,9 @@ async def test_a_refused_rebuild_blames_no_commit(config, path, charged, caplog)
 
 async def test_a_rebuild_after_a_refactoring_names_that_cause_and_can_be_accepted(config, path, charged):
     path.unlink()
-    with pytest.raises(trio_raft.StateMachineError, match=f"harmless rewrite.*accept_replay={charged}"):
+    with pytest.raises(trio_raft.StateMachineError, match=f"accept_replay={charged} ") as refusal:
         await amounts_after_start(config, Refactored(path))
+    says(other_causes(refusal.value), "harmless rewrite of SQL", "Copy the data directory", "accept_replay")
     assert await amounts_after_start(attrs.evolve(config, accept_replay=charged), Refactored(path)) == [(5,), (7,)]
 
 
@@ -99,8 +102,9 @@ async def test_a_rebuild_that_meets_another_order_in_a_parameter_names_sorted(on
         await node.propose(Tagged.tag())
     path.unlink()
     order.reverse()
-    with pytest.raises(trio_raft.StateMachineError, match=r"order of a set.*use sorted\(\).*accept_replay"):
+    with pytest.raises(trio_raft.StateMachineError, match="accept_replay") as refusal:
         await amounts_after_start(config, Tagged(path))
+    says(other_causes(refusal.value), "a set's order", "sorted()", "accept the replay")
 
 
 async def test_a_rebuild_passes_a_command_that_a_deferred_key_has_refused(one_node, config, path):

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.advice.test_refused_rebuilds import other_causes
 from tests.replicated.conftest import config, short_first_start
 from tests.replicated.deploys import DEARER, OLD, three_members
 from tests.storage.support import commands
@@ -150,8 +151,9 @@ async def test_the_refusal_across_a_paused_deploy_names_a_backup(config, tmp_pat
                 await node.propose(type(node.machine).earn())
                 good = node.last_applied
             await node.pause_writes()
-    with pytest.raises(StateMachineError, match="recover again, with --backup"):
+    with pytest.raises(StateMachineError, match="would change what was acknowledged") as refusal:
         await total_in(go_back(config, good), 2)
+    assert "Run `recover` again, with `--backup`" in other_causes(refusal.value)
     assert await total_in(go_back(config, good, "again", backup=backup), 2) == 210
 
 
