@@ -20,13 +20,13 @@ from pathlib import Path
 import attrs
 
 from trio_raft._errors import DirectoryMismatch, LogCorrupt, SnapshotCorrupt, StorageError
-from trio_raft._recovery.directories import header_in, names_in, segments_in
+from trio_raft._recovery.directories import header_in, names_in
 from trio_raft._recovery.remains import Remains, batches_in, is_bad_block, read_around_bad_blocks, record_at
 from trio_raft._recovery.snapshots import whole_snapshot_at
 from trio_raft._storage.files import Files, ReportProgress
 from trio_raft._storage.log_format import NO_VOTE, SegmentHeader, decode_first_batch_header, decode_item, sectors_up
 from trio_raft._storage.log_index import Locations
-from trio_raft._storage.log_segments import segment_path
+from trio_raft._storage.log_segments import segment_numbers, segment_path
 from trio_raft._storage.snapshot_files import newest_first
 from trio_raft._types.configuration import Configuration, decode_configuration
 from trio_raft._types.entry import LOG_START, BadRecord, Entry, EntryKind, LogIndex, Term
@@ -45,6 +45,9 @@ class IntactPart:
         self.snapshot = self._newest_whole(positions, progress)
         self.headers: list[SegmentHeader] = []
         self.bootstrap: SaveBootstrap | None = None
+        if self.snapshot and not (members := self.snapshot.meta.configuration).index:
+            # Without the log, only a snapshot shows the first members, and only until they have changed.
+            self.bootstrap = SaveBootstrap(members.incarnations, done=True)
         self.vote = NO_VOTE
         self.highest_term = max((each.term for each in positions), default=Term(0))
         self.highest_index = max((each.index for each in positions), default=LogIndex(0))
@@ -53,7 +56,7 @@ class IntactPart:
         """The size of the log's largest segment file, in bytes."""
         self._chain = _Chain(self.snapshot)
         self._next_batch = 1
-        numbers = segments_in(files, directory)
+        numbers = segment_numbers(files, directory)
         for done, number in enumerate(numbers):
             progress("reading the damaged log", done, len(numbers))
             self._read_segment(number)
