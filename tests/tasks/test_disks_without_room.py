@@ -12,6 +12,7 @@ from tests.storage.support import open_descriptors
 from tests.support.extent import extent
 from trio_raft import Config, ConfigurationError, Limits, StorageError, StorageFull, open_node
 from trio_raft._server.applying import record
+from trio_raft._sqlite.connections import full_disks
 from trio_raft._sqlite.writer import reporting_faults
 from trio_raft._storage.note_files import NoteFiles
 from trio_raft.testing._world.network import MemoryNetwork
@@ -107,12 +108,13 @@ async def test_start_on_a_full_disk(kind, number, earlier, tmp_path):
             failures += 1
             assert "Free some space" in str(error)
             assert "Check the disk" not in str(error)
+            assert number != errno.EDQUOT or "quota" in str(error)
         if has_started:
             break
         assert await add_one(directory, kind) == earlier + 1
         assert open_descriptors(directory) == []
     assert failures > 0
-    assert all(f"rows.db cannot be created: [Errno {number}] {os.strerror(number)}" in text for text in uncreated)
+    assert all(f"rows.db cannot be created: [Errno {number}] {os.strerror(number)}. Free" in text for text in uncreated)
 
 
 @NO_ROOM
@@ -153,6 +155,7 @@ async def test_file_system_without_a_size(tmp_path, monkeypatch):
         await node.wait_leader()
         await node.propose(Rows.add())
         await node.snapshot()
+    assert full_disks.has_room(tmp_path / "rows.db")
     assert list((tmp_path / "data").glob("*.snapshot"))
 
 

@@ -32,7 +32,8 @@ def has_room(database: Path) -> bool:
     """Is there free disk space both in the database's directory and in SQLite's temporary directory?"""
     try:
         directories = filter(None, [str(database.parent), temporary_directory.current()])
-        return all(shutil.disk_usage(each).free >= MIN_FREE_BYTES for each in directories)
+        # A file system that reports no size is not full.
+        return all(usage.free >= MIN_FREE_BYTES or not usage.total for usage in map(shutil.disk_usage, directories))
     except (OSError, sqlite3.Error):
         return False
 
