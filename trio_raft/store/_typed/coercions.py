@@ -23,7 +23,7 @@ from trio_raft.store._typed.kinds import (
     Field,
     behind,
     fields_of,
-    is_model,
+    is_pydantic_class,
     is_record,
     kinds_of,
     origin_of,
@@ -168,7 +168,7 @@ def _checked_fields(record: Any) -> dict[str, Any]:
     cls = origin_of(record)
     try:
         kinds = kinds_of(record)
-        if is_model(cls):
+        if is_pydantic_class(cls):
             hints = {name: [each.annotation, *each.metadata] for name, each in cls.__pydantic_fields__.items()}
         else:
             hints = {name: [each] for name, each in hints_with_extras(cls).items()}
@@ -177,7 +177,7 @@ def _checked_fields(record: Any) -> dict[str, Any]:
     decorators = getattr(cls, "__pydantic_decorators__", None)
     validators = [*decorators.field_validators.values(), *decorators.validators.values()] if decorators else []
     converted = {name for each in validators if each.info.mode != "after" for name in each.info.fields}
-    if not hints or "*" in converted or (not is_model(cls) and hasattr(cls, "__get_pydantic_core_schema__")):
+    if not hints or "*" in converted or (not is_pydantic_class(cls) and hasattr(cls, "__get_pydantic_core_schema__")):
         return {}
     return {name: kind for name, kind in kinds.items() if name not in converted and not _converts(hints.get(name, []))}
 

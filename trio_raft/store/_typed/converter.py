@@ -36,7 +36,7 @@ from trio_raft.store._typed.kinds import (
     CACHED,
     behind,
     fields_of,
-    is_model,
+    is_pydantic_class,
     is_record,
     kinds_of,
     name_of,
@@ -435,7 +435,7 @@ _WRITERS: list[tuple[Callable[[Any], bool], Callable[[Any], Any]]] = [
     (_among(Enum), _write_member),
     (_among(str, bytes), _write_primitive),
     (_among(Path, type(PurePath())), lambda value: write(value.as_posix())),  # With slashes, which all systems read.
-    (is_model, _write_model),
+    (is_pydantic_class, _write_model),
     (is_record, _write_record),
     (_among(Decimal, UUID, PurePath, *_ADDRESSES), lambda value: write(str(value))),
     (_among(Fraction), lambda value: f"{value.numerator}/{value.denominator}"),  # In a union, "2" would be a Decimal.
@@ -450,7 +450,7 @@ _READERS: list[tuple[Callable[[Any], bool], Callable[[Any, Any], Any]]] = [
     (lambda kind: kind is Any, lambda plain, _: plain),
     (lambda kind: kind in _SCALARS, _read_scalar),
     (_among(Enum), _read_enum),
-    (lambda kind: is_model(origin_of(kind)), _read_model),
+    (lambda kind: is_pydantic_class(origin_of(kind)), _read_model),
     (is_record, _read_record),
     (is_alias, lambda plain, kind: _structure(plain, behind(kind))),
     (lambda kind: get_origin(kind) is Literal, _read_choice),

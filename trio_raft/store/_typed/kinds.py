@@ -51,7 +51,7 @@ def origin_of(kind: Any) -> Any:
     return get_origin(kind) or kind
 
 
-def is_model(kind: Any) -> bool:
+def is_pydantic_class(kind: Any) -> bool:
     """Whether ``kind`` is a pydantic model or dataclass.  Needs no import: a program with one has imported pydantic."""
     return isinstance(kind, type) and hasattr(kind, "__pydantic_validator__") and "pydantic" in sys.modules
 
@@ -60,7 +60,7 @@ def is_record(kind: Any) -> bool:
     """Whether ``kind`` is a class with fields: a dataclass, attrs class, pydantic model, NamedTuple or TypedDict."""
     marks = "__dataclass_fields__", "__attrs_attrs__", "_field_defaults", "__required_keys__"
     return isinstance(origin := origin_of(kind), type) and (
-        any(hasattr(origin, mark) for mark in marks) or is_model(origin)
+        any(hasattr(origin, mark) for mark in marks) or is_pydantic_class(origin)
     )
 
 
@@ -104,7 +104,7 @@ def resolve(hint: Hint) -> Any:
 @functools.lru_cache(CACHED)
 def fields_of(cls: Any) -> list[Field]:
     """Return the fields of a dataclass, attrs class, pydantic model, NamedTuple or TypedDict, in order."""
-    if is_model(cls):
+    if is_pydantic_class(cls):
         return [
             Field(name, each.validation_alias if isinstance(each.validation_alias, str) else name, each.is_required())
             for name, each in cls.__pydantic_fields__.items()
@@ -134,7 +134,7 @@ def fields_of(cls: Any) -> list[Field]:
 def kinds_of(record: Any) -> dict[str, Any]:
     """Return the resolved type of each field of the class ``record``, by name.  Raises TypeError."""
     cls = origin_of(record)
-    if is_model(cls):
+    if is_pydantic_class(cls):
         return {name: resolve(Hint(each.annotation)) for name, each in cls.__pydantic_fields__.items()}
     names = [field.name for field in fields_of(cls)]
     with _naming(cls):
@@ -184,7 +184,7 @@ def reachable(kind: Any, *, into_models: bool) -> Iterator[tuple[Any, str]]:
     places = {kind: ""}
     for each in (kinds := [kind]):
         yield each, places[each]
-        if is_record(each) and (into_models or not is_model(each)):
+        if is_record(each) and (into_models or not is_pydantic_class(each)):
             parts = {part: f"{origin_of(each).__name__}.{name}" for name, part in kinds_of(each).items()}
         else:
             inner = [behind(each)] if is_alias(each) else () if get_origin(each) is Literal else get_args(each)

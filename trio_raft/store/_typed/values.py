@@ -24,7 +24,7 @@ from trio_raft.store._typed.bases import as_base, base_of
 from trio_raft.store._typed.converter import PRIMITIVES, fields_in, is_readable, read, write
 from trio_raft.store._typed.kinds import (
     CACHED,
-    is_model,
+    is_pydantic_class,
     is_record,
     kinds_of,
     name_of,
@@ -106,7 +106,7 @@ def _checked(value_type: Any) -> Any:
     if not isinstance(kind := resolve(Hint(value_type)), Hashable):
         raise TypeError(f"value_type must be a type, such as list[int], not {name_of(kind)}")
     for part, place in reachable(kind, into_models=False):
-        if is_model(part):
+        if is_pydantic_class(part):
             adapter_of(part)
         elif not is_readable(part):
             problem = f"{place or 'value_type'} has {name_of(part):.100}, which the store cannot convert"
@@ -163,7 +163,7 @@ def _check_version(cls: Any) -> None:
     The check of the annotations may have missed this class, because it may be in a field of type ``Any``.
     """
     try:
-        if _has_fields(cls) and is_model(cls):
+        if _has_fields(cls) and is_pydantic_class(cls):
             adapter_of(cls)
     except TypeError as error:
         raise Misfit(str(error)) from None
@@ -178,7 +178,7 @@ def _check_round_trip(value: Any, plain: Any) -> None:
     # Only the reader says what ``T`` is in a ``Box[T]``.  So the values in such fields are checked as their own types.
     if not is_typed(value):
         unbound = [*_parts(value if isinstance(value, Enum) else as_base(value))]
-    elif is_model(cls) or not (names := _generic_fields(cls)):
+    elif is_pydantic_class(cls) or not (names := _generic_fields(cls)):
         return _compare(value, read(plain, _checked(cls)))
     else:
         unbound = [(name, part) for name, part in fields_in(value).items() if name in names]
