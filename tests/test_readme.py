@@ -58,7 +58,7 @@ async def test_sketch_has_the_real_tasks(raft_cluster):
         trees = {peer: find_task(f"follower[{peer}]") for peer in (removed, kept)}
         for peer, follower in trees.items():
             [nursery] = follower.child_nurseries
-            assert follower.coro.__name__ == "replicate_to"
+            assert follower.coro.__name__ == "serve_follower"
             assert {task.name for task in nursery.child_tasks} == {f"{name}[{peer}]" for name in outer}
             replicate = find_task(f"replicate[{peer}]")
             assert {f"{name}[{peer}]" for name in inner} <= {task.name for task in below(replicate)}

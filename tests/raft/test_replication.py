@@ -28,7 +28,7 @@ from trio_raft._rules import append_entries
 from trio_raft._rules.progress import Mode, Progress
 from trio_raft._rules.state import Role
 from trio_raft._server.raft.core.server import Server
-from trio_raft._server.raft.replication.follower_tasks import replicate_to
+from trio_raft._server.raft.replication.follower_tasks import serve_follower
 from trio_raft._settings.config import Limits
 from trio_raft._transport.channel import Channel
 from trio_raft._types.entry import LogIndex, Term
@@ -64,7 +64,7 @@ class Setup:
     async def replicate(self) -> None:
         with self.replicating:
             leadership = self.server.require_leadership()
-            await replicate_to(self.server, leadership, leadership.followers[N2])
+            await serve_follower(self.server, leadership, leadership.followers[N2])
 
     async def dialled(self) -> Channel:
         return await self.peer.channel(Purpose.REPLICATION)
@@ -520,7 +520,7 @@ async def test_read_error_ends_the_node(autojump_clock: MockClock) -> None:
         async def replicate() -> None:
             try:
                 leadership = server.require_leadership()
-                await replicate_to(server, leadership, leadership.followers[N2])
+                await serve_follower(server, leadership, leadership.followers[N2])
             except* StorageError as group:
                 caught.append(group)
 
@@ -573,7 +573,7 @@ async def test_supervise_raises_a_failed_safety_check(
             await ScriptedPeer(make_config(N2, members=TWO)).listen(network, nursery)
             lead_term(server, 1)
             nursery.start_soon(
-                replicate_to, server, server.require_leadership(), server.require_leadership().followers[N2]
+                serve_follower, server, server.require_leadership(), server.require_leadership().followers[N2]
             )
             await trio.sleep(10)
 

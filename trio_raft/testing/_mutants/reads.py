@@ -29,7 +29,7 @@ def join_a_round_that_left(self: ReadRounds) -> int:
 
 
 @wraps("earlier-reply-confirms", "Q4", HeartbeatTask, "_note_confirmation")
-def accept_reply_of_earlier_round(original: Any, self: HeartbeatTask, round_number: int) -> None:
+def accept_reply_of_earlier_round(original: Any, self: HeartbeatTask, round_number: int | None) -> None:
     """a read is confirmed by the reply to a Confirm that was sent before the read"""
     original(self, round_number and self._leadership.reads.current)
 

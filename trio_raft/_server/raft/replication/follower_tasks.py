@@ -7,14 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from trio_raft._errors import (
-    LogCorrupt,
-    SnapshotCorrupt,
-    StateMachineError,
-    StorageError,
-    error_text,
-    leaves,
-)
+from trio_raft._errors import LogCorrupt, SnapshotCorrupt, StateMachineError, StorageError, error_text, leaves
 from trio_raft._server.raft.core.follower_progress import Follower
 from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.raft.core.server import Server
@@ -29,10 +22,10 @@ def start_followers(server: Server, leadership: Leadership, nursery: trio.Nurser
     for follower in leadership.followers.values():
         if not follower.is_served:
             follower.is_served = True
-            nursery.start_soon(replicate_to, server, leadership, follower, name=f"follower[{follower.id}]")
+            nursery.start_soon(serve_follower, server, leadership, follower, name=f"follower[{follower.id}]")
 
 
-async def replicate_to(server: Server, leadership: Leadership, follower: Follower) -> None:
+async def serve_follower(server: Server, leadership: Leadership, follower: Follower) -> None:
     """Send the log and heartbeats to one follower, until ``follower.scope`` is cancelled or the leadership ends."""
     tasks = (
         ("replicate", ReplicateTask(server, leadership, follower).run),
@@ -52,7 +45,7 @@ async def _supervise(
     while server.leadership is leadership:
         problem: str | None = None
         try:
-            async with trio.open_nursery():
+            async with trio.open_nursery():  # It starts nothing, but makes each failure an exception group.
                 await task()
         except* (AssertionError, StorageError, LogCorrupt, SnapshotCorrupt, StateMachineError):
             raise
