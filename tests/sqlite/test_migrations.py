@@ -21,6 +21,13 @@ async def refusal_of(one_node, machine):
     return str(caught.value)
 
 
+async def promptly(condition):
+    """Wait for the condition, in steps that are shorter than the way of a message."""
+    with trio.fail_after(10):
+        while not condition():  # noqa: ASYNC110
+            await trio.sleep(0.0001)
+
+
 @pytest.fixture
 async def stored(one_node, path):
     """A database with the first migration, and two equal rows."""
@@ -75,7 +82,6 @@ async def test_a_member_that_replays_the_log_with_an_edited_migration_stops(one_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("raft_seed", [1])  # With it, n3 is elected before it has applied that hash.
 async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
     """It must not log its own hash beside that of the last leader, because no class would pass both."""
     draft = with_migrations(FIRST, "alter table t add m default 1", "-- Only equal versions compare their scripts.")
@@ -89,14 +95,12 @@ async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
         await cluster.kill("n2")
         await cluster.deploy(final, "n2")
         await cluster.start("n2")
-        [third] = (server for server in cluster.servers() if server.node_id == "n3")
-        versions, log = third.versions, third.state.log
-        while versions.newest < 3:  # noqa: ASYNC110
-            await trio.sleep(0.0001)
-        cluster.partition(["n1", "n3"], ["n2"])  # So n3 will have the longer log.
-        while log.last_index == versions.switches[-1].index:  # noqa: ASYNC110
-            await trio.sleep(0.0001)
-        await cluster.crash("n1")
+        first, _, third = cluster.servers()
+        await promptly(lambda: first.versions.newest == 3)
+        cluster.partition(["n1", "n3"], ["n2"])  # So only n3 gets the hash, and n2 cannot be elected.
+        hash_index = first.versions.switches[-1].index + 1
+        await promptly(lambda: third.state.log.last_index == hash_index)
+        await cluster.crash("n1")  # Before n3 learns that the hash is committed.
         cluster.heal()
         await cluster.until(lambda: third.leadership is not None, "n3 leads")
         await trio.sleep(10)
