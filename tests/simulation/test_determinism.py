@@ -75,6 +75,7 @@ def test_run_leaves_no_trace() -> None:
 
 
 @pytest.mark.parametrize("missing", [SWITCH, "_r", "unrolled_run"])
+@pytest.mark.fixed_seeds
 def test_run_on_another_trio(missing: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """With an unknown scheduler ``run`` names the version of Trio, and runs nothing."""
     monkeypatch.delattr(scheduler, missing)
@@ -83,6 +84,7 @@ def test_run_on_another_trio(missing: str, monkeypatch: pytest.MonkeyPatch) -> N
     assert "_world/determinism.py" in str(caught.value)
 
 
+@pytest.mark.fixed_seeds
 def test_run_on_a_trio_that_ignores_the_switch(monkeypatch: pytest.MonkeyPatch) -> None:
     """The switch must be used by the scheduler; that it exists is not enough."""
     monkeypatch.setattr(scheduler, "unrolled_run", order_of_turns)

@@ -118,6 +118,7 @@ async def test_sleep_until_due_follows_a_moving_deadline(autojump_clock: MockClo
     assert len(clock.sleeps) < 15
 
 
+@pytest.mark.fixed_seeds
 def test_draw_interval_is_spread_and_injected() -> None:
     """Waits are drawn from [t, 2t), and differently on nodes with different generators (E9)."""
     draws = [draw_interval(test_environment(seed), 3.0) for seed in range(200)]
