@@ -374,7 +374,7 @@ class Node:
             if not was_pipeline:
                 progress.become_pipeline()
             self._commit()
-        elif outcome is ReplyOutcome.REPAIRED:
+        elif outcome is ReplyOutcome.NEXT_INDEX_MOVED:
             self.cluster.rejections += 1
             if was_pipeline:
                 self.new_channel(message.source)

@@ -437,7 +437,7 @@ def test_handle_reply_success_raises_match_index(before: tuple[int, int], last: 
 def test_handle_reply_mismatch_skips_the_conflicting_term(previous: int, hint: tuple[int, int], expected: int) -> None:
     """A rejection decrements next_index past a whole conflicting term (R8)."""
     to = progress(previous + 1)
-    assert handle(leading(), to, previous, 7, mismatch(*hint)) is ReplyOutcome.REPAIRED
+    assert handle(leading(), to, previous, 7, mismatch(*hint)) is ReplyOutcome.NEXT_INDEX_MOVED
     assert (to.next_index, to.match_index, to.mode) == (expected, 0, Mode.PROBE)
 
 
@@ -465,7 +465,7 @@ def test_handle_reply_mismatch_around_the_base(previous: int, hint: tuple[int, i
     """If the logs may differ among compacted entries, next_index goes there, and a snapshot is needed (R8, R9)."""
     state = leader(compacted(log_of(1, 1, 1, 4, 4, 5, 5), up_to=4), term=5)
     to = progress(previous + 1)
-    assert handle(state, to, previous, 7, mismatch(*hint)) is ReplyOutcome.REPAIRED
+    assert handle(state, to, previous, 7, mismatch(*hint)) is ReplyOutcome.NEXT_INDEX_MOVED
     assert to.next_index == expected <= previous
     if expected <= 4:
         with pytest.raises(NotInLog):
@@ -482,7 +482,7 @@ def test_handle_reply_success_below_the_base() -> None:
 def test_handle_reply_mismatch_stays_above_match_index() -> None:
     """No rejection moves next_index to or below match_index (R6, R8)."""
     to = progress(8, 3)
-    assert handle(leading(), to, 7, 7, mismatch(2, 2)) is ReplyOutcome.REPAIRED
+    assert handle(leading(), to, 7, 7, mismatch(2, 2)) is ReplyOutcome.NEXT_INDEX_MOVED
     assert (to.next_index, to.match_index, to.lost_data) == (4, 3, False)
 
 
@@ -491,7 +491,7 @@ def test_handle_reply_mismatch_ends_a_pipeline() -> None:
     to = progress(4, 3)
     to.become_pipeline()
     to.next_index, to.sent_commit, to.in_flight_bytes = LogIndex(8), LogIndex(3), 10
-    assert handle(leading(), to, 5, 7, mismatch(4, 2)) is ReplyOutcome.REPAIRED
+    assert handle(leading(), to, 5, 7, mismatch(4, 2)) is ReplyOutcome.NEXT_INDEX_MOVED
     assert (to.mode, to.next_index, to.match_index) == (Mode.PROBE, 4, 3)
     assert (to.sent_commit, to.in_flight_bytes) == (0, 0)
 
@@ -509,12 +509,12 @@ def test_handle_reply_log_that_is_too_short_proves_lost_data(earlier: bool) -> N
     """So does a log that ends before an entry that the follower acknowledged, also to an earlier leader (R6)."""
     to = progress(8, 0 if earlier else 3)
     to.earlier_match_index = LogIndex(3 if earlier else 0)
-    assert handle(leading(), to, 7, 7, mismatch(4, 0)) is ReplyOutcome.REPAIRED
+    assert handle(leading(), to, 7, 7, mismatch(4, 0)) is ReplyOutcome.NEXT_INDEX_MOVED
     assert handle(leading(), to, 7, 7, mismatch(3, 0)) is ReplyOutcome.LOST_DATA
     assert (to.counts_for_quorum, to.match_index, to.next_index) == (False, 0, 3)
     # The repair goes on although the log is still too short.
     to.knows_loss = True
-    assert handle(leading(), to, 2, 3, mismatch(1, 0)) is ReplyOutcome.REPAIRED
+    assert handle(leading(), to, 2, 3, mismatch(1, 0)) is ReplyOutcome.NEXT_INDEX_MOVED
     assert to.next_index == 1
 
 
@@ -525,7 +525,9 @@ def test_handle_reply_of_a_follower_that_lost_data(knows_loss: bool) -> None:
     to.note_lost_data()
     to.knows_loss = knows_loss
     reply = attrs.evolve(success(7), success=False, rejection=Rejection.NOT_READY)
-    assert handle(leading(), to, 4, 7, reply) is (ReplyOutcome.REPAIRED if knows_loss else ReplyOutcome.LOST_DATA)
+    assert handle(leading(), to, 4, 7, reply) is (
+        ReplyOutcome.NEXT_INDEX_MOVED if knows_loss else ReplyOutcome.LOST_DATA
+    )
     assert (to.next_index, to.match_index, to.counts_for_quorum) == (8, 0, False)
     # It has everything, so there is nothing to send at once.
     assert handle(leading(), to, 7, 7, reply) is (ReplyOutcome.NOT_READY if knows_loss else ReplyOutcome.LOST_DATA)

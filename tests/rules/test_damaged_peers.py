@@ -34,7 +34,11 @@ def test_a_follower_that_takes_entries_without_acknowledging_them_has_lost_data(
 
 
 def test_it_gets_the_next_entries_at_once_unless_it_has_all():
-    for sent, expected in (2, ReplyOutcome.NOT_READY), (3, ReplyOutcome.REPAIRED), (4, ReplyOutcome.REPAIRED):
+    for sent, expected in (
+        (2, ReplyOutcome.NOT_READY),
+        (3, ReplyOutcome.NEXT_INDEX_MOVED),
+        (4, ReplyOutcome.NEXT_INDEX_MOVED),
+    ):
         peer = told_of_its_loss()
         assert handle(peer, sent=sent, held=sent) is expected
         assert (peer.counts_for_quorum, peer.match_index, peer.next_index) == (False, 0, sent + 1)

@@ -103,7 +103,7 @@ def match_from_rejection(
 ) -> Any:
     """a leader raises the match index after a rejection"""
     outcome = original(state, progress, prev_log_index=prev_log_index, last_index=last_index, reply=reply)
-    if outcome is not ReplyOutcome.REPAIRED:
+    if outcome is not ReplyOutcome.NEXT_INDEX_MOVED:
         return outcome
     progress.advance(prev_log_index)
     return ReplyOutcome.ADVANCED
