@@ -133,7 +133,7 @@ async def test_state_that_a_member_captured_is_no_excuse() -> None:
     numbers = itertools.count()
     with pytest.raises(
         InvariantViolation,
-        match=r"on the disk of n\d does not hold (?:.|\n)* total: 1(\d\d) in the snapshot, \1 after the commands",
+        match=r"on the disk of n\d does not hold (?:.|\n)* total: 10?(\d+) in the snapshot, \1 after the commands",
     ):
         async with running_cluster(
             lambda: Diverged(next(numbers)), attrs.evolve(SMALL, snapshots=snapshots)

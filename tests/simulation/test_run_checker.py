@@ -3,6 +3,7 @@
 import random
 
 import pytest
+import trio
 
 from tests.simulation.simulated import simulated
 from tests.simulation.test_snapshots_cluster import SMALL, Remembered, files_of, write
@@ -10,7 +11,7 @@ from trio_raft import LogCorrupt, SnapshotCorrupt
 from trio_raft._server.notes import NotesFile
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import StoreIdentity
-from trio_raft.testing import InvariantViolation, NodeFailed, SimDisk, run, running_cluster
+from trio_raft.testing import Cluster, InvariantViolation, NodeFailed, SimDisk, run, running_cluster
 from trio_raft.testing._checks.run_checker import flip_explains
 from trio_raft.testing._world.member import CLUSTER_ID, DIRECTORY, SimulatedMember
 
@@ -19,13 +20,19 @@ FLIPS = 100
 SUFFIXES = (".segment", ".snapshot")
 
 
+async def write_and_rest(cluster: Cluster[Remembered]) -> None:
+    """Leave each member with a log and one snapshot.  Right after a write, it may still have the previous one too."""
+    await write(cluster, 30)
+    await trio.sleep(1)
+
+
 def simulated_disk() -> SimDisk:
     """The disk of a member with a log and a snapshot."""
     disks: list[SimDisk] = []
 
     async def main() -> None:
         async with running_cluster(Remembered, SMALL) as cluster:
-            await write(cluster, 30)
+            await write_and_rest(cluster)
             disks.append(cluster.disks["n1"].snapshot())
 
     run(main, seed=0)
@@ -79,7 +86,7 @@ async def test_past_flip_does_not_excuse_a_snapshot_that_is_damaged_otherwise() 
     """A flipped bit in the log explains no damaged snapshot, so such a run fails (S7)."""
     with pytest.raises(NodeFailed, match="n1 failed, and no injected fault explains it: snapshot /data/snapshot-"):
         async with running_cluster(Remembered, SMALL) as cluster:
-            await write(cluster, 30)
+            await write_and_rest(cluster)
             await cluster.crash("n1")
             disk = cluster.disks["n1"]
             disk.flip_bit(next(path for path in disk.paths() if path.suffix == ".segment"), position=700)
@@ -93,7 +100,7 @@ async def test_snapshot_that_nobody_damaged_on_purpose() -> None:
     """Ignoring a damaged snapshot is a violation if no flip explains the damage, although the member continues (S7)."""
     with pytest.raises(InvariantViolation, match="A snapshot file with a final name is complete"):
         async with running_cluster(Remembered, SMALL) as cluster:
-            await write(cluster, 30)
+            await write_and_rest(cluster)
             await cluster.crash("n1")
             disk = cluster.disks["n1"]
             disk.overwrite(DIRECTORY / "notes", b"of somebody else")

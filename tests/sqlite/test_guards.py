@@ -452,6 +452,7 @@ async def test_a_leader_that_halts_hands_over_at_once_and_the_status_says_to_sto
     async with raft_cluster(Old) as cluster:
         cluster.expect_divergence()
         await cluster.client().propose(Old.add("before"))
+        await cluster.nodes["n1"].barrier()  # Or the new class would halt at that command, before n1 leads.
         await cluster.deploy(Unguarded, "n1")
         if cluster.leader().node_id != "n1":
             await cluster.leader().transfer_leadership("n1")

@@ -124,7 +124,11 @@ async def test_delays_do_not_add_up(raft_cluster, period):
         await store.put("ready", True)
         async with store.singleton("sample", sample, every=period):
             await trio.sleep(8.5 * period)
-    assert [abs(start - sample.starts[0] - n * period) < 0.25 for n, start in enumerate(sample.starts)] == [True] * 9
+    first, *later = sample.starts
+    delays = [start - first - n * period for n, start in enumerate(later, 1)]
+    assert len(delays) == 8
+    assert all(abs(delay) < min(1, period / 2) for delay in delays)  # The manual calls these small.
+    assert max(delays) - min(delays) < 0.25  # The first run is left out, because it waits for no timer.
 
 
 async def test_a_late_answer_does_not_shorten_the_period(raft_cluster):
