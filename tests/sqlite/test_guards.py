@@ -458,7 +458,9 @@ async def test_a_leader_that_halts_hands_over_at_once_and_the_status_says_to_sto
             await cluster.leader().transfer_leadership("n1")
         async with cluster.nodes["n2"].session() as session:
             with trio.fail_after(1):
+                await cluster.nodes["n1"].submit(Old.add("during"))  # The leader will never have its result.
                 await session.propose(Old.add("during"))
+                await cluster.until(lambda: cluster.nodes["n2"].leader in {"n2", "n3"}, "another member leads")
         remedies = {each.code: each.remedy for each in (await cluster.nodes["n2"].status()).problems}
         assert "Stop the deploy" in remedies["version_held_back"]
         await cluster.deploy(Guarded)
