@@ -14,6 +14,7 @@ from trio_raft._client import members
 from trio_raft._errors import WRITES_PAUSED
 from trio_raft._server.requests import client_heartbeats
 from trio_raft._transport.channel import ChannelBroken
+from trio_raft._transport.names import host_name
 from trio_raft._types.messages import CLIENT, ClientReply
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings, Latency, running_cluster
@@ -117,6 +118,44 @@ async def test_crowd_behind_a_load_balancer_leaves(autojump_clock, monkeypatch):
             await stack.enter_async_context(open_client(["balancer:1"], CLUSTER_ID, StoreMachine, **world))
         await trio.sleep(1)
         routes += [leader, other]
+        slow_down(cluster, sick)
+        await trio.sleep(20)
+        assert clients_of(cluster, sick) == [0]
+        assert min(clients_of(cluster, leader, other)) > 0
+
+
+async def test_crowd_prefers_the_addresses_that_it_was_given(autojump_clock):
+    """The member that the program has left out may be far away."""
+    async with written_cluster() as (cluster, _, (leader, sick, near)), crowd_of(cluster, sick, near):
+        await trio.sleep(1)
+        assert clients_of(cluster, leader) == [0]
+        assert clients_of(cluster, sick) > [0]
+        slow_down(cluster, sick)
+        await trio.sleep(15)
+        assert clients_of(cluster, leader, sick, near) == [0, 0, CLIENTS]
+
+
+async def test_crowd_behind_one_host_name_spreads_out(autojump_clock, monkeypatch):
+    """The name has the addresses of all members, and itself leads to the first of them, which is the leader's."""
+    dial = members.dial
+
+    async def resolving(transport, address, *arguments, **options):
+        if address == "store:1":
+            address = f"{name.found[0]}:1"
+        return await dial(transport, routes.get(address, address), *arguments, **options)
+
+    monkeypatch.setattr(members, "dial", resolving)
+    async with written_cluster() as (cluster, _, (leader, sick, other)), AsyncExitStack() as stack:
+        routes = {"10.0.0.1:1": f"{leader}:1", "10.0.0.2:1": f"{sick}:1", "10.0.0.3:1": f"{other}:1"}
+        name = host_name("store:1")
+        name.found = ("10.0.0.2",)
+        for number in range(2 * CLIENTS):
+            cluster.network.certificates[f"app{number}"] = CLIENT
+            world = {"transport": cluster.network.transport(f"app{number}"), "environment": environment_of(number)}
+            await stack.enter_async_context(open_client("store:1", CLUSTER_ID, StoreMachine, **world))
+        await trio.sleep(1)
+        assert clients_of(cluster, sick) == [2 * CLIENTS]
+        name.found = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
         slow_down(cluster, sick)
         await trio.sleep(20)
         assert clients_of(cluster, sick) == [0]
