@@ -83,7 +83,7 @@ def other_causes(error):
 
 
 def require_step_for_file(text, config):
-    steps = "Unless you are already starting each code in turn", "move that file away", "Start the earlier code"
+    steps = "If you have not yet begun", "move that file away", "Start the earlier code", "keep the file", "each later"
     says(text, f"{file_of(config)} may hold wrong rows", *steps, "accept_replay=", "'A refused rebuild'")
     assert "unchanged" not in text
 
@@ -139,7 +139,7 @@ async def test_a_restart_after_a_power_cut_does_not_mention_the_file(config, tmp
     for file in files:
         shutil.copy(synced / file.name, file)
     text = await refusal(config, SECOND)
-    says(text, "its log is unchanged", "If you have just changed", "Start the earlier code", "'A refused replay'")
+    says(text, "its log is unchanged", "If you have just changed", "start the earlier code", "'A refused replay'")
     assert not re.search(rf"{file_of(config).name}|-wal|rebuil|wrong rows", text)
     assert await serve(config, FIRST) == [100, 200]
 
@@ -162,7 +162,7 @@ async def test_the_earlier_class_starts_after_a_first_start_was_refused(config):
         with pytest.raises(trio_raft.StateMachineError) as caught:
             async with trio_raft.open_node(config, DEARER()) as node:
                 await node.barrier()
-        says(caught.value, "its data is unchanged", "Start the earlier code", "'A refused replay'")
+        says(caught.value, "its data is unchanged", "start the earlier code", "'A refused replay'")
         assert not re.search("file|storage|rebuil", str(caught.value))
     async with trio_raft.open_node(config, OLD()) as node:
         assert await node.query(OLD.show()) == ([], 10)
@@ -198,7 +198,7 @@ async def test_a_machine_written_by_hand_is_told_that_its_storage_has_the_new_re
         async with trio_raft.open_node(config, Ledger(rows, limit=5)) as node:
             await node.barrier()
     assert [*rows.values()] == [0]
-    says(caught.value, "may have stored the new result, so move its storage away", "Start the earlier code")
+    says(caught.value, "may have stored the new result, so move its storage away", "start the earlier code")
     rows.clear()
     async with trio_raft.open_node(config, Ledger(rows, limit=10)) as node:
         await node.barrier()
