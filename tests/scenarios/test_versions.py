@@ -137,7 +137,7 @@ async def test_the_last_upgrade_switches_and_a_replay_gives_each_entry_its_versi
         assert await deploy.totals() == [1200] * 3
         status = await deploy.status()
         assert (status.state_version, status.problems, status.store_format) == (2, (), None)
-        assert "The state machine's version in force is 2." in status_lines(attrs.asdict(status))
+        assert "The cluster is at state_version 2." in status_lines(attrs.asdict(status))
 
 
 async def test_a_member_that_is_down_holds_the_switch_back(raft_cluster):

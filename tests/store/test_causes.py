@@ -100,7 +100,7 @@ async def test_a_lost_quorum_comes_first_and_like_a_restart_causes_no_early_warn
 @pytest.mark.parametrize(
     ("mistake", "cause"),
     [
-        ("no certificate", "it uses TLS, and this side must, too"),
+        ("no certificate", "check whether only one side uses TLS"),
         ("member without TLS", "it does not speak TLS"),
         ("other CA", "not signed by a CA that this client trusts"),
         ("cluster id", "but n1 to 'store'"),
