@@ -33,6 +33,7 @@ def test_an_operator_who_obeys_the_messages_and_a_disturbed_repair_both_reach_eq
         pytest.param("kept-state-unwatched", FaultRun, 76, OTHER_STATE, marks=pytest.mark.soak),
     ],
 )
+@pytest.mark.fixed_seeds  # Without its likely seed, a search can take minutes.
 def test_the_repairs_catch_each_mutant(name, half, likely_seed, failure):
     """A change of the protocol may move the mistake to another seed."""
     with repairs.REPAIR_MUTANTS[name].applied():
