@@ -25,6 +25,7 @@ async def test_errors_log_and_status_name_the_time_and_the_settings(autojump_clo
     async with running_scenario() as cluster:
         node = await cluster.elected()
         set_round_trip(cluster, seconds)
+        await cluster.restart(*cluster.others(node))  # Or their standby connections would allow a few more elections.
         await trio.sleep(20)
         with pytest.raises(NoLeader, match=f"a round trip to n. takes {seconds:.2f} s.*{ADVICE} {advised} s"):
             await node.propose(b"a")
