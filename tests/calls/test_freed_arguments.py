@@ -12,6 +12,7 @@ import sqlite3
 import sys
 import threading
 import time
+import uuid
 from contextlib import AsyncExitStack, suppress
 
 import pytest
@@ -351,6 +352,7 @@ def test_failed_calls_free_their_arguments(style, kind, has_leader, tmp_path):
     """Neither the caller's value nor a member's copy of it waits for the collector."""
     kept = []
     in_garbage = set()
+    mark = uuid.uuid4().hex  # A thread may keep the nodes of an earlier test until after this one has begun.
 
     async def main():
         async with AsyncExitStack() as stack:
@@ -359,10 +361,10 @@ def test_failed_calls_free_their_arguments(style, kind, has_leader, tmp_path):
                 for place, caller in callers.items():
                     if kind not in kinds or not can_make(place, name, call):
                         continue
-                    label = f"{name}, {place}"
+                    label = f"{name}, {place}, {mark}"
                     if not await is_freed(style, label, call, caller, kind, expected):
                         kept.append(label)
-            in_garbage.update(labels_in_garbage())
+            in_garbage.update(each for each in labels_in_garbage() if each.endswith(mark))
 
     style.run(main)
     assert (kept, sorted(in_garbage)) == ([], [])
@@ -390,4 +392,4 @@ async def test_the_gateway_frees_a_request_that_it_gets_in_part(site, sent):
     await trio.testing.wait_all_tasks_blocked()
     site.asked.clear()
     site.ends.clear()  # These would keep the conversation, and so hide its cycles.
-    assert set() == labels_in_garbage()
+    assert "upload" not in labels_in_garbage()
