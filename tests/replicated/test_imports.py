@@ -324,7 +324,11 @@ def import_main(start, monkeypatch):
         sys.modules["depot.base"].open_node = open_node
         importlib.import_module("depot.main")
 
-    return import_main
+    yield import_main
+    # A thread that has waited for the module's lock would otherwise import it into the next test.
+    for thread in threading.enumerate():
+        if thread.name == "trio_raft lazy import":
+            thread.join(20)
 
 
 @pytest.mark.parametrize("module", ["depot.main", "depot.back", "depot; depot.back"])

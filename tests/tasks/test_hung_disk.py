@@ -13,6 +13,7 @@ from trio.testing import MockClock
 import trio_raft
 from tests.tasks.idle_time import only_idle_time
 from tests.tasks.leftovers import descriptors_now, nothing_left
+from tests.tasks.parts import until
 from trio_raft import Committed, FileLogStore, FileSnapshotStore, SavedState, Timeouts, open_node
 from trio_raft._errors import DirectoryInUse
 from trio_raft._settings.config import KIBIBYTE
@@ -217,6 +218,10 @@ async def abandon_hung_snapshot(node: trio_raft.Node[Saved], files: HangingFiles
         nursery.cancel_scope.cancel()
 
 
+def has_noted_all_applied(node: trio_raft.Node[Saved]) -> bool:
+    return node._services.note_end.__self__._noted == node._server.state.last_applied
+
+
 @pytest.mark.parametrize("forced", [False, True])
 async def test_close_with_a_hung_snapshot(forced: bool, tmp_path: Path, mock_clock: MockClock) -> None:
     """A snapshot whose sync hangs delays closing by ``close_timeout`` at most, and a cancel not at all (S10, X2).
@@ -233,6 +238,8 @@ async def test_close_with_a_hung_snapshot(forced: bool, tmp_path: Path, mock_clo
                 await node.wait_leader()
                 await node.propose(b"a")
                 await abandon_hung_snapshot(node, files)
+                # Otherwise closing writes that note in a thread, and the clock takes a slow thread for idle time.
+                await until(partial(has_noted_all_applied, node))
                 closing.enter_context(only_idle_time(mock_clock))
                 began = trio.current_time()
                 closing.callback(lambda: took.append(trio.current_time() - began))
