@@ -8,6 +8,11 @@ imports that it finds in the source of the methods (``load_used``).  Neither add
 
 An import that fails, and that the state does not need, is only logged.
 
+Not every lazily loaded enum, subclass of a built-in type, or sentinel is out of reach.  The first two cannot be saved
+if only a function imports them, or if a ``__getattr__`` returns them without storing them in its module.  A sentinel
+cannot be saved behind ``lazy import``.  It cannot be restored if only a function assigns it, if its name is computed,
+or if another lazily loaded one has its name.
+
 House rule: only the program's own code names a module to import.  A snapshot never does.
 """
 
