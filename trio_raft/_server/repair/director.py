@@ -155,9 +155,8 @@ class Repair:
         if self._keep and answers.reports[self._keep].taken_at > self._kept_at:
             raise ValueError(_TOO_LATE.format(self._keep))
         difference = code_difference(answers)
-        term_at = self._server.state.log.term_at
         self._now = Situation(
-            facts_at(answers, index, self._orders, term_at, any_version=host.has_digest_of_all_versions),
+            facts_at(answers, index, self._orders, self._server.state.log, any_version=host.has_digest_of_all_versions),
             index,
             self._keep,
             last_command=max(each.last_command for each in reports) or index,  # A restart forgets it.
