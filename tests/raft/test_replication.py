@@ -332,11 +332,12 @@ async def test_pipeline_idle_sends_only_a_keep_alive(autojump_clock: MockClock, 
     assert timeout <= trio.current_time() - began <= 2 * timeout + 0.01
     await accept_append(channel, request_id, request)
     interval = setup.server.config.timeouts.keep_alive_interval
-    for _ in range(10):
+    # The first pause begins only after one more wait for a commit index to send.
+    for delay in (2 * timeout, *[0] * 10):
         began = trio.current_time()
         request_id, request = await receive_append(channel)
         assert (len(request.entries), request.leader_commit, request.prev_log_index) == (0, 2, 2)
-        assert interval <= trio.current_time() - began <= 2 * interval + 0.01
+        assert interval <= trio.current_time() - began <= delay + 2 * interval + 0.01
         await accept_append(channel, request_id, request)
 
 

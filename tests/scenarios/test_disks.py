@@ -68,7 +68,8 @@ async def test_slow_disk_of_one_follower(autojump_clock: object) -> None:
 async def test_slow_disk_of_the_leader(autojump_clock: object) -> None:
     """The leader writes to its disk in parallel with replication, and writes share its syncs (K1)."""
     async with running_scenario() as cluster:
-        leader = await cluster.elected()
+        leader = await cluster.converged()
+        await trio.sleep(1)  # The leader also writes its commit index, which must not count below.
         cluster.workers[leader.node_id].latency = Latency(0.5)
         batches = leader.statistics().journal.batches
         await cluster.write_many(leader, [b"%d" % n for n in range(500)])
