@@ -18,7 +18,7 @@ from typing import Any
 
 from trio_raft._calls.leader_calls import PauseWrites, TransferLeadership
 from trio_raft._errors import NoLeader, ProtocolError, TransferFailed
-from trio_raft._rules.repair import Situation, Step, next_step, recommended
+from trio_raft._rules.repair import Situation, Step, last_of_a_tie, next_step, recommended
 from trio_raft._rules.trust import ApplyCondition, Trust
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.repair.facts import applies, code_difference, facts_at, is_taking
@@ -95,6 +95,9 @@ class Repair:
             await self._protect(self._keep, answers.reports[self._keep])
         for round_number in range(MAX_ROUNDS_PER_MEMBER * len(answers.members)):
             answers, step = await self._decide()
+            if step.source is None and (last := last_of_a_tie(self._now)):
+                await self._send(last, RepairOrder((last,), LogIndex(self._now.compared_at)))
+                continue
             if step.source is None or not (step.wrong or self._now.members[step.source].is_fenced):
                 self._replaced |= self._refusing
                 return tuple(sorted(self._replaced))
