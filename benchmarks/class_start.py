@@ -61,14 +61,16 @@ COMMAND = """
 START = """
 import socket, sys, trio, trio_raft, app
 
-async def main():
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        members = {"n1": f"127.0.0.1:{probe.getsockname()[1]}"}
+async def main(port):
+    members = {"n1": f"127.0.0.1:{port}"}
     config = trio_raft.Config(node_id="n1", cluster_id="demo", members=members, data_directory=sys.argv[1])
     async with trio_raft.open_node(config, app.App()) as node:
         await node.wait_leader()
 
-trio.run(main)
+with socket.socket() as holder:
+    holder.bind(("127.0.0.1", 0))
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    trio.run(main, holder.getsockname()[1])
 """
 
 

@@ -6,7 +6,6 @@ a follower does that installs one. A thread adds up the blocks of all files, als
 
 import argparse
 import os
-import socket
 import tempfile
 import threading
 from contextlib import suppress
@@ -14,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 import trio
+from comparison.machine import held_ports
 from comparison.program import counts, writable_directory
 from comparison.tables import Row, print_table
 
@@ -60,10 +60,9 @@ class Peaks:
             self.bytes[self.phase] = max(self.bytes.get(self.phase, 0), bytes_in(directory))
 
 
-async def run_member(directory: Path, megabytes: int, peaks: Peaks) -> None:
+async def run_member(directory: Path, port: int, megabytes: int, peaks: Peaks) -> None:
     """Go through the phases."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        members = {"n1": f"127.0.0.1:{free.getsockname()[1]}"}
+    members = {"n1": f"127.0.0.1:{port}"}
     config = trio_raft.Config(node_id="n1", cluster_id="disk", members=members, data_directory=directory / "n1")
     data = os.urandom(ROW_BYTES)
     async with trio_raft.open_node(config, Files(directory / "files.db")) as node:
@@ -93,11 +92,11 @@ def install(directory: Path, peaks: Peaks) -> None:
 def measure(megabytes: int, inside: Path | None) -> list[Row]:
     """Return the figures for one size."""
     peaks = Peaks()
-    with tempfile.TemporaryDirectory(prefix="disk-", dir=inside) as name:
+    with tempfile.TemporaryDirectory(prefix="disk-", dir=inside) as name, held_ports(1) as [port]:
         watcher = threading.Thread(target=peaks.watch, args=[Path(name)])
         watcher.start()
         try:
-            trio.run(run_member, Path(name), megabytes, peaks)
+            trio.run(run_member, Path(name), port, megabytes, peaks)
         finally:
             peaks.ended.set()
             watcher.join()

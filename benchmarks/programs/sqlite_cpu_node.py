@@ -4,6 +4,7 @@ Each line of its input names a form, a number of rows and a number of commands. 
 such command. It uses only what release 0.6.0 has.
 """
 
+import atexit
 import socket
 import sys
 import time
@@ -45,9 +46,15 @@ class Tables(trio_raft.ReplicatedSQLite):
 
 
 def free_address() -> str:
-    """Return one on loopback."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+    """Return an address on loopback that no other program is given while this one runs.
+
+    A bound socket holds the port without listening, and shares it with the node by SO_REUSEADDR.
+    """
+    holder = socket.socket()
+    atexit.register(holder.close)
+    holder.bind(("127.0.0.1", 0))
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    return f"127.0.0.1:{holder.getsockname()[1]}"
 
 
 async def serve(directory: Path, tables: int) -> None:
