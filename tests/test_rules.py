@@ -1,4 +1,7 @@
-"""The rules of docs/rules.md have tests.  A test names the rules it proves in its docstring: `(R2)` or `(S3, S4)`."""
+"""The rules of docs/contributing/rules.md have tests.
+
+A test names the rules it proves in its docstring: `(R2)` or `(S3, S4)`.
+"""
 
 import ast
 import re
@@ -17,7 +20,7 @@ def rules_named_in(path):
 
 def test_each_rule_has_a_test():
     """Each rule is stated once and named by a test, and no test names an unknown rule."""
-    page = (TESTS.parent / "docs" / "rules.md").read_text(encoding="utf-8")
+    page = (TESTS.parent / "docs" / "contributing" / "rules.md").read_text(encoding="utf-8")
     stated = re.findall(r"^- \*\*([A-Z]\d+)\*\* ", page, flags=re.MULTILINE)
     tested = {rule for path in TESTS.rglob("test_*.py") for rule in rules_named_in(path)}
     assert set(stated) == tested

@@ -54,7 +54,7 @@ def test_name_has_its_meaning(code, page, target):
         ("applied_index", "monitoring"),  # a metric
         ("leader_address", "errors-and-events"),  # a field of NotLeader
         ("start()", "etcd"),  # tooz's method
-        ("Outcome", "architecture"),  # a private class
+        ("Outcome", "contributing/architecture"),  # a private class
     ],
 )
 def test_other_code_has_no_meaning(code, page):

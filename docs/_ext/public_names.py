@@ -58,7 +58,7 @@ SUBJECTS = {
 }
 """The classes and modules that a page prefers if a name is ambiguous."""
 
-OTHER_WORDS = ("architecture", "monitoring", "rules")
+OTHER_WORDS = ("contributing/architecture", "contributing/rules", "monitoring")
 """On these pages, a member without its class is usually a private name or a metric."""
 
 CODE = re.compile(r"(?:await |async with )?(?P<name>[A-Za-z]\w*(?:\.\w+)*)(?P<call>\(.*\))?", flags=re.DOTALL)

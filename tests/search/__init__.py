@@ -4,7 +4,7 @@ The simulator runs the whole server, along the few paths that its seeds choose. 
 every path within small bounds.  Each search begins in term 1, with a leader and one committed entry.  In every state:
 
 * each server that could win an election has every committed entry;
-* every living majority (docs/rules.md) has a server that could win;
+* every living majority (docs/contributing/rules.md) has a server that could win;
 * no leader would answer a request for a read index without a round, if it lacks a commit from before that read;
 * no two servers lead one term or have committed different entries, and no rule raises an error.
 

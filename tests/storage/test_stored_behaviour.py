@@ -1,6 +1,6 @@
 """The store applies each entry as the release that wrote it does.  Otherwise the members of a mixed cluster diverge.
 
-If a test here fails, keep the recording and the numbers, and follow ``docs/stored-layouts.md``.
+If a test here fails, keep the recording and the numbers, and follow ``docs/contributing/stored-layouts.md``.
 """
 
 import importlib

@@ -1,4 +1,7 @@
-"""The store's formats stay as they are.  If a test fails, keep the samples, and follow ``docs/stored-layouts.md``."""
+"""The store's formats stay as they are.
+
+If a test fails, keep the samples, and follow ``docs/contributing/stored-layouts.md``.
+"""
 
 import json
 import tarfile

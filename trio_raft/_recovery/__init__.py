@@ -12,5 +12,5 @@ their reports.  ``beside_node`` reads the directory of a running node.
 House rule: an inspected directory is never changed, not even its lock file.  New files and directories get their names
 only when they are complete.
 
-Ids such as (E3) or (S7) name the rules of correctness in ``docs/rules.md``.
+Ids such as (E3) or (S7) name the rules of correctness in ``docs/contributing/rules.md``.
 """

@@ -40,5 +40,5 @@ House rule: every check is a ``raise`` statement, since ``python -O`` removes ``
 
 "The paper" is "In Search of an Understandable Consensus Algorithm" (Ongaro and Ousterhout, extended version, 2014),
 https://raft.github.io/raft.pdf.  "The dissertation" is "Consensus: Bridging Theory and Practice" (Ongaro, 2014).  Ids
-such as (E1) or (R2) name the rules of correctness in ``docs/rules.md``.
+such as (E1) or (R2) name the rules of correctness in ``docs/contributing/rules.md``.
 """

@@ -11,5 +11,5 @@ Reading order for snapshots: ``snapshot_format`` (the bytes), ``snapshot_store``
 ``note_files`` keeps notes beside the log.  ``memory`` has both stores in memory, for tests.  ``stall_note`` names a
 hung call of the state machine for the operator.
 
-Ids such as (S5) or (N4) name the rules of correctness in ``docs/rules.md``.
+Ids such as (S5) or (N4) name the rules of correctness in ``docs/contributing/rules.md``.
 """
