@@ -19,7 +19,7 @@ import trio
 
 import trio_raft
 from tests.golden.programs import Chest, FirstChest, FirstShelf, Rack
-from tests.golden.sample import config_of, free_address, without_owner
+from tests.golden.sample import config_of, held_address, without_owner
 
 
 @asynccontextmanager
@@ -63,7 +63,7 @@ async def fill(root, target):
     """Returns the directory with the files to store."""
     live = root / "live"
     live.mkdir()
-    config = config_of(live, "n1", members={"n1": free_address()})
+    config = config_of(live, "n1", members={"n1": held_address()})
     if target.parent.name == "databases":
         first, second = FirstShelf(live / "n1.db"), Rack(live / "n1.db")
     else:

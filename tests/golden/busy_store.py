@@ -18,7 +18,7 @@ from pathlib import Path
 import trio
 
 import trio_raft
-from tests.golden.sample import SMALL_FILES, OwnLedger, Pay, free_address, without_owner
+from tests.golden.sample import SMALL_FILES, OwnLedger, Pay, held_address, without_owner
 from trio_raft.store import LeaseLost, open_store, raw, use_store
 from trio_raft.store._client.schedules import list_schedules
 from trio_raft.store._format.commands_v3 import StoreWorkV3
@@ -162,7 +162,7 @@ async def write_format_4(whole, namespace):
 
 
 async def fill(root, running, own):
-    members = {"n1": free_address()}
+    members = {"n1": held_address()}
     config = trio_raft.Config(
         node_id="n1", cluster_id="store", members=members, data_directory=running, limits=SMALL_FILES
     )

@@ -14,7 +14,7 @@ import trio
 from tests.golden.busy_programs import make_archive, running
 from tests.golden.habits import EVERYDAY_VALUES, Daybook, Notebook, outcome_of
 from tests.golden.program_checks import check_refused_rebuild, remove
-from tests.golden.sample import config_of, free_address
+from tests.golden.sample import config_of, held_address
 from tests.support.samples import opened
 from trio_raft import CommandKey
 
@@ -30,7 +30,7 @@ async def fill(root, target):
     """Returns the directory with the files to store."""
     live = root / "live"
     live.mkdir()
-    config = config_of(live, "n1", members={"n1": free_address()})
+    config = config_of(live, "n1", members={"n1": held_address()})
     async with running(config, new_machine(target.name, live)) as node:
         for value in EVERYDAY_VALUES.values():  # From format 4 on, the log has them as arguments.
             await outcome_of(node.propose(type(node.machine).take(value)))

@@ -5,19 +5,21 @@
 Add an archive for each release.  Never make an existing one again: users have directories like it.
 """
 
+import atexit
 import enum
 import json
 import math
-import socket
 import sys
 import tarfile
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 
 import attrs
 import trio
 
 import trio_raft
+from tests.support.ports import held_ports
 
 HAS_SESSIONS = hasattr(trio_raft, "CommandKey")
 HAS_EXACT_FORM = hasattr(trio_raft, "Expired")
@@ -93,17 +95,19 @@ def config_of(root, node_id, **settings):
     )
 
 
-def free_address():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
+def held_address():
+    """An address whose port nobody else is given until this program ends."""
+    ports = ExitStack()
+    atexit.register(ports.close)
+    [port] = ports.enter_context(held_ports())
+    return f"127.0.0.1:{port}"
 
 
 async def write_everything(node, root, learner, facts):
     await node.propose(Write("Text"))
     if not HAS_SESSIONS:
         return
-    address = free_address()
+    address = held_address()
     async with trio_raft.open_node(config_of(root, learner, address=address, join=[node.leader_address]), Ledger()):
         await node.add_member(learner, address, voter=False)
     facts["members"].append(learner)
@@ -121,7 +125,7 @@ async def write_everything(node, root, learner, facts):
 async def fill(root):
     facts = {"members": ["n1"], "keys": []}
     machine = Ledger(applied=0 if HAS_EXACT_FORM else None)  # With an index, the node keeps notes.
-    async with trio_raft.open_node(config_of(root, "n1", members={"n1": free_address()}), machine) as node:
+    async with trio_raft.open_node(config_of(root, "n1", members={"n1": held_address()}), machine) as node:
         await node.wait_leader()
         await write_everything(node, root, "n2", facts)
         await node.snapshot()

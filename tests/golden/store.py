@@ -12,7 +12,7 @@ from unittest import mock
 
 import trio
 
-from tests.golden.sample import SMALL_FILES, free_address, without_owner
+from tests.golden.sample import SMALL_FILES, held_address, without_owner
 from tests.store.driving import Driver, commit, put
 from trio_raft import Config, Rejected
 from trio_raft._calls.command_codec import CommandCodec
@@ -98,7 +98,7 @@ def samples():
 
 
 def config_of(root):
-    members = {"n1": free_address()}
+    members = {"n1": held_address()}
     return Config(node_id="n1", cluster_id="store", members=members, data_directory=root / "n1", limits=SMALL_FILES)
 
 
