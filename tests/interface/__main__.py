@@ -1,6 +1,6 @@
-"""Compares the public interface with that of each release, with griffe: python -m tests.interface
+"""Compares the public interface with that of the last release, with griffe: python -m tests.interface
 
-Needs the git history.  The exit status is 1 for a break that accepted.toml does not explain.
+Needs the git history.  The exit status is 1 unless accepted.toml lists exactly the breaks, each with its upgrade step.
 """
 
 import subprocess
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import griffe
 
-from tests.support.releases import ROOT, NoHistory, directory_of
+from tests.support.releases import LAST, LAST_NUMBER, ROOT, NoHistory, directory_of
 
 HERE = Path(__file__).resolve().parent
 
@@ -35,13 +35,15 @@ def breaks(old, new):
 
 
 def main():
-    today, status = interface(ROOT), 0
-    for commit, accepted in tomllib.loads((HERE / "accepted.toml").read_text(encoding="utf-8")).items():
-        found = set(breaks(released(commit), today))
-        problems = sorted(found - set(accepted)) + [f"accepted, but gone: {each}" for each in set(accepted) - found]
-        print(f"{commit}: {len(problems)} problems, {len(accepted)} accepted differences", *problems, sep="\n  ")
-        status |= bool(problems)
-    return status
+    steps = tomllib.loads((HERE / "accepted.toml").read_text(encoding="utf-8"))
+    found = set(breaks(released(LAST), interface(ROOT)))
+    problems = [f'mend it, or list it with its upgrade step: "{each}" = ""' for each in found if not steps.get(each)]
+    problems += [f"listed, but gone: {each}" for each in steps.keys() - found]
+    print(f"Intended breaks since {LAST_NUMBER}:")
+    for each in sorted(found & steps.keys()):
+        print(f"  {each}\n    {steps[each]}")
+    print(f"{len(problems)} problems with accepted.toml", *sorted(problems), sep="\n  ")
+    return 1 if problems else 0
 
 
 if __name__ == "__main__":
