@@ -92,8 +92,9 @@ async def checked_cluster(make: Callable[[trio.Nursery], Cluster[MachineT]]) -> 
                     # A paused member could not close, and the run would never end.
                     cluster.resume()
             if cluster.scope.cancelled_caught and cluster.checker.failure is None:
-                limit = f"{cluster.settings.time_limit:g} virtual seconds (time_limit)"
-                cluster.checker.fail(cluster.too_slow(f"the block did not end within {limit}"))
+                limit = f"{cluster.settings.time_limit:g} virtual seconds"
+                advice = "If it needs longer, raise the limit with ClusterSettings(time_limit=...)"
+                cluster.checker.fail(cluster.too_slow(f"the block did not end within {limit}. {advice}"))
             nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
         # Only the block or the final check can have raised, so unwrap the nursery's group. But if the whole cluster was

@@ -41,8 +41,12 @@ class MachineInfo:
 
 
 def describe_machine(host: MachineHost) -> MachineInfo:
-    """Describe the state machine from its class alone, without opening its storage.  Raises ConfigurationError."""
+    """Describe the state machine from its class alone, without opening its storage.
+
+    Raises ConfigurationError for a class that no node may run.  So tools and tests that must refuse the same call this.
+    """
     code = host.code()
+    host.require_choices()
     if host.guards_state and not defines_digest(host.machine):
         raise ConfigurationError("", f"{code.name} sets guards_state, so it must define state_digest")
     machine = host.machine
