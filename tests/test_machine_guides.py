@@ -7,7 +7,6 @@ import runpy
 import sqlite3
 from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
 from contextlib import aclosing, nullcontext
-from decimal import Decimal
 from functools import partial
 from unittest.mock import AsyncMock
 
@@ -54,7 +53,7 @@ def in_memory(monkeypatch):
         monkeypatch.setattr(trio_raft, name, opener)
 
 
-@pytest.mark.parametrize("page", ["state-machines", "commands", "clients", "leadership", "leases", "live-updates"])
+@pytest.mark.parametrize("page", ["state-machines", "clients", "leadership", "leases", "live-updates"])
 async def test_program_prints_what_the_page_shows(page, in_memory, autojump_clock, capsys):
     assert opening(page).endswith("\ntrio.run(main)\n")
     with trio.fail_after(10):
@@ -125,15 +124,19 @@ async def test_seats_beside_the_store(tmp_path, monkeypatch, capsys):
 
 
 async def test_withdrawals_are_checked(raft_cluster):
-    guide = Guide("commands")
+    guide = Guide("clients")
+    await guide.run("Arguments, results and rejections")
     await guide.run("Refusing early with `check`")
     async with raft_cluster(guide.CheckedAccount) as cluster:
         node = await cluster.wait_leader()
         with pytest.raises(TypeError):
             await node.propose(guide.Account.withdraw(9.5))
         with pytest.raises(trio_raft.Rejected, match="positive"):
-            await node.propose(guide.Account.withdraw(Decimal(-1)))
-        assert await node.propose(guide.Account.withdraw(Decimal(9))) == Decimal("0.50")
+            await node.propose(guide.Account.withdraw(-1))
+        assert await node.propose(guide.Account.withdraw(900)) == 50
+        with pytest.raises(guide.Overdrawn) as refusal:
+            await node.propose(guide.Account.withdraw(80))
+        assert refusal.value.missing == 30
 
 
 async def test_calls_of_nodes_sessions_and_clients(in_memory, autojump_clock, capsys):
@@ -290,5 +293,5 @@ def test_tests_of_the_manual_pass(tmp_path):
     (tmp_path / "test_counter.py").write_text(source)
     use_one_hash_seed(tmp_path)
     code, output = run_pytest(tmp_path)
-    assert (code, "5 passed" in output, "warning" in output) == (0, True, False), output
+    assert (code, "7 passed" in output, "warning" in output) == (0, True, False), output
     exec(source, {"__name__": "__main__"})

@@ -40,10 +40,7 @@ KNOWN_METHODS = ("Node", "Session", "StateMachine", "Store")
 KNOWN_ATTRIBUTES = ("Config", "Limits", "Snapshots", "StateMachine", "Timeouts")
 """The classes whose members the manual names alone.  Other members share their names with metrics and JSON keys."""
 
-STORE_PAGES = (
-    *("store-quickstart", "keys", "locks", "jobs", "schedules", "values", "namespaces", "outages", "store-testing"),
-    "store-guarantees",
-)
+STORE_PAGES = ("store-quickstart", "keys", "locks", "jobs", "schedules", "namespaces", "outages", "store-guarantees")
 SUBJECTS = {
     **dict.fromkeys(STORE_PAGES, ("trio_raft.store.Store", "trio_raft.store")),
     "clients": ("trio_raft.Node", "trio_raft"),

@@ -3,11 +3,9 @@
 import inspect
 import re
 import signal
-import sys
 from ast import literal_eval
 from contextlib import closing
 from datetime import UTC, datetime
-from types import ModuleType
 from unittest.mock import Mock
 
 import pytest
@@ -49,7 +47,7 @@ def test_quick_start(raft_store, run, style):
 
 
 def test_keys(raft_store, run):
-    *examples, watch = programs("keys")
+    *examples, watch, _typed = programs("keys")
     assert run(*examples) == ["True", "None", "True", "['session/ann']"]
     assert run.names["settings"] == {"dark": False}
     assert [item.key for item in raft_store.list().items] == ["flags/dark", "signups", "users/ada"]
@@ -121,7 +119,7 @@ def test_schedules(raft_store, run):
 
 
 def test_values(run):
-    assert run(*programs("values")) == ["2030", "{'percent': 20, 'until': '2030-01-31'}", "20 % off"]
+    assert run(*blocks("keys", "Typed values")) == ["2030", "{'percent': 20, 'until': '2030-01-31'}"]
 
 
 def test_namespaces(raft_store, run):
@@ -142,13 +140,10 @@ def test_outages(raft_store, run):
     assert run.names["allow_refunds"] is True
 
 
-def test_the_shown_tests_pass(monkeypatch):
-    *examples, application, its_test = programs("store-testing")
-    monkeypatch.setitem(sys.modules, "shop", shop := ModuleType("shop"))
-    exec(application, vars(shop))
-    exec("".join([*examples, its_test]), names := {})
+def test_the_shown_tests_pass():
+    exec("".join(blocks("testing", "The store")), names := {})
     tests = [each for name, each in names.items() if name.startswith("test_")]
-    assert len(tests) == 5
+    assert len(tests) == 2
     for test in tests:
         with MemoryStore() as raft_store:
             test(raft_store)

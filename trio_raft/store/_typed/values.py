@@ -110,7 +110,7 @@ def _checked(value_type: Any) -> Any:
             adapter_of(part)
         elif not is_readable(part):
             problem = f"{place or 'value_type'} has {name_of(part):.100}, which the store cannot convert"
-            advice = ". Use JSON types, dataclasses, or the other types in docs/values.md"
+            advice = ". Use JSON types, dataclasses, or the other types in docs/keys.md, 'Typed values'"
             raise TypeError(problem + (version_advice(part) or advice))
     return kind
 
