@@ -15,7 +15,7 @@ from trio_raft._cli.references import load_reference
 from trio_raft._cli.worker.log import log
 from trio_raft.store import InvalidArgument
 from trio_raft.store._background.function import check_function
-from trio_raft.store._background.job_typing.choice import choose_value_type
+from trio_raft.store._background.job_type import choose_value_type
 from trio_raft.store._typed.values import ANY
 
 _OF_TRIO = ("trio.", "trio_raft.store.connect_store.")

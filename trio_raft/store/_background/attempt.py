@@ -33,7 +33,6 @@ import trio
 
 from trio_raft._types.ending import Ending
 from trio_raft.store._background.call import ABANDON_SECONDS, Caller, FunctionCall
-from trio_raft.store._background.job_typing.choice import read_job_value
 from trio_raft.store._background.process import Process
 from trio_raft.store._client.calls import REFUSAL_PAUSE
 from trio_raft.store._client.deliveries import Delivery
@@ -43,6 +42,7 @@ from trio_raft.store._format.commands_v1 import FAILED
 from trio_raft.store._format.commands_v2 import StoreTakeV2
 from trio_raft.store._format.outcomes import Isolation, JobOutcome
 from trio_raft.store._log import error_text, log_error, log_failure, logger
+from trio_raft.store._typed.values import from_plain
 
 BLOCKED_SECONDS = 0.25
 """If a lease's end is noticed more than this many seconds late, this process was suspended or blocked."""
@@ -164,7 +164,8 @@ class Attempt:
     async def run(self) -> Report:
         """Call the worker's function on the job, and return the outcome once it is known.  The call may run on."""
         try:
-            self.job.value = read_job_value(self.job.value, self._worker.value_type, f"the job {self.job.id}")
+            if self._worker.value_type is not object:
+                self.job.value = from_plain(self.job.value, self._worker.value_type, f"the job {self.job.id}")
         except BaseException as error:  # The value's class may raise anything.  No cancel arrives here.
             if _may_be_a_signal(error):
                 self._worker.holding.abort(error)

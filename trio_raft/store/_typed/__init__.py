@@ -5,5 +5,5 @@ fields.
 
 Reading order: ``values`` (the entry point), ``kinds`` (what a type means), ``converter`` (a writer and a reader for
 each type), ``bases`` (subclasses of plain types), ``models`` and ``coercions`` (pydantic),
-``misfit`` (the errors), ``unknown_fields`` (what an inferred type would drop).
+``misfit`` (the errors).
 """

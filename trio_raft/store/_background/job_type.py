@@ -1,59 +1,51 @@
-"""What the annotations of a function say about the value of its job."""
+"""The type of a worker's jobs: its ``value_type``, or else what the annotations of its function declare."""
 
 import ast
 import inspect
 import re
+from collections.abc import Callable
 from contextlib import suppress
-from types import FunctionType, MethodType, NoneType, UnionType
+from types import FunctionType, MethodType, UnionType
 from typing import Any, ForwardRef, TypeVar, Union, cast, get_args, get_origin
 
 from trio_raft._values.annotations import evaluated_signature, signature_of
 from trio_raft._values.classes import type_of
 from trio_raft._values.hints import Hint, is_alias
+from trio_raft.store._background.function import UserFunction
 from trio_raft.store._client.leases import Job
-from trio_raft.store._typed.kinds import origin_of, resolve
+from trio_raft.store._log import logger
+from trio_raft.store._typed.kinds import resolve
 from trio_raft.store._typed.values import ANY, check_value_type
 
 _WITHOUT_TYPE = re.compile(r"(\w+\.)*(Job|Lease|Any|Optional|None|object)\b|[\s|\[\]'\"]")
 """Matches the parts of a string annotation that say nothing about the type of the job's value."""
 
 
-def own_type(function: Any) -> Any:
-    """Return the ``T`` of the function's ``Job[T]`` parameter, or ANY.
+def choose_value_type(function: Callable[[Any], object] | UserFunction, value_type: Any = ANY) -> Any:
+    """Return the type as which a worker reads job values: ``value_type``, the ``T`` of ``Job[T]``, or ``object``.
 
-    Raises TypeError if the first parameter is literally written as ``Job[T]``, but ``T`` cannot be used.
+    Raises TypeError if ``value_type`` cannot be used, or the ``T`` of a first parameter that is written as ``Job[T]``.
     """
-    parameters = _parameters_of(function)
+    if value_type is not ANY:
+        check_value_type(value_type)
+        return value_type
+    outer = function.function if isinstance(function, UserFunction) else function
+    parameters = _parameters_of(outer)
+    problem = ""
     # A decorator with ``functools.wraps`` may pass other arguments first.
     for parameter in parameters[:1] + [each for each in parameters[1:] if _is_required(each)]:
         try:
-            if (kind := _declared_type(parameter, function)) is not ANY:
+            if (kind := _declared_type(parameter, outer)) is not ANY:
                 return kind
         except TypeError as error:
-            if parameter is parameters[0] and _is_spelled_out(function, parameter):
-                raise TypeError(f"{error}. Pass value_type") from None
-    return ANY
-
-
-def type_among_parameters(callee: Any, problems: list[str], *, is_outer: bool) -> Any:
-    """Return the ``T`` of ``callee``'s first ``Job[T]`` parameter, or ANY.  Errors are appended to ``problems``.
-
-    For the worker's own function (``is_outer``), only the first parameter counts.  Parameters after one named ``job``
-    never count.
-    """
-    hooks = (inspect.getattr_static(type_of(callee), name, None) for name in ("__getattr__", "__getattribute__"))
-    if not is_outer and any(type_of(each) is FunctionType for each in hooks):
-        return ANY  # Reading its signature would wake a lazy proxy.
-    for index, parameter in enumerate(_parameters_of(callee)):
-        try:
-            if (kind := _declared_type(parameter, callee)) is not ANY:
-                return kind
-        except TypeError as error:
-            if (is_outer and not index) or "Job" in str(parameter.annotation):
-                problems.append(str(error))
-        if is_outer or parameter.name == "job":
-            break  # Any later parameter is for another job.
-    return ANY
+            if parameter is parameters[0]:
+                if _is_spelled_out(outer, parameter):
+                    raise TypeError(f"{error}. Pass value_type") from None
+                problem = str(error)
+    if problem:
+        name = outer.__qualname__ if type_of(outer) in (FunctionType, MethodType) else type_of(outer).__name__
+        logger.warning("the worker's function %s gets values as they were pushed: %s. Pass value_type", name, problem)
+    return object
 
 
 def _is_required(parameter: inspect.Parameter) -> bool:
@@ -102,12 +94,6 @@ def _is_spelled_out(function: Any, first: inspect.Parameter) -> bool:
             case _:
                 pass
     return False
-
-
-def is_plain(kind: Any) -> bool:
-    """Does ``kind`` consist only of JSON types and bytes, so that a stored value needs no conversion?"""
-    plain = Any, NoneType, bool, int, float, str, bytes, list, dict, Union, UnionType
-    return origin_of(kind) in plain and all(map(is_plain, get_args(kind)))
 
 
 def _value_hints(hint: Hint, aliases: tuple[Any, ...] = ()) -> list[Hint]:
