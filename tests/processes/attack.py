@@ -187,7 +187,6 @@ class Attacker:
             boot_id="of the attacker",
             purpose=purpose,
             max_frame_body=1 << 30,
-            largest_batch=1,
         )
 
     async def flood(self) -> None:

@@ -6,7 +6,7 @@ import trio
 
 from tests.tasks.parts import N1, N2, N3, acknowledge, connect, lead_term, settle
 from tests.tasks.test_forwarding import make_follower, make_leader
-from trio_raft._calls.leader_calls import ReadIndex, ReadIndexInTerm, TellCommits, decode_call, encode_call
+from trio_raft._calls.leader_calls import ReadIndexInTerm, TellCommits, decode_call, encode_call
 from trio_raft._calls.leader_outcomes import decode_outcome, encode_result
 from trio_raft._server.raft.core.confirmations import READ_GAP
 from trio_raft._server.requests.forwarding import ask_leader, find_read_index
@@ -30,7 +30,7 @@ async def index_without_a_round(channel, call):
 
 @pytest.mark.parametrize(
     ("call", "index"),
-    [(ReadIndexInTerm(1), 1), (ReadIndexInTerm(0), None), (ReadIndexInTerm(2), None), (ReadIndex(), None)],
+    [(ReadIndexInTerm(1), 1), (ReadIndexInTerm(0), None), (ReadIndexInTerm(2), None)],
     ids=repr,
 )
 async def test_only_the_leaders_term_confirms(autojump_clock, nursery, call, index):

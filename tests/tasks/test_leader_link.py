@@ -305,7 +305,7 @@ def test_waiting_commands_keep_their_turn_and_get_their_own_refusals():
             raise ValueError(leader)
 
     awaits_snapshot = True
-    link = LeaderLink(N2, Limits(), FixedLimit(), None, record_size(800), check, lambda: awaits_snapshot)
+    link = LeaderLink(N2, Limits(), FixedLimit(), record_size(800), check, lambda: awaits_snapshot)
     assert link.submit_if_possible(b"early", EntryKind.COMMAND) is None
     assert link.submit_if_possible(bytes(COMMAND_ID_BYTES), EntryKind.SESSION_COMMAND).number == 1
     waiting = [WaitingCommand(data, EntryKind.COMMAND, None) for data in (bytes(801), b"unknown", bytes(800))]

@@ -20,7 +20,6 @@ import pytest
 from tests.golden.frames import DIRECTORY, MESSAGES, REQUEST_ID, golden
 from trio_raft._errors import ProtocolError
 from trio_raft._transport.frames import (
-    FRAME_HEADER_BYTES,
     HANDSHAKE_HEADER_BYTES,
     MAGIC,
     MAX_HEADER_BYTES,
@@ -37,7 +36,7 @@ from trio_raft._types.messages import (
     BootstrapStatement,
     Heartbeat,
     HeartbeatReply,
-    Hello,
+    HelloReply,
     Incarnation,
     InstallSnapshot,
     InstallSnapshotReply,
@@ -137,8 +136,9 @@ def entry(index: int, term: int, kind: EntryKind = EntryKind.COMMAND, data: byte
 
 @pytest.mark.parametrize("name", MESSAGES)
 def test_encode_golden_frame(name: str) -> None:
-    """Encoding a message gives the bytes that version 1 has always given."""
-    assert encode_frame(MESSAGES[name], request_id=REQUEST_ID) == golden(name)
+    """Encoding a message gives the bytes that the last release reads."""
+    file = f"{name}_sent" if (DIRECTORY / f"{name}_sent.hex").exists() else name
+    assert encode_frame(MESSAGES[name], request_id=REQUEST_ID) == golden(file)
 
 
 @pytest.mark.parametrize("file", sorted(path.stem for path in DIRECTORY.iterdir()))
@@ -147,7 +147,7 @@ def test_decode_golden_frame(file: str) -> None:
     data = golden(file)
     frame = decode(data)
     assert isinstance(frame, Frame)
-    expected = MESSAGES[file.removesuffix("_all_fields")]
+    expected = MESSAGES[file.removesuffix("_all_fields").removesuffix("_sent")]
     if isinstance(expected, AppendEntries):
         assert isinstance(frame.message, AppendEntries)
         assert list(frame.message.entries) == list(expected.entries)
@@ -178,10 +178,11 @@ plain_messages = st.one_of(
         last_log_term=numbers,
         pre_vote=st.booleans(),
     ),
+    st.builds(AppendEntriesReply, term=numbers, success=st.just(True), match_index=numbers),
     st.builds(
         AppendEntriesReply,
         term=numbers,
-        success=st.booleans(),
+        success=st.just(False),
         match_index=numbers,
         rejection=st.sampled_from(Rejection),
         conflict_index=numbers,
@@ -569,11 +570,9 @@ def test_header_float_not_coerced(value: object) -> None:
 @pytest.mark.parametrize("value", ["abc", b"abc", 3, None, {"1": 2}, ["1"], [True], [-1], [1.0], [[1]]])
 def test_header_tuple_not_coerced(value: object) -> None:
     """A tuple field accepts only a list of items of its type; "abc" is not three items (W5)."""
-    frame = decode(golden("hello"))
-    assert isinstance(frame, Frame)
-    fields = msgpack.unpackb(golden("hello")[FRAME_HEADER_BYTES:])
-    assert isinstance(fields, dict)
-    assert refusal(frame_of(Hello, fields | {"kinds": value})).startswith("it sent a malformed Hello")
+    fields = {"accepted": True, "fingerprints": [1]}
+    assert decode_message(frame_of(HelloReply, fields)) == HelloReply(accepted=True, fingerprints=(1,))
+    assert refusal(frame_of(HelloReply, fields | {"fingerprints": value})).startswith("it sent a malformed HelloReply")
 
 
 @pytest.mark.parametrize("value", ["n1", [["n1", "a"]], 3, None, {"n1": 5}, {"n1": b"a"}, {b"n1": "a"}])
@@ -775,7 +774,7 @@ def test_compact_headers_have_the_documented_layout() -> None:
         (AppendEntriesReply(Term(3), True, LogIndex(6)), raw_frame(26, compact_header(3, 6))),
     ]
     for message, data in frames:
-        assert encode_frame(message, request_id=1, compact=True) == data
+        assert encode_frame(message, request_id=1) == data
         assert decode_message(data) == message
 
 
@@ -789,7 +788,7 @@ def test_compact_headers_know_every_field() -> None:
 def test_rejection_has_no_compact_header() -> None:
     """A rejection keeps its reason, also if it has a match index."""
     reply = AppendEntriesReply(Term(3), False, LogIndex(6), Rejection.NOT_READY)
-    assert encode_frame(reply, request_id=1, compact=True) == encode_frame(reply, request_id=1)
+    assert decode_message(encode_frame(reply, request_id=1)) == reply
 
 
 @pytest.mark.parametrize(

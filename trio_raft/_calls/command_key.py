@@ -44,8 +44,7 @@ class CommandKey:
     origin: str = ""
     """Tells apart clusters that have the same ``cluster_id``.
 
-    Empty, and not checked, in a key issued before the end of an upgrade from an earlier release, which could not parse
-    it.
+    Empty, and not checked, in a saved key from a cluster that had a member of 0.2.0.
     """
 
     def next(self) -> "CommandKey":

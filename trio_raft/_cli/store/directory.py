@@ -51,7 +51,7 @@ def ask_node(directory: Path, verb: str) -> dict[str, Any]:
 def identity_of(directory: Path) -> Identity:
     """Return which node and cluster ``directory`` belongs to.  Raises RaftError.
 
-    Asks the node, or reads the log if the node is stopped or its release is too old to answer.
+    Asks the node, or reads the log if the node is stopped or does not answer.
     """
     try:
         answer = ask_node(directory, "identity")

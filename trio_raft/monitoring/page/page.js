@@ -205,7 +205,7 @@ function showFigure(item, label, { name, value, meaning = "", limit, is_full: is
   fill(".shares", "#share", parts, showPart, item);
 }
 
-/** The connections and watches of one member, in the form of figures. A member of 0.5.0 reports none. */
+/** The connections and watches of one member, in the form of figures. */
 function figuresOfClients({ id, usage = [] }) {
   const inUse = usage.filter(({ used }) => used > 0);
   return inUse.map(({ name, used, limit, namespaces }) => {

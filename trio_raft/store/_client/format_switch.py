@@ -52,7 +52,7 @@ class FormatSwitch:
             await self._propose(self._command)
         except (NoLeader, OutcomeUnknown):
             self._not_before = -math.inf
-        except Exception:  # Usually a member runs an earlier version.  A ``check`` may raise anything.
+        except Exception:  # A ``check`` may raise anything.
             self._not_before = trio.current_time() + REFUSED_SECONDS
         finally:
             self.under_way = None

@@ -336,10 +336,7 @@ class LockGroup:
         place.has_news.set()
 
     def _note_refusal(self, error: Exception) -> None:
-        """End the group and refuse all its locks, because its first command was refused, or the node is closed.
-
-        The usual cause of a refusal is a member that runs an earlier version.
-        """
+        """End the group and refuse all its locks, because its first command was refused, or the node is closed."""
         is_general = isinstance(error, StoreFull | PermissionDenied) or not isinstance(error, Rejected)
         if isinstance(error, RaftError) and is_general:
             self._error = error

@@ -3,7 +3,7 @@
 It tells the store in which namespaces limited clients write, because a client of an earlier version would not.  As the
 leader, it also corrects the calendar (``calendar_watch.py``).
 
-The leader refuses both while a member runs an earlier version.  No caller is told of that, and this server tries again.
+If the leader refuses one, no caller is told of that, and this server tries again.
 """
 
 from itertools import islice
