@@ -5,13 +5,14 @@ import re
 from tests.support.manual import DOCS, section
 
 PAGE = (DOCS / "performance.md").read_text(encoding="utf-8")
+FURTHER = section("../benchmarks/README", "Further figures")
 
 RATE = r"\| ([\d,]+) "
 RATIO = r"\| (\d+\.\d+) "
 
 
 def test_two_rates_give_their_ratio():
-    rows = re.findall(f"{RATE}{RATE}{RATIO}", PAGE + section("../README", "Speed"))
+    rows = re.findall(f"{RATE}{RATE}{RATIO}", PAGE + section("../README", "Speed") + FURTHER)
     assert rows
     for ours, theirs, ratio in rows:
         quotient = int(ours.replace(",", "")) / int(theirs.replace(",", ""))
