@@ -59,7 +59,7 @@ def read_request() -> bytes:
 
 def save_programs(directory: Path, ports: list[int]) -> None:
     """Save the guide's files, with these ports for the members."""
-    page = GUIDE.read_text(encoding="utf-8")
+    _, page = GUIDE.read_text(encoding="utf-8").split("## Flask with several workers")
     for shown, port in enumerate(ports, start=7101):
         page = page.replace(f':{shown}"', f':{port}"')
     blocks = re.findall(r"```(?:python|toml)\n(.*?)```", page, flags=re.DOTALL)

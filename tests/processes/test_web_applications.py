@@ -1,4 +1,4 @@
-"""docs/web-applications.md runs as printed: ``serve --machine`` with clients, and a node in gunicorn's only worker."""
+"""docs/web-applications.md runs as printed: on Trio, as ``serve --machine`` with clients, and in gunicorn's worker."""
 
 import json
 import re
@@ -21,7 +21,8 @@ from tests.support.ports import held_ports
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
-PAGE, INSIDE = "web-applications", "The node inside the process"
+PAGE = "web-applications"
+TRIO, FLASK, INSIDE = "A server on Trio", "Flask with several workers", "The node inside the process"
 
 HELD_REQUEST = """
 import os, time
@@ -41,7 +42,7 @@ class Site:
     def __init__(self, directory, stack, size):
         self.directory, self.ports = directory, stack.enter_context(held_ports(size))
         self.terminals = Terminals(directory, self.ports, stack, tls=False)
-        for name, text in zip(("blog.py", "db.py", "app.py"), blocks(PAGE, "The program"), strict=True):
+        for name, text in zip(("blog.py", "db.py", "app.py"), blocks(PAGE, FLASK), strict=True):
             self.save(name, text)
         self.save("blog.toml", blocks(PAGE, "Run it", "toml")[0])
         self.append("app.py", HELD_REQUEST)
@@ -64,6 +65,13 @@ class Site:
 
     def web(self, flags, node="n1"):
         return self.terminals.start_web_server(f"gunicorn {flags} app:app", NODE=node)
+
+    def poll(self, number=0):
+        """Starts a server on Trio, on a free port.  Also returns its URL."""
+        self.save("poll.py", blocks(PAGE, TRIO)[0])
+        server = self.terminals.start(re.sub(r":800\d", ":0", blocks(PAGE, TRIO, "sh")[0].splitlines()[number]))
+        [url] = until(lambda: re.findall(r"Running on (\S+) ", server.output))
+        return server, url
 
     def reload_during_a_request(self, server, http, *, until_then):
         """Returns the request's response."""
@@ -89,6 +97,35 @@ def site(tmp_path, request):
 def post(http, title):
     response = http.post("/posts", data={"title": title})
     return response.status_code, response.json()
+
+
+def ask(method, url):
+    response = httpx2.request(method, url, timeout=TIMEOUT_SECONDS, trust_env=False)
+    return response.status_code, response.json()
+
+
+def test_server_on_trio_keeps_its_votes_through_a_restart(site):
+    server, url = site.poll()
+    assert ask("POST", f"{url}/tea") == (200, 1)
+    assert ask("POST", f"{url}/rum") == (409, "no such drink")
+    assert server.end(signal.SIGTERM) == 0
+    restarted, url = site.poll()
+    assert ask("GET", url) == (200, {"tea": 1, "coffee": 0})
+    assert restarted.end(signal.SIGINT) == 0
+    assert "Traceback" not in server.output + restarted.output
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("site", [3], indirect=True)
+def test_two_of_three_servers_on_trio_serve(site):
+    (first, url), (second, _), (third, other) = map(site.poll, range(3))
+    assert ask("POST", f"{other}/tea") == (200, 1)
+    third.end(signal.SIGKILL)
+    assert ask("POST", f"{url}/tea") == (200, 2)
+    second.end(signal.SIGKILL)
+    assert ask("POST", f"{url}/tea")[0] in (503, 504)
+    assert ask("GET", url) == (503, "nothing was changed; try again")
+    assert first.end(signal.SIGTERM) == 0
 
 
 def test_preloaded_workers_go_through_a_reload_and_a_restart_of_the_member(site):
@@ -130,7 +167,7 @@ def test_member_has_tls_and_monitoring_and_answers_sql(site, monkeypatch):
     member = site.serve(flags=f"--tls tls/n1 --http 127.0.0.1:0 --database own.db {' '.join(STEADY_FLAGS)}")
     blog = ModuleType("blog")
     monkeypatch.setitem(sys.modules, "blog", blog)
-    exec(blocks(PAGE, "The program")[0], vars(blog))
+    exec(blocks(PAGE, FLASK)[0], vars(blog))
     tls = trio_raft.TLS.from_directory(site.directory / "tls/client")
     with trio_raft.SyncClient(address, "blog", blog.Blog, tls=tls) as client:
 
