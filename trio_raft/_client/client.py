@@ -143,7 +143,8 @@ class Client(Generic[MachineT_co]):
         * NoLeader: no member could serve the call for ``timeouts.replication_stall_timeout``; the text says why.
         * TypeError, ValueError: the command cannot be encoded, is too large, or the cluster does not know it.  But if
           the text says that the command was applied, it was, and only its result cannot be shown.
-        * HandshakeRefused: all members now belong to another cluster with the same id.  Open a new client.
+        * HandshakeRefused: the members now belong to another cluster with the same id, or run on an old copy of
+          their data; open a new client.  Or they run as another user, without certificates.
         * ValueError: the key belongs to another cluster.
         * Rejected: the state machine refused the command.  PermissionDenied: the certificate does not permit it.
 

@@ -15,6 +15,7 @@ from trio_raft._errors import ConfigurationError, ProtocolError
 from trio_raft._server.listening import listen
 from trio_raft._server.raft.core.peers import Strangers
 from trio_raft._server.raft.core.server import Server
+from trio_raft._settings.names import host_and_port
 from trio_raft._transport.channel import ChannelBroken, accept, name_of
 from trio_raft._types.messages import Hello, Purpose
 
@@ -39,7 +40,7 @@ async def is_recalled(server: Server) -> bool:
     handshake = attrs.evolve(server.handshake, note_hello=note_hello, purposes=frozenset({Purpose.CONTROL}))
 
     async def shake_hands(stream: trio.abc.Stream) -> None:
-        with strangers.admit(name_of(stream).rpartition(":")[0]), suppress(ChannelBroken, ProtocolError):
+        with strangers.admit(host_and_port(name_of(stream)).host), suppress(ChannelBroken, ProtocolError):
             await accept(server.transport, stream, handshake, environment=environment, timeouts=timeouts)
 
     try:

@@ -30,7 +30,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from trio_raft._errors import shown_id
-from trio_raft._settings.names import canonical_host, is_namespace
+from trio_raft._settings.names import canonical_host, host_and_port, is_namespace
 from trio_raft._types.messages import CLIENT, ServerId
 from trio_raft._types.rights import Rights
 
@@ -144,7 +144,7 @@ def _ids_in(name: str) -> tuple[str, ...]:
 
 def host_of(address: str) -> str:
     """The host of a ``host:port``, in the form in which hosts are compared."""
-    return _as_host(address.rpartition(":")[0].removeprefix("[").removesuffix("]"))
+    return _as_host(host_and_port(address).host)
 
 
 def _as_host(name: str) -> str:

@@ -192,9 +192,10 @@ class MirrorTask:
                 problems.append(str(error))
             if number % CHANGES_PER_STEP == 0:
                 await trio.lowlevel.checkpoint()
+        items.finish()
         if problems:
-            more = f". It also leaves out {len(problems) - 1} other keys" if len(problems) > 1 else ""
-            logger.warning("%s leaves out a key, because %s%s", self._background.name, problems[0], more)
+            more = f". The values of {len(problems) - 1} other keys do not fit either" if len(problems) > 1 else ""
+            logger.warning("%s cannot be read in full, because %s%s", self._background.name, problems[0], more)
 
     def _show(self) -> None:
         if not self._has_block_ended:

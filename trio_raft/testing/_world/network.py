@@ -29,6 +29,7 @@ from functools import partial
 import attrs
 import trio
 
+from trio_raft._settings.names import host_and_port
 from trio_raft._transport.names import HostName
 from trio_raft.abc import Transport
 from trio_raft.testing._world.determinism import Latency
@@ -363,7 +364,7 @@ class _MemoryTransport(Transport):
 
     async def dial(self, address: str) -> trio.abc.Stream:
         if address not in self.names:
-            look_up, host = partial(self.network.look_up, self.node_id), address.rpartition(":")[0]
+            look_up, host = partial(self.network.look_up, self.node_id), host_and_port(address).host
             self.names[address] = HostName(host, 0, look_up, found=(host,) if self.knows_names else ())
         await self.network.find(self.node_id, self.names[address])
         return await self.network.dial(self.node_id, address)

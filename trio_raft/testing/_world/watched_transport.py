@@ -9,6 +9,7 @@ from typing import Any
 import attrs
 import trio
 
+from trio_raft._settings.names import host_and_port
 from trio_raft._transport.frames import Frame, FrameDecoder
 from trio_raft._types.messages import Hello, Message
 from trio_raft.abc import Transport
@@ -30,7 +31,7 @@ class WatchedTransport(Transport):
 
     async def dial(self, address: str) -> trio.abc.Stream:
         stream = await self.inner.dial(address)
-        return _WatchedStream(stream, self, address.rpartition(":")[0])
+        return _WatchedStream(stream, self, host_and_port(address).host)
 
     async def listen(self, address: str) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
         return [_WatchedListener(listener, self) for listener in await self.inner.listen(address)]
