@@ -94,7 +94,7 @@ async def monitor(node: BenchmarkNode, *, task_status: trio.TaskStatus[int]) -> 
 
     with listening("127.0.0.1:0", "http") as sockets:
         task_status.started(sockets[0].getsockname()[1])
-        await serve_http(node, address, sockets)
+        await serve_http(node, "127.0.0.1:0", sockets)
 
 
 async def handle(node: BenchmarkNode, request: Request) -> Answer:

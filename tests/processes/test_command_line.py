@@ -100,7 +100,7 @@ def test_keys(shell):
         assert line_with(terminal) == b"\\u001b[2J\r\n"
     assert b"exists" in shell.run("put", "a", "x", "--absent", status=4)
     put = shell.start("put", "a", "--type", "json", '[{"$base64": "AAE="}]', "--expect", first, "--ttl", "100ms")
-    assert put.communicate(timeout=PATIENCE)[1].startswith(b"warning: the key 'a' held text, and now holds a list.")
+    assert put.communicate(timeout=PATIENCE)[1] == b""
     assert put.returncode == 0
     watch = shell.start("watch", "--json", "--after", first)
     changes = [json.loads(line_with(watch.stdout)) for _ in range(2)]

@@ -118,28 +118,22 @@ def test_the_error_names_zone_also_for_an_unknown_one(memory, cron):
 
 
 @pytest.mark.parametrize(
-    ("cron", "period", "first"),
+    ("cron", "period"),
     [
-        ("*/90 * * * *", "90 minutes", [1, 2]),
-        ("*/120 * * * *", "120 minutes", [1, 2]),
-        ("0-59/61 * * * *", "61 minutes", [1, 2]),
-        ("0,30/90 */36 * * *", "90 minutes", [12, 12.5]),
-        ("0 */36 * * *", "36 hours", [12]),
-        ("0 0 5/45 * *", "45 days", [12]),
-        ("0 0 * */18 *", "18 months", [12]),
-        ("0 0 * * TUE-SUN/14", "14 days", [12]),
+        ("*/90 * * * *", "90 minutes"),
+        ("*/120 * * * *", "120 minutes"),
+        ("0-59/61 * * * *", "61 minutes"),
+        ("0,30/90 */36 * * *", "90 minutes"),
+        ("0 */36 * * *", "36 hours"),
+        ("0 0 5/45 * *", "45 days"),
+        ("0 0 * */18 *", "18 months"),
+        ("0 0 * * TUE-SUN/14", "14 days"),
     ],
 )
-def test_a_step_beyond_its_field_keeps_its_meaning_and_warns_once(memory, caplog, cron, period, first):
-    runs = []
-    with connect_store() as store:
-        for _ in range(2):
-            with store.singleton("job", runs.append, cron=cron):
-                memory.advance("7h")
-    assert hours(runs)[:2] == first
-    [line] = lines(caplog, "singleton 'job'")
-    assert f"does not run every {period}" in line
-    assert line.endswith("use every")
+def test_a_step_beyond_its_field_is_refused(memory, cron, period):
+    problem = refusal(cron=cron)
+    assert f"would not run every {period}" in problem
+    assert "use every" in problem
 
 
 @pytest.mark.parametrize("cron", ["*/60 * * * *", "*/59 */24 */31 */12 */7", "15-45/6 * * * *"])
@@ -152,16 +146,29 @@ def test_a_step_within_its_field_is_quiet(memory, caplog, cron):
 
 
 @pytest.mark.parametrize("options", [{"cron": "0 15 * * *"}, {"every": "1h"}, {}])
-def test_a_second_singleton_of_one_name_waits_and_warns_once(memory, caplog, options):
+def test_a_second_singleton_of_one_name_is_refused(memory, options):
     mornings, others = [], []
     with connect_store() as store, store.singleton("report", mornings.append, cron="0 3 * * *"):
-        memory.advance("1s")
         for _ in range(2):
-            with store.singleton("report", others.append, **options):
-                memory.advance("1d")
+            with pytest.raises(InvalidArgument, match="own name"), store.singleton("report", others.append, **options):
+                pass
+            memory.advance("1d")
     assert (hours(mornings), others) == ([15, 39], [])
-    [line] = lines(caplog, "singleton 'report'")
-    assert "Give each its own name" in line
+
+
+async def test_of_two_singletons_that_open_at_once_one_is_refused(raft_cluster, autojump_clock):
+    async def serve(store):
+        try:
+            async with store.singleton("job", Runs(), every="1h"):
+                await trio.sleep(1)
+        except InvalidArgument as error:
+            refusals.append(error)
+
+    refusals = []
+    async with one_store(raft_cluster) as store, trio.open_nursery() as nursery:
+        nursery.start_soon(serve, store)
+        nursery.start_soon(serve, store)
+    assert len(refusals) == 1
 
 
 def test_one_name_is_quiet_in_two_stores_and_in_turn(memory, caplog):
@@ -188,19 +195,18 @@ async def test_the_successor_of_a_block_that_is_stopping_is_quiet(raft_cluster, 
     assert lines(caplog, "singleton") == []
 
 
-def test_the_async_styles_take_the_same_spellings(run, memory, caplog):
+def test_the_async_styles_take_the_same_spellings(run, memory):
     async def note(lock):
         dues.append(lock.due)
 
     async def main(connect, _):
-        async with (
-            connect() as store,
-            store.singleton("job", note, cron="*/90 8 * * SAT-SUN", zone=UTC),
-            store.singleton("job", note, cron="*/90 8 * * SAT-SUN", zone="utc"),
-        ):
+        async with connect() as store, store.singleton("job", note, cron="0 8 * * SAT-SUN", zone="utc"):
+            for name, cron, problem in [("job", "@daily", "own name"), ("other", "*/90 * * * *", "use every")]:
+                with pytest.raises(InvalidArgument, match=problem):
+                    async with store.singleton(name, note, cron=cron):
+                        pass
             await memory.advance("7d")
 
     dues = []
     run(main)
     assert dues == [datetime(2027, 1, day, 8, tzinfo=UTC) for day in (9, 10)]
-    assert len(lines(caplog, "singleton 'job'")) == 2

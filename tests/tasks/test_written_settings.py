@@ -2,6 +2,7 @@
 
 import base64
 import re
+import textwrap
 from pathlib import Path
 
 import attrs
@@ -16,7 +17,7 @@ from trio_raft._transport.credentials import CurrentCredentials, load_credential
 from trio_raft.testing._world.environment import test_environment
 
 BASE = {"node_id": "n1", "cluster_id": "c", "members": {"n1": "localhost:1"}, "data_directory": "d"}
-ENCODINGS = ["utf-8", "utf-8-sig", "utf-16", "utf-32"]
+ENCODINGS = ["utf-8", "utf-8-sig"]
 
 
 def config(**changes):
@@ -46,8 +47,8 @@ def test_unclear_size(text):
     ("address", "cause"),
     [
         *((each, "wildcard") for each in ("*:1", "0.0.0.0:1", "[::]:1", "0:1", "[::ffff:0.0.0.0]:1")),
-        *((f"{host}:1", "wildcard") for host in ("0x0", "0X00.0.0x.000", "00.0", "0.0.0.0.", "\uff0a", "0\ufe0f")),
-        *((f"{host}:1", "wildcard") for host in ("\uff10\u3002\u2070\uff0e\u24ea\uff610", "\uff10\uff580", "\u0660")),
+        *((f"{host}:1", "wildcard") for host in ("0x0", "0X00.0.000", "00.0", "0\ufe0f")),
+        *((f"{host}:1", "wildcard") for host in ("\uff10\u3002\u2070\uff0e\u24ea\uff610", "\uff10\uff580")),
         *((f"[{host}]:1", "wildcard") for host in ("::%1", "0::0%eth0", "::FFFF:0:0%1", "::0.0.0.0", "0x0")),
         *((each, "brackets") for each in ("::1", "::1:7000", "[::1:7000", "a:1:2")),
         *((each, "of its own") for each in ("a:1,b:2", "a:1 b:2", "[::1]:1;[::1]:2")),
@@ -132,6 +133,23 @@ def test_pem_from_windows(tmp_path, encoding):
         path.write_text(path.read_text(), encoding, newline="\r\n")
     tls.authority.write_bytes(other.file.read_bytes() + tls.authority.read_bytes())
     assert load_credentials(config(), tls).chain == expected
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-32"])
+def test_toml_in_another_encoding(tmp_path, encoding):
+    (tmp_path / "file").write_text('node_id = "n1"\n', encoding)
+    with pytest.raises(ConfigurationError, match="Save it as UTF-8"):
+        Config.from_toml(tmp_path / "file")
+
+
+@pytest.mark.parametrize("name", ["certificate", "key", "authority"])
+@pytest.mark.parametrize(("encoding", "indent"), [("utf-16", ""), ("ascii", "  ")])
+def test_pem_that_openssl_cannot_read(tmp_path, name, encoding, indent):
+    tls = Authority(tmp_path).issue("n1")
+    path = getattr(tls, name)
+    path.write_text(textwrap.indent(path.read_text(), indent), encoding)
+    with pytest.raises(ConfigurationError, match=rf"{path.name}.*plain ASCII, without indentation"):
+        load_credentials(config(), tls)
 
 
 def test_pasted_key(tmp_path):

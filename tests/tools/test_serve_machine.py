@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from trio_raft import Snapshots
-from trio_raft.__main__ import _parser, main
+from trio_raft.__main__ import main
 from trio_raft._cli.serve import run
 from trio_raft._cli.serve.machine import new_machine
 from trio_raft._cli.serve.settings import read_settings
@@ -99,11 +99,6 @@ def test_machine_does_not_get_the_thresholds_of_a_store():
     flags = {"machine": "blog:Blog", "snapshots.keep": "3"}
     settings = read_settings(None, {}, flags, snapshots=Snapshots(threshold_entries=7))
     assert settings.config.snapshots == Snapshots(keep=3)
-
-
-def test_abbreviations_keep_their_meaning():
-    options = _parser().parse_args(["serve", "--data", "n1", "--ma", "5", "--in"])
-    assert (options.data_directory, options.max_clients, options.insecure) == ("n1", "5", "true")
 
 
 @pytest.mark.parametrize(

@@ -39,10 +39,13 @@ def serving(directory, settings):
 
 def test_directory_and_file_name_the_store(tmp_path, held_address):
     with serving(tmp_path, f'listen = "{held_address}"'):
-        assert run(tmp_path, "put --config n1.toml flags '-d -v'")[0] == 0
+        assert run(tmp_path, "put --config n1.toml flags -- '-d -v'")[0] == 0
         assert run(tmp_path, "get flags -d data", CLUSTER_ID="other") == (0, "-d -v")
         assert run(tmp_path, "lock a -- echo held", CONFIG="n1.toml") == (0, "held")
-        assert run(tmp_path, f"get flags --address {held_address} --c shop", CONFIG="missing.toml") == (0, "-d -v")
+        assert run(tmp_path, f"get flags --address {held_address} --cluster-id shop", CONFIG="missing.toml") == (
+            0,
+            "-d -v",
+        )
     status, output = run(tmp_path, "get flags -d data --json")
     assert (status, json.loads(output)["error"]["type"]) == (5, "Unavailable")
 

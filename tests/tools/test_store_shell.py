@@ -180,29 +180,48 @@ def test_usage_joins_pages_and_sums_the_small_rows(store, tool, empty):
         store.delete_prefix("wide/", atomic=False)
 
 
+@pytest.mark.parametrize(("old", "kind"), [(True, "json"), (5, "json"), (None, "json"), ([], "json"), (b"a", "bytes")])
+def test_put_does_not_replace_another_type_with_text(store, tool, old, kind):
+    revision = store.put("typed", old)
+    for condition in ([], ["--expect", revision]):
+        result = tool("put", "typed", "false", *condition)
+        assert (result.status, result.out, store.get("typed").revision) == (2, "", revision)
+        assert f"Add --type {kind}." in result.err
+
+
 @pytest.mark.parametrize(
-    ("old", "words", "advice"),
+    ("old", "words", "new"),
     [
-        (True, ["false"], "held a boolean, and now holds text. If you meant a boolean, put it again with --type json"),
-        (5, ["6"], "--type json"),
-        (True, ["--type", "json", "0"], "true or false"),
-        ("5", ["--type", "json", "6"], "--type text"),
-        (b"a", ["b"], "--type bytes"),
-        (None, ["null"], "--type json"),
-        ("a", ["false"], ""),
-        (True, ["--type", "json", "false"], ""),
-        (1, ["--type", "json", "0.5"], ""),
+        ("a", ["false"], "false"),
+        ("a", [""], ""),
+        (True, ["--type", "json", "false"], False),
+        (True, ["--type", "text", "false"], "false"),
+        ("5", ["--type", "json", "6"], 6),
+        (5, ["--type", "bytes", "6"], b"6"),
     ],
 )
-def test_put_warns_of_another_type(store, tool, old, words, advice):
-    store.delete("typed")
-    assert tool("put", "typed", *words).err == ""
+def test_put_replaces_text_and_any_type_that_it_is_told_to(store, tool, old, words, new):
     for is_conditional in (False, True):
         expect = ["--expect", store.put("typed", old)]
         result = tool("put", "typed", *words, *expect * is_conditional)
-        assert (result.status, result.out) == (0, store.get("typed").revision + "\n")
-        assert advice in result.err
-        assert bool(result.err) == bool(advice)
+        item = store.get("typed")
+        assert (result, repr(item.value)) == (Result(0, item.revision + "\n", ""), repr(new))
+
+
+@pytest.mark.parametrize(("kind", "data"), [("text", b""), ("text", b"\n"), ("json", b"\r\n"), ("bytes", b"")])
+@pytest.mark.parametrize("command", ["put", "queue push"])
+def test_empty_input_is_refused(store, tool, monkeypatch, command, kind, data):
+    """The command before the pipe has failed, or has echoed a variable that is unset."""
+    store.put("piped", "kept")
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
+    result = tool(*command.split(), "piped", "--type", kind)
+    assert (result.status, "standard input is empty" in result.err) == (2, True)
+    assert (store.get("piped").value, len(store.list_jobs("piped").items)) == ("kept", 0)
+
+
+def test_a_newline_is_a_value_of_bytes(store, tool, monkeypatch):
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\n")))
+    assert (tool("put", "newline", "--type", "bytes").status, store.get("newline").value) == (0, b"\n")
 
 
 def test_a_boolean_as_python_writes_it_gets_no_advice_to_store_text(tool):
@@ -210,9 +229,9 @@ def test_a_boolean_as_python_writes_it_gets_no_advice_to_store_text(tool):
     assert (result.status, "In JSON, that is false" in result.err) == (2, True)
 
 
-@pytest.mark.parametrize("overtaken", [1, 100])
-def test_put_warns_of_what_another_writer_has_just_put(store, tool, monkeypatch, overtaken):
-    get, left = Store.get, [True] * overtaken
+@pytest.mark.parametrize(("others", "expected"), [([True], (2, True)), (["other"] * 100, (0, "false"))])
+def test_put_checks_what_another_writer_has_just_put(store, tool, monkeypatch, others, expected):
+    get, left = Store.get, [*others]
 
     async def get_and_be_overtaken(self, key):
         item = await get(self, key)
@@ -224,8 +243,7 @@ def test_put_warns_of_what_another_writer_has_just_put(store, tool, monkeypatch,
     with monkeypatch.context() as patch:
         patch.setattr(Store, "get", get_and_be_overtaken)
         result = tool("put", "raced", "false")
-    assert (result.status, store.get("raced").value) == (0, "false")
-    assert "held a boolean" in result.err
+    assert (result.status, store.get("raced").value) == expected
 
 
 def test_only_a_terminal_shows_types_apart(store, tool, monkeypatch, empty):
