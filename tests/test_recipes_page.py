@@ -13,7 +13,8 @@ def linked_files(text):
 
 
 def test_the_page_links_each_file():
-    assert linked_files(PAGE) >= {EXAMPLES / "fastapi_store.py", *EXAMPLES.glob("recipes/**/[!_]*.py")}
+    linked = linked_files(PAGE + section("moving-data", "Load a CSV file"))
+    assert linked >= {EXAMPLES / "fastapi_store.py", *EXAMPLES.glob("recipes/**/[!_]*.py")}
 
 
 def test_each_excerpt_is_part_of_a_file_that_its_recipe_links():

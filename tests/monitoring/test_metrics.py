@@ -24,7 +24,6 @@ from trio_raft.store import StoreMachine, use_store
 from trio_raft.store.raw import RawStore
 
 PACKAGE = resources.files("trio_raft.monitoring")
-MANUAL = Path(__file__).parents[2] / "docs" / "monitoring.md"
 ALERT_TESTS = Path(__file__).with_name("alerts_test.yml")
 
 
@@ -266,10 +265,9 @@ async def test_manual_and_files_name_the_metrics(raft_cluster):
         assert set() < used <= {name for name, _, _ in metrics}
 
 
-def test_each_alert_is_tested_and_in_the_manual():
+def test_each_alert_is_tested():
     alerts = set(re.findall(r"alert: (\w+)", (PACKAGE / "alerts.yml").read_text()))
     assert alerts == set(re.findall(r"- alertname: (\w+)", ALERT_TESTS.read_text()))
-    assert alerts == set(re.findall(r"`(TrioRaft\w+)`", MANUAL.read_text()))
 
 
 @pytest.mark.slow

@@ -39,9 +39,14 @@ def run(raft_store, capsys):
     return run
 
 
-@pytest.mark.parametrize("style", ["In plain Python", "With asyncio", "With Trio"])
-def test_quick_start(raft_store, run, style):
+FOR_ASYNCIO = {"import trio\n": "import asyncio\n", "raft.store": "raft.aio", "trio.run(main)": "asyncio.run(main())"}
+
+
+@pytest.mark.parametrize(("style", "edits"), [("In plain Python", {}), ("With Trio", {}), ("With Trio", FOR_ASYNCIO)])
+def test_quick_start(raft_store, run, style, edits):
     [program], [output] = blocks("store-quickstart", style), blocks("store-quickstart", "In plain Python", "text")
+    for old, new in edits.items():
+        program = program.replace(old, new)
     program = re.sub(r"\w+\.sleep\(1\)", "raft_store.advance(0)", program)
     assert run(program, raft_store=raft_store) == output.splitlines()
 

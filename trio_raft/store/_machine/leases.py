@@ -63,7 +63,10 @@ class LeaseKind(IntEnum):
     TAKE = 2
     """A lease that waits for or holds a job.  Includes a worker's own lease, and those of the jobs it is given."""
     RELEASED = 3
-    """A tombstone for a lease that was released before it was granted.  It keeps the id from being granted."""
+    """A tombstone for a lease that was released before it was granted.  It keeps the id from being granted.
+
+    It counts towards the limit of leases, and lasts for the lease's ttl, but at most for a minute.
+    """
     GROUP = 4
     """A lock group's lease, under which one process holds or waits for the locks of many singletons."""
 
