@@ -18,6 +18,7 @@ the others, and recovery can detect a shortened one.
 import contextlib
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 import attrs
@@ -108,7 +109,8 @@ def run_slice(upkeep: Upkeep, files: Files, open_files: OpenFiles) -> None:
             # Some file systems need free space even to remove a file.
             with storage_errors(upkeep.path, "removing", needed=0):
                 if not upkeep.removed:
-                    files.remove(upkeep.path)
+                    with suppress(FileNotFoundError):  # No start needs the file, so anybody may have deleted it.
+                        files.remove(upkeep.path)
                     upkeep.removed = True
                 sync_data_directory(files, upkeep.path.parent)
 
