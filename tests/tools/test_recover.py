@@ -588,7 +588,7 @@ def test_recover_interrupted_leaves_nothing(place: Place) -> None:
 def test_restore_twice(place: Place, unix_time: list[int]) -> None:
     """A snapshot that is restored again later begins in a later term than the first time (O2)."""
     directory_with_snapshot(place.root / "old1")
-    recovery.save_snapshot(place.root / "old1", place.root / "saved")
+    recovery.save_snapshot(place.root / "old1", place.root / "saved", accept_data_loss=True)
     terms: list[int] = []
     for unix_time[0] in (1_800_000_000, 1_800_000_100):
         to = place.root / f"new{unix_time[0]}"
@@ -600,7 +600,7 @@ def test_restore_twice(place: Place, unix_time: list[int]) -> None:
 def test_restore_makes_a_cluster_of_the_state(place: Place) -> None:
     """The state is that of the snapshot; cluster, incarnation, term and members are new."""
     directory = directory_with_snapshot(place.root / "old1")
-    recovery.save_snapshot(directory, place.root / "saved")
+    recovery.save_snapshot(directory, place.root / "saved", accept_data_loss=True)
     saved = (place.root / "saved").read_bytes()
     restored = recovery.restore_snapshot(place.root / "saved", to=place.to, node_id="n9", cluster_id="new")
     assert (restored.snapshot.index, restored.created.term, restored.created.last) == (6, 2, position(6, 1))

@@ -17,7 +17,7 @@ from trio_raft._errors import (
     StorageError,
     StorageFull,
 )
-from trio_raft._recovery.snapshots import save_newest
+from trio_raft._recovery.saving import save_newest
 from trio_raft._storage import snapshot_format
 from trio_raft._storage.files import OsFiles
 from trio_raft._storage.snapshot_format import HEADER, PIECE
@@ -149,7 +149,7 @@ def test_save_copies_the_newest(tmp_path: Path) -> None:
     """The copy has the bytes of the newest snapshot, and the directory is unchanged."""
     directory = directory_with_two(tmp_path)
     before = contents(directory)
-    saved = recovery.save_snapshot(directory, tmp_path / "saved")
+    saved = recovery.save_snapshot(directory, tmp_path / "saved", accept_data_loss=True)
     assert (saved.saved.path, saved.saved.index, saved.damaged) == (tmp_path / "saved", 6, ())
     assert saved.source == path_of(directory, 6)
     assert (tmp_path / "saved").read_bytes() == path_of(directory, 6).read_bytes()
@@ -161,7 +161,7 @@ def test_save_passes_over_what_is_damaged(tmp_path: Path) -> None:
     """If the newest snapshot is damaged, an older one is saved, and the damage is reported."""
     directory = directory_with_two(tmp_path)
     flip(path_of(directory, 6), 100)
-    saved = recovery.save_snapshot(directory, tmp_path / "saved")
+    saved = recovery.save_snapshot(directory, tmp_path / "saved", accept_data_loss=True)
     assert saved.saved.index == 4
     [error] = saved.damaged
     assert isinstance(error, SnapshotCorrupt)
@@ -192,7 +192,7 @@ def test_save_replaces_only_if_told_to(tmp_path: Path) -> None:
     with pytest.raises(RecoveryRefused, match="exists already"):
         recovery.save_snapshot(directory, tmp_path / "saved")
     assert (tmp_path / "saved").read_bytes() == b"precious"
-    recovery.save_snapshot(directory, tmp_path / "saved", replace=True)
+    recovery.save_snapshot(directory, tmp_path / "saved", replace=True, accept_data_loss=True)
     assert (tmp_path / "saved").read_bytes() == path_of(directory, 6).read_bytes()
 
 
@@ -210,7 +210,7 @@ def test_save_killed_at_any_point(tmp_path: Path, replace: bool) -> None:
         files = FailingFiles()
         files.killed_before(number)
         try:
-            save_newest(directory, place / "saved", replace=replace, files=files)
+            save_newest(directory, place / "saved", replace=replace, accept_data_loss=True, files=files)
         except Killed:
             found = (place / "saved").read_bytes() if (place / "saved").exists() else None
             assert found in (b"precious" if replace else None, whole)
@@ -229,7 +229,7 @@ def test_save_on_a_full_disk(tmp_path: Path) -> None:
         files = FailingFiles()
         files.full_before(number)
         try:
-            save_newest(directory, tmp_path / "saved", files=files)
+            save_newest(directory, tmp_path / "saved", accept_data_loss=True, files=files)
         except StorageFull as error:
             named.append(error.path.parent)
             assert [path.name for path in tmp_path.iterdir()] == ["n1"]
@@ -253,7 +253,7 @@ def test_save_that_cannot_rename_leaves_nothing(tmp_path: Path) -> None:
     directory = directory_with_two(tmp_path)
     (tmp_path / "saved").write_bytes(b"precious")
     with pytest.raises(StorageError, match="renaming"):
-        save_newest(directory, tmp_path / "saved", replace=True, files=UnwillingFiles())
+        save_newest(directory, tmp_path / "saved", replace=True, accept_data_loss=True, files=UnwillingFiles())
     assert sorted(path.name for path in tmp_path.iterdir()) == ["n1", "saved"]
     assert (tmp_path / "saved").read_bytes() == b"precious"
 
@@ -261,7 +261,7 @@ def test_save_that_cannot_rename_leaves_nothing(tmp_path: Path) -> None:
 def test_save_names_its_last_steps(tmp_path: Path) -> None:
     """The copy is synced before it is renamed, and its directory afterwards (S7)."""
     files = FailingFiles()
-    save_newest(directory_with_two(tmp_path), tmp_path / "saved", files=files)
+    save_newest(directory_with_two(tmp_path), tmp_path / "saved", accept_data_loss=True, files=files)
     names = [operation for operation in files.operations if not operation.startswith("write")]
     assert names[-2:] == ["rename saved", f"sync_directory {tmp_path.name}"]
     assert names[1].startswith("sync saved")

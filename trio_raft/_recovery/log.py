@@ -13,7 +13,7 @@ from pathlib import Path
 
 import attrs
 
-from trio_raft._errors import LogCorrupt, RaftError, SnapshotCorrupt
+from trio_raft._errors import ConfigurationError, LogCorrupt, RaftError, SnapshotCorrupt
 from trio_raft._recovery.directories import NO_OWNER, locked_for_reading, names_in, quarantine_of, segments_in
 from trio_raft._recovery.guarded import read_marks
 from trio_raft._recovery.snapshots import damaged_among, newest_whole
@@ -30,7 +30,7 @@ from trio_raft._storage.log_recovery import ScannedSegment, after_last_gap, reco
 from trio_raft._storage.log_segments import segment_path
 from trio_raft._storage.snapshot_files import newest_first, position_in_name, snapshot_path
 from trio_raft._types.configuration import Configuration, decode_configuration, member_incarnations
-from trio_raft._types.entry import ENTRY_KINDS, BadRecord, Entry, LogIndex, Term, decode_entries
+from trio_raft._types.entry import ENTRY_KINDS, BadRecord, Entry, LogIndex, Term, decode_entries, has_command
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import LogPosition, StoredSnapshot, StoreIdentity
 
@@ -268,15 +268,18 @@ class OpenLog:
         )
 
 
-def entries_after(
+def commands_after(
     files: Files, directory: Path, snapshot: LogPosition, *, progress: ReportProgress = no_progress
 ) -> int | None:
-    """How many entries the log has after a snapshot; None if it cannot be read.
+    """How many commands the log has after a snapshot; None if it cannot be read.
 
     Takes no lock.  A node that writes meanwhile may make the log look damaged.
     """
     try:
-        return max(OpenLog(files, directory, snapshot=snapshot, progress=progress).last.index - snapshot.index, 0)
+        log = OpenLog(files, directory, snapshot=snapshot, progress=progress)
+        return sum(has_command(entry.record) for entry in log.entries(snapshot.index + 1, log.last.index))
+    except ConfigurationError:  # There is no log.
+        return 0
     except RaftError:
         return None
 
