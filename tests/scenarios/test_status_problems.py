@@ -15,7 +15,6 @@ from tests.support.scenario import running_scenario
 from tests.support.status import Compared, Total, begin, fill_disk, problem, problems, until_status
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.status import reporting
-from trio_raft._types.messages import Purpose
 
 
 @pytest.mark.parametrize("end", extent(["crash"], ["crash", "kill"]))
@@ -268,17 +267,3 @@ async def test_mixed_versions(raft_cluster, monkeypatch):
         assert [each.version for each in status.members] == [trio_raft.__version__, "99.0", trio_raft.__version__]
         monkeypatch.setattr(reporting.Reporter, "report", report)
         await until_status(leader, "healthy", within=0.1)
-
-
-async def test_old_version(raft_cluster):
-    """Members that refuse the question still count, also if one of them leads.  tests/releases has real ones."""
-    async with raft_cluster(Total) as cluster:
-        leader, (one, other) = await begin(cluster)
-        for name in (leader.node_id, one):
-            server = cluster.members[name].life.server
-            server.handshake = attrs.evolve(server.handshake, purposes=frozenset(Purpose) - {Purpose.STATUS})
-        expected = ("old_version", leader.node_id), ("old_version", one)
-        status = await until_status(cluster.nodes[other], "healthy", *expected, within=0.1)
-        assert (status.leader, status.tolerates) == (leader.node_id, 1)
-        await cluster.restart(leader.node_id, one)
-        await until_status(cluster.nodes[other], "healthy")

@@ -205,7 +205,7 @@ def test_limited_certificates_keep_their_rights(
     create(tls, "--namespace=shop", "--namespace=blog")
     assert f"  connect_store(…, tls='{tls}/client@shop')\n" in capsys.readouterr().out
     before = contents(tls)
-    create(tls, "n1=db", "--nam=store.test", f"--namespace={longest}", "--read-only")
+    create(tls, "n1=db", "--name=store.test", f"--namespace={longest}", "--read-only")
     assert before.items() < contents(tls).items()
     (tls / "client@blog").rename(tls / "web")
     uris = {"client@shop": "shop?access=write", "web": "blog?access=write"}

@@ -71,7 +71,7 @@ def test_commands_stay_inside(way, tool, store, monkeypatch):
     with store.lock("shop/backup"):
         assert [each["name"] for each in inside("locks --json").json["items"]] == ["backup"]
         assert "the lock backup in the namespace shop" in inside("unlock backup", 2).err
-        held = tool("lock", "backup", "--n", *flags, "--", "true")
+        held = tool("lock", "backup", "--no-wait", *flags, "--", "true")
         assert (held.status, "the lock 'backup' in the namespace shop is held" in held.err) == (124, True)
     for command in ("delete --prefix cart/", "queue delete --all mail", "schedule remove report"):
         assert " in the namespace shop" in inside(command, 2).err
