@@ -6,6 +6,7 @@ Needs the git history.  The exit status is 1 unless accepted.toml lists exactly 
 import subprocess
 import sys
 import tomllib
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 import griffe
@@ -28,21 +29,31 @@ def released(commit):
 
 
 def breaks(old, new):
-    for found in griffe.find_breaking_changes(old, new):
-        parameters = [each for each in (found.old_value, found.new_value) if isinstance(each, griffe.Parameter)]
-        place = found.obj.path.removeprefix("api.") + (f"({parameters[0].name})" if parameters else "")
-        yield f"{place}: {found.kind.value}"
+    found = set()
+    for each in griffe.find_breaking_changes(old, new):
+        parameters = [value for value in (each.old_value, each.new_value) if isinstance(value, griffe.Parameter)]
+        place = each.obj.path.removeprefix("api.") + (f"({parameters[0].name})" if parameters else "")
+        found.add(f"{place}: {each.kind.value}")
+    # A removed function takes its mark as sync or async along, which is no second break.
+    return found - {each.replace(": ", f"_is_{style}: ") for each in found for style in ("sync", "async")}
 
 
 def main():
     steps = tomllib.loads((HERE / "accepted.toml").read_text(encoding="utf-8"))
-    found = set(breaks(released(LAST), interface(ROOT)))
-    problems = [f'mend it, or list it with its upgrade step: "{each}" = ""' for each in found if not steps.get(each)]
-    problems += [f"listed, but gone: {each}" for each in steps.keys() - found]
-    print(f"Intended breaks since {LAST_NUMBER}:")
-    for each in sorted(found & steps.keys()):
-        print(f"  {each}\n    {steps[each]}")
-    print(f"{len(problems)} problems with accepted.toml", *sorted(problems), sep="\n  ")
+    found = breaks(released(LAST), interface(ROOT))
+    unlisted = set(found)
+    problems = []
+    print(f"Intended breaks since {LAST_NUMBER}, and their upgrade steps:")
+    for pattern, step in steps.items():
+        matches = {each for each in found if fnmatchcase(each, pattern)}
+        unlisted -= matches
+        print(*sorted(matches), f"    {step}", sep="\n")
+        if not matches:
+            problems.append(f"listed, but gone: {pattern}")
+        if not step:
+            problems.append(f"listed without a step: {pattern}")
+    problems += [f"not listed: {each}" for each in sorted(unlisted)]
+    print(f"{len(problems)} problems with tests/interface/accepted.toml", *problems, sep="\n  ")
     return 1 if problems else 0
 
 
