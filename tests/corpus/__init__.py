@@ -1,4 +1,4 @@
-"""The corpus checks that an ordinary program observes the same alone, on a node, and on the last releases.
+"""The corpus checks that an ordinary program observes the same alone, on a node, and on the last release.
 
 Each file in ``programs/`` is one program, and adding one takes nothing else::
 

@@ -56,7 +56,7 @@ def read_list():
 def complaint(name, comparison, differences, entries):
     """Why these differences fail the gate, or an empty text.
 
-    A fault excuses all differences of its comparisons.  What is meant stays for good, so it excuses only its own.
+    A fault excuses all differences of its comparisons.  Any other entry excuses only its own observations.
     """
     listed = [entry for entry in entries if entry["program"] == name and comparison in entry["comparisons"]]
     meant = {number for entry in listed for number in entry.get("observations", ())}

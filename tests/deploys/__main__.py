@@ -10,7 +10,7 @@ from contextlib import nullcontext
 
 from tests.deploys import trial
 from tests.deploys.drawing import draw
-from tests.deploys.release import RELEASE, open_release, prepare_process
+from tests.deploys.release import open_release, prepare_process
 from tests.deploys.shrinking import shrink
 from tests.deploys.verdicts import Judge
 
@@ -43,7 +43,7 @@ def main():
         "--on",
         choices=("both", "checkout", "release"),
         default="both",
-        help=f"judge only this checkout, or only {RELEASE}; by default, judge the checkout and compare it with that",
+        help="judge only this checkout, or only the last release; by default, judge the checkout against it",
     )
     parser.add_argument(
         "--shrink", type=int, default=3, metavar="COUNT", help="failed seeds to shrink in each process; default: 3"

@@ -9,15 +9,14 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import trio_raft
-from tests.corpus.releases import RELEASES, options_for
+from tests.corpus.releases import options_for
 from tests.deploys import trial
 from tests.deploys.source import Case
-
-RELEASE = next(iter(RELEASES))
+from tests.support.releases import LAST
 
 
 @contextmanager
-def open_release(commit=RELEASES[RELEASE]):
+def open_release(commit=LAST):
     """Gives the release's ``trial.run``.  Raises NoHistory."""
     command = [sys.executable, "-m", "tests.deploys.release"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}

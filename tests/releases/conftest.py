@@ -11,7 +11,7 @@ from tests.support.extent import SOAK
 from tests.support.patience import PATIENT
 from tests.support.releases import ROOT, NoHistory, directory_of
 
-LONGEST = ("test_corpus.py", "test_store_upgrade.py", "test_schedules_upgrade.py", "test_rolling_upgrade.py")
+LONGEST = ("test_corpus.py", "test_store_upgrade.py", "test_class_upgrade.py", "test_rolling_upgrade.py")
 
 
 def pytest_collection_modifyitems(items):

@@ -8,19 +8,20 @@ import atexit
 import functools
 import gc
 import importlib
-import inspect
 import os
 import socket
 import subprocess
 import sys
 import zoneinfo
-from contextlib import suppress
 
 from tests.support import warm_starts
+from tests.support.codecs import share_store_codecs
+from tests.support.disk import allocate_segments
 from tests.support.releases import ROOT
+from trio_raft._calls.machine_types import CallCodecs
+from trio_raft.store import StoreMachine
 
-# abc1bd2's io_uring can cut a blocked write to a pipe short; an unbuffered ``print`` then drops the rest.
-VARIABLES = {"PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "", "PYTHONUNBUFFERED": ""}
+VARIABLES = {"PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": ""}
 
 
 class AllVersions(warm_starts.Template):
@@ -65,16 +66,11 @@ template_in = functools.cache(OneVersion)
 
 
 def prepare():
-    """Do once what each fork would do.  An early release lacks some of these modules."""
-    for name in "_tools", "_cli", "_sqlite", "store", "sync":
-        with suppress(ModuleNotFoundError):
-            warm_starts._import_whole(f"trio_raft.{name}")
-    with suppress(ImportError):
-        from tests.support.disk import allocate_segments
-
-        allocate_segments()
-    with suppress(ImportError):
-        compile_store_codecs()
+    """Do once what each fork would do."""
+    for name in "_cli", "_sqlite", "store", "sync":
+        warm_starts._import_whole(f"trio_raft.{name}")
+    allocate_segments()
+    compile_store_codecs()
     for name in "tarfile", "unittest.mock":
         importlib.import_module(name)
     argparse._ = functools.cache(argparse._)  # It looks for a file with translations at each of its texts.
@@ -83,16 +79,10 @@ def prepare():
 
 def compile_store_codecs():
     """They take half of a store's start."""
-    from tests.support.codecs import share_store_codecs
-    from trio_raft._calls.command_codec import CommandCodec
-    from trio_raft._calls.machine_types import CallCodecs
-    from trio_raft.store import StoreMachine
-
-    if "shapes_class" in inspect.signature(CommandCodec).parameters:  # Since 0.7.0.
-        share_store_codecs()
-        codecs = CallCodecs.of(StoreMachine)
-        codecs.commands.prepare_decoding()
-        codecs.questions.prepare_decoding()
+    share_store_codecs()
+    codecs = CallCodecs.of(StoreMachine)
+    codecs.commands.prepare_decoding()
+    codecs.questions.prepare_decoding()
 
 
 def main():

@@ -1,4 +1,4 @@
-"""A member that writes all the time, on any version that has sessions.
+"""A member that writes all the time, on the last release or on this checkout.
 
 Arguments: the parent of its data directory, its id, and settings as JSON.  It appends each acknowledged write to the
 file ``acknowledged``.  A line of its input names a method and arguments, and gets one line in reply, both as JSON.
@@ -59,13 +59,7 @@ class SecondLedger(ComparedLedger):
             self.lines = self.lines["lines"]
 
 
-class SecondAllAlong(ComparedLedger):
-    """It had this version before clusters switched."""
-
-    state_version = 2
-
-
-MACHINES = {each.__name__: each for each in (ComparedLedger, SecondLedger, SecondAllAlong)}
+MACHINES = {each.__name__: each for each in (ComparedLedger, SecondLedger)}
 
 
 async def until(condition):
@@ -113,12 +107,6 @@ class Member:
     async def add_learner(self, name, address):
         await self.node.add_member(name, address, voter=False)
 
-    async def refusal_of(self, name, address):
-        try:
-            return await self.node.add_member(name, address)
-        except trio_raft.MembershipRefused as error:
-            return str(error)
-
     async def begin(self, method, *arguments):
         """Begin a change of the members that cannot end yet.  Returns when its plan is committed."""
         before = self.node.statistics().configuration_index
@@ -144,26 +132,24 @@ class Member:
         await self.node.snapshot()
 
     async def pay(self):
-        try:
-            return (await self.node.propose(Pay(1))).cents
-        except ValueError as error:
-            return str(error)
+        """A command that must be restored exactly, without its converter."""
+        return (await self.node.propose(Pay(1))).cents
+
+    async def key_names_cluster(self):
+        async with self.node.session() as session:
+            return "." in str(await session.new_key())
+
+    async def pause_and_resume(self):
+        await self.node.pause_writes()
+        await self.node.resume_writes()
 
     async def verify(self):
-        try:
-            verification = await self.node.verify()
-        except ValueError as error:
-            return str(error)
+        verification = await self.node.verify()
         return [sorted(verification.digests), verification.diverged, verification.missing]
 
     async def status(self):
         status = await self.node.status()
         return [status.leader, [[each.code, each.member] for each in status.problems]]
-
-    async def wait_version(self, version):
-        while (await self.node.status()).state_version != version:  # noqa: ASYNC110
-            await trio.sleep(0.05)
-        await self.node.barrier()
 
     async def wait_snapshot(self, version):
         """A member that is behind gets the leader's, and takes none."""

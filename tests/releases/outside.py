@@ -30,8 +30,6 @@ class Board(trio_raft.StateMachine[str, int]):
     def query(self, text: str) -> int:
         if text == "refused":
             raise trio_raft.Rejected("no such query")
-        if text == "wait":
-            raise trio_raft.NotYet(text)
         return self.commands.count(text)
 
 

@@ -1,7 +1,7 @@
-"""A member of a store, or a client, on any version that has the store.
+"""A member of a store, or a client, on the last release or on this checkout.
 
     member MEMBERS DIRECTORY ID
-    client MEMBERS [ID]             with an id, it can reach only that member
+    client MEMBERS
 
 MEMBERS is JSON.  A line of its input names a method and arguments, and gets one line in reply, both as JSON.
 """
@@ -13,31 +13,17 @@ import secrets
 import sys
 from contextlib import asynccontextmanager
 from pathlib import Path
-from unittest import mock
 
 import trio
 
 import trio_raft
 from tests.releases.member import SETTINGS
 from tests.support.extent import extent
-from trio_raft.store import Add, Conflict, InvalidArgument, Push, StoreFull, StoreMachine, open_store, use_store
+from trio_raft.store import Add, Push, StoreMachine, open_store, use_store
 
 TTL = 60
 TOGETHER = extent(8, 20)
 SECONDS_BETWEEN_JOBS = extent(0.4, 0.2)
-
-
-class OneAddress(trio_raft.TCPTransport):
-    """Keeps a client from moving to the leader."""
-
-    def __init__(self, address):
-        super().__init__(only_loopback=True)
-        self.address = address
-
-    async def dial(self, address):
-        if address != self.address:
-            raise OSError("no route")
-        return await super().dial(address)
 
 
 class User:
@@ -56,9 +42,6 @@ class User:
         await node.wait_leader()
         if await node.verify_leader() != node.node_id:
             await node.transfer_leadership(node.node_id)
-
-    async def leader(self):
-        return await self.store.node.verify_leader()
 
     async def snapshot(self):
         await self.store.node.snapshot()
@@ -111,7 +94,7 @@ class User:
         return self.pushed
 
     async def start_worker(self):
-        """Not for 0.3.0.  Half of the jobs fail once, and half are finished by their write."""
+        """Half of the jobs fail once, and half are finished by their write."""
 
         async def work(job):
             self.calls += 1
@@ -138,17 +121,7 @@ class User:
             await trio.sleep(0.1)
         return [job.value for job in (await self.store.list_jobs("shared/failed")).items]
 
-    async def store_format(self):
-        return self.store.node.machine.state_version
-
     # ------------------------------------------------------------------------------------ checks
-
-    async def push(self, queue, value):
-        await self.store.push(queue, value)
-
-    async def take(self, queue):
-        async with self.store.take(queue) as job:
-            return [job.value, job.attempt]
 
     async def count_under_lock(self, name, count):
         """Take a lock so many times, in the background.  ``counted`` returns what each turn counted under it."""
@@ -181,8 +154,8 @@ class User:
                 break
         return counts
 
-    async def use_format_1(self):
-        """Calls that work in both formats."""
+    async def probe(self):
+        """Use a lock and a queue.  Returns the number of probes so far, by all processes."""
         store = self.store
         async with store.lock("probe") as lock:
             await store.push("probe", 1, holding=lock)
@@ -192,7 +165,7 @@ class User:
         return (await store.get("probes")).value
 
     async def add_together(self):
-        """In batches, where the cluster can read them."""
+        """These calls go in batches."""
         key, sums = f"together/{secrets.token_hex(8)}", []
 
         async def add():
@@ -204,61 +177,6 @@ class User:
                 nursery.start_soon(add)
         assert sorted(sums) == [*range(1, TOGETHER + 1)]
 
-    async def count_batches(self):
-        """Not for 0.3.0: the batches of commits that ``add_together`` sends."""
-        calls = sys.modules[type(self.store._calls).__module__]  # Its name differs between the releases.
-        with mock.patch.object(calls, "batch_of", wraps=calls.batch_of) as batch_of:
-            await self.add_together()
-        return batch_of.call_count
-
-    async def use_format_2(self):
-        """Returns the refusal of each call, or None."""
-        store, stamp = self.store, await self.store.push("new", 1)
-
-        async def take():
-            async with store.take("new", attempts=2, backoff=1):
-                pass
-
-        calls = {
-            "attempts": take,
-            "delay": lambda: store.push("delayed", 1, delay=3600),
-            "ttl": lambda: store.add("new/counter", ttl=3600),
-            "1 MiB": lambda: store.put("new/large", bytes(1 << 20)),
-            "delete_prefix": lambda: store.delete_prefix("new/"),
-            "requeue_job": lambda: store.requeue_job(stamp),
-            "delete_job": lambda: store.delete_job(stamp),
-            "end_lock": lambda: store.end_lock("absent", stamp),
-        }
-        refusals = dict.fromkeys(calls)
-        for name, call in calls.items():
-            try:
-                await call()
-            except InvalidArgument as error:
-                refusals[name] = str(error)
-            except Conflict:
-                assert name in ("requeue_job", "delete_job", "end_lock")  # The store has looked for it.
-        return refusals
-
-    async def put_in(self, namespace, most):
-        """How many values of 2,000 bytes the store takes."""
-        for count in range(most):
-            try:
-                await self.store.put(f"{namespace}/{secrets.token_hex(4)}", bytes(2000))
-            except StoreFull:
-                return count
-        return most
-
-    async def call_store(self, method, *arguments):
-        """The text of its refusal, if there is one."""
-        try:
-            await getattr(self.store, method)(*arguments)
-        except InvalidArgument as error:
-            return str(error)
-        return None
-
-    async def queues(self):
-        return {each.name: each.waiting + each.taken for each in (await self.store.list_queues()).items}
-
 
 def member(members, directory, name):
     settings = {"members": members, "data_directory": Path(directory, name), "max_clients": 10, **SETTINGS}
@@ -267,16 +185,15 @@ def member(members, directory, name):
 
 
 @asynccontextmanager
-async def client(members, only=None):
-    transport = only and OneAddress(members[only])
-    opening = trio_raft.open_client(members, "store", StoreMachine, transport=transport)
+async def client(members):
+    opening = trio_raft.open_client(members, "store", StoreMachine)
     async with opening as connected, use_store(connected) as store:
         yield store
 
 
-async def main(role, members, *arguments, kind=User):
+async def main(role, members, *arguments):
     async with globals()[role](json.loads(members), *arguments) as store, trio.open_nursery() as nursery:
-        user = kind(store, nursery)
+        user = User(store, nursery)
         while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
             name, *arguments = json.loads(line)
             print(json.dumps(await getattr(user, name)(*arguments)), flush=True)  # noqa: T201

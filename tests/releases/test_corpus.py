@@ -1,6 +1,5 @@
-"""The programs of ``tests/corpus/`` observe on this checkout what they observe on the last releases."""
+"""The programs of ``tests/corpus/`` observe on this checkout what they observe on the last release."""
 
-import functools
 import os
 
 import pytest
@@ -8,11 +7,11 @@ import pytest
 from tests.corpus import way_back
 from tests.corpus.comparisons import complaint, read_list
 from tests.corpus.program import NAMES, module_of
-from tests.corpus.releases import RELEASES, NotInRelease, Release
+from tests.corpus.releases import NotInRelease, Release
 from tests.support.extent import extent
-from tests.support.releases import NoHistory
+from tests.support.releases import LAST, LAST_NUMBER, NoHistory
 
-# One worker runs each program once on this checkout, and starts one process for each release.
+# One worker runs each program once on this checkout, and starts one process for the release.
 pytestmark = pytest.mark.xdist_group("corpus")
 
 SEES_ITS_PACKAGE = "tests.corpus.wrong_programs:SeesItsPackage"
@@ -22,22 +21,16 @@ UPGRADED = extent([name for name in NAMES if name.startswith("next_")], NAMES)
 """These go on from the release's files.  With a second version, they change their class and the release at once."""
 
 
-@functools.cache
-def release_named(name):
+@pytest.fixture(scope="module")
+def release():
     try:
-        return Release(name, [*map(module_of, NAMES), SEES_ITS_PACKAGE])
+        return Release([*map(module_of, NAMES), SEES_ITS_PACKAGE])
     except NoHistory as error:
         (pytest.fail if os.environ.get("CI") else pytest.skip)(str(error))
 
 
-@pytest.fixture(scope="module", params=extent([way_back.RELEASE], RELEASES))
-def release(request):
-    return release_named(request.param)
-
-
 @pytest.fixture(scope="module")
-def go_back():
-    release_named(way_back.RELEASE)  # It skips the test if the history is missing.
+def go_back(release):
     with way_back.open_comparison() as compare:
         yield compare
 
@@ -47,21 +40,21 @@ def test_a_program_observes_what_it_did_on_the_release(release, name):
     try:
         differences = release.compare(module_of(name))
     except NotInRelease as reason:
-        assert not complaint(name, release.name, [], read_list())
+        assert not complaint(name, LAST_NUMBER, [], read_list())
         pytest.skip(str(reason))
-    assert not (found := complaint(name, release.name, differences, read_list())), found
+    assert not (found := complaint(name, LAST_NUMBER, differences, read_list())), found
 
 
 def test_a_program_that_sees_the_release_differs(release):
     first, *_ = release.compare(SEES_ITS_PACKAGE)
-    assert RELEASES[release.name] in first.expected
+    assert LAST in first.expected
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_program_observes_the_same_after_going_back_and_forward(go_back, name):
-    if module_of(name) not in release_named(way_back.RELEASE).running:
+def test_a_program_observes_the_same_after_going_back_and_forward(release, go_back, name):
+    if module_of(name) not in release.running:
         assert not complaint(name, way_back.COMPARISON, [], read_list())
-        pytest.skip(f"it does not run on {way_back.RELEASE}")
+        pytest.skip(f"it does not run on {LAST_NUMBER}")
     found = go_back(module_of(name), upgrades=name in UPGRADED)
     complaints = [complaint(name, comparison, differences, read_list()) for comparison, differences in found.items()]
     assert not any(complaints), "\n".join(filter(None, complaints))

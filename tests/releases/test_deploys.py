@@ -4,14 +4,13 @@ import os
 
 import pytest
 
-from tests.corpus.releases import RELEASES
 from tests.deploys import trial
 from tests.deploys.drawing import draw
-from tests.deploys.release import RELEASE, open_release
+from tests.deploys.release import open_release
 from tests.deploys.shrinking import shrink
 from tests.deploys.trial import Fault
 from tests.deploys.verdicts import Judge
-from tests.support.releases import NoHistory
+from tests.support.releases import LAST, NoHistory
 
 
 def running(commit):
@@ -24,7 +23,7 @@ def running(commit):
 
 @pytest.fixture(scope="module")
 def on_last_release():
-    yield from running(RELEASES[RELEASE])
+    yield from running(LAST)
 
 
 @pytest.fixture(scope="module")
@@ -43,16 +42,19 @@ def test_a_drawn_deploy_keeps_the_rules(on_last_release, seed):
     assert not failures, f"To shrink it: python -m tests.deploys --seeds {seed}:{seed + 1}\n{failures[0]}"
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("seed", "fault"), FAULTS_OF_RELEASE.items())
 def test_the_generator_finds_a_fault_of_the_release(on_release, seed, fault):
     assert fault in [each.fault for each in Judge(on_release).failures(draw(seed))]
 
 
+@pytest.mark.soak
 def test_a_deploy_that_works_only_on_the_other_code_is_a_regression(on_release):
     swapped = Judge(on_release, trial.run, is_quick=True)
     assert Fault.REGRESSION in [each.fault for each in swapped.failures(draw(441)._replace(lone_steps=()))]
 
 
+@pytest.mark.soak
 def test_a_failure_shrinks_to_two_small_classes(on_release):
     judge = Judge(on_release)
     [failure] = judge.failures(draw(3963)._replace(rolling_steps=()))

@@ -1,4 +1,4 @@
-"""Plain-Python processes count and read through kills, pauses and partitions, with TLS and a member of 0.5.0."""
+"""Plain-Python processes count and read through kills, pauses and partitions, with TLS and an old member."""
 
 import itertools
 import json
@@ -20,12 +20,13 @@ from tests.support.extent import extent
 from tests.support.patience import PATIENT
 from tests.support.ports import held_ports
 from tests.support.relay import Relay
+from tests.support.releases import LAST
 from tests.support.tls import Authority
 from trio_raft import sync
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc to tell who has dialled")
 
-RELEASES = {"n1": "3f7d2314", "n2": None, "n3": None}
+RELEASES = {"n1": LAST, "n2": None, "n3": None}
 USERS, ROUNDS = extent(3, 16), extent(1, 8)
 
 
@@ -148,7 +149,7 @@ class Fleet:
             run_tool("transfer", "n1", "--data-directory", self._directory / "n1", "--timeout=5s", check=False)
             return any(call.short_way_to == "n1" for user in self.users for call in user.read())
 
-        wait_for(has_served, "the short way to the member of 0.5.0", 2 * TIMEOUT_SECONDS)
+        wait_for(has_served, "the short way to the member of the last release", 2 * TIMEOUT_SECONDS)
 
 
 def first_violation(calls):

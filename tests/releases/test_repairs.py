@@ -20,11 +20,6 @@ MIXTURES = [each for each in itertools.product([LAST, NEW], repeat=3) if len(set
 """The releases of n1, n2 and n3."""
 
 
-@pytest.fixture
-def old():
-    return LAST
-
-
 async def check_all_go_on_from(cluster, income):
     assert await cluster.call_all("income") == [[income, "serves"]] * 3
     assert await cluster.call("n2", "differ", dict.fromkeys(FOUNDERS, 5)) == []
