@@ -10,7 +10,7 @@ from trio_raft._calls.versions import Code
 from trio_raft._errors import ConfigurationError, StateMachineError, StorageError, error_text, is_wrong_thread
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
-from trio_raft._server.machine.hooks import defines_expiry, hooks_of
+from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost, takes_snapshots
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import (
@@ -50,7 +50,7 @@ def describe_machine(host: MachineHost) -> MachineInfo:
     if host.guards_state and not defines_digest(host.machine):
         raise ConfigurationError("", f"{code.name} sets guards_state, so it must define state_digest")
     machine = host.machine
-    return MachineInfo(host, takes_snapshots(host), None, code, defines_expiry(machine), defines_check(machine))
+    return MachineInfo(host, takes_snapshots(host), None, code, hooks_of(machine).expiry, defines_check(machine))
 
 
 async def ask_next_expiry(host: MachineHost, version: int, environment: Environment) -> float:
