@@ -4,6 +4,7 @@ import logging
 import re
 import sys
 import types
+from contextlib import nullcontext
 
 import pytest
 import trio
@@ -285,16 +286,16 @@ class Shop(Replicated):
         ("done: list[int] = empty; jobs: list[int] = empty", 0),
     ],
 )
-def test_only_a_default_that_loses_its_sharing_is_warned_of(load, caplog, line, count):
+def test_only_a_default_that_loses_its_sharing_is_refused(load, line, count):
     shop = load(f"{LINKS}    {line}").Shop
-    shop()
-    shop()
-    assert len(logged(caplog, "separate copy")) == len(logged(caplog, "Shop.jobs")) == count
+    for _ in range(2):
+        with pytest.raises(TypeError, match=r"Shop\.jobs .* separate copy") if count else nullcontext():
+            shop()
 
 
-async def test_a_queue_that_a_command_creates_keeps_its_link(load, one_node, caplog):
-    split = load(f"{LINKS}    jobs: Queue = Queue()").Shop().jobs
-    assert split.head is not split.tail
+async def test_a_queue_that_a_command_creates_keeps_its_link(load, one_node):
+    with pytest.raises(TypeError, match="make the default None, and create the value in a command"):
+        load(f"{LINKS}    jobs: Queue = Queue()").Shop()
     for _ in range(2):
         shop = load(f"""{LINKS}
     jobs: Queue = None
@@ -305,7 +306,6 @@ async def test_a_queue_that_a_command_creates_keeps_its_link(load, one_node, cap
 """).Shop
         async with one_node(shop()) as node:
             assert await node.propose(shop.is_one())
-    assert len(logged(caplog, "make the default None, and create the value in a command")) == 1
 
 
 # ---------------------------------------------------------------------------------------- getters

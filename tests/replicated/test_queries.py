@@ -73,6 +73,24 @@ def test_in_a_large_state_a_new_item_is_noticed_once(caplog):
     assert caplog.text.count("Careless.inserts is a query") == 1
 
 
+def test_in_a_large_state_a_change_of_a_small_attribute_is_undone():
+    class Board(Careless):
+        scores: list[int] = [2, 1]
+
+        @query
+        def best(self, *, in_place: bool) -> int:
+            scores = self.scores if in_place else self.scores[:]
+            scores.sort()
+            return scores[-1]
+
+    machine = Board()
+    machine.fill(10_000)
+    assert machine.query(Board.best(in_place=False)) == 2
+    with pytest.raises(Rejected, match=r"has changed Board\.scores\. That was undone"):
+        machine.query(Board.best(in_place=True))
+    assert machine.scores == [2, 1]
+
+
 @pytest.mark.parametrize(("length", "calls"), [(10, 1), (200, 200)])
 def test_checks_go_on_after_many_calls(length, calls):
     class Late(trio_raft.Replicated):

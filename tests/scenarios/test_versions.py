@@ -550,12 +550,3 @@ async def test_a_version_must_be_a_positive_integer(tmp_path, version, wrap):
     with pytest.raises(ConfigurationError, match=r"Odd\.state_version is .*, but must be a positive integer"):
         await add_alone(tmp_path, wrap(kind()))
     assert [*tmp_path.iterdir()] == []
-
-
-async def test_an_older_method_of_the_same_name_is_not_called(tmp_path, caplog):
-    class Older(NewFormat):
-        def switch_version(self, number):
-            pytest.fail("it was called")
-
-    assert await add_alone(tmp_path, Older()) == (2, 1)
-    assert "Older.switch_version is never called by the node" in caplog.text

@@ -491,7 +491,9 @@ def stays_small(machines: Any) -> bool:
 @simulated
 async def test_time_limit() -> None:
     """A block that waits for something that never happens ends after ``time_limit`` virtual seconds."""
-    with pytest.raises(TooSlow, match=r"seed 0: the block did not end within 50 virtual seconds") as caught:
+    with pytest.raises(
+        TooSlow, match=r"seed 0: the block did not end within 50 .*ClusterSettings\(time_limit="
+    ) as caught:
         async with running_cluster(Counter, ClusterSettings(time_limit=50.0)):
             await trio.sleep_forever()
     assert "n2: " in str(caught.value)

@@ -1,0 +1,100 @@
+"""A method that has a hook's name is that hook, or the machine is refused."""
+
+import functools
+
+import pytest
+import trio
+
+import trio_raft
+from tests.simulation.simulated import Counter
+from trio_raft.testing import check_machine
+
+PRELUDE = """
+import functools, trio_raft
+def traced(method):
+    return functools.wraps(method)(lambda *arguments: method(*arguments))
+class App(trio_raft.Replicated):
+    @trio_raft.command
+    def add(self, amount: int) -> None: ...
+    """
+
+
+@pytest.mark.parametrize(
+    ("method", "cure"),
+    [
+        ("async def check(self, command): ...", "plain def check"),
+        ("@traced\n    async def check(self, command): ...", "plain def check"),
+        ("def check(self, command): yield", "plain def check"),
+        ("def check(self): ...", r"check\(self, command\)"),
+        ("def check(self, command) -> bool: ...", "raising Rejected"),
+        ("def check(self, command): return False", "raising Rejected"),
+        ("def check(self, command): return command.amount > 0", "raising Rejected"),
+        ("def switch_version(self, committed): ...", r"switch_version\(self, entry\)"),
+        ("async def switch_version(self, entry): ...", "plain def switch_version"),
+        ("def node_closed(self, reason): ...", r"node_closed\(self\)"),
+        ("def status_figures(self): ...", r"status_figures\(self, time\)"),
+        ("def expire(self, time): ...", "defines expire but not next_expiry"),
+        ("def next_expiry(self): ...", "defines next_expiry but not expire"),
+        ("def next_expiry(self): ...\n    async def expire(self, time): ...", "plain def expire"),
+        ("def next_expiry(self): ...\n    def expire(self, key, lifetime): ...", r"expire\(self, time\)"),
+        ("def next_expiry(self, key): ...\n    def expire(self, time): ...", r"next_expiry\(self\)"),
+    ],
+)
+async def test_a_misdeclared_hook_is_refused_before_any_file_is_made(load, config, method, cure):
+    app = load(PRELUDE + method)
+    with pytest.raises(trio_raft.ConfigurationError, match=cure):
+        async with trio_raft.open_node(config, app()):
+            pytest.fail("it has started")
+    assert not config.data_directory.exists()
+    with pytest.raises(trio_raft.ConfigurationError, match=cure):
+        check_machine(app, [app.add(1)])
+
+
+@pytest.mark.parametrize("member", [0, property(lambda _: 1 / 0)])
+async def test_the_simulator_refuses_a_hook_that_is_no_method(raft_cluster, member):
+    with pytest.raises(trio_raft.ConfigurationError, match=r"Own\.check has the name of a hook"):
+        async with raft_cluster(type("Own", (Counter,), {"check": member})):
+            pytest.fail("it has started")
+
+
+async def test_an_instance_may_have_attributes_of_these_names(raft_cluster):
+    class Own(Counter):
+        def __init__(self):
+            super().__init__()
+            self.check = self.query = self.expire = self.next_expiry = self.node_closed = 0
+
+    async with raft_cluster(Own, size=1) as cluster:
+        assert [await cluster.client().propose(1) for _ in range(7)] == list(range(1, 8))
+
+
+def traced(method):
+    return functools.wraps(method)(lambda *arguments: method(*arguments))  # noqa: PLW0108
+
+
+async def test_hooks_may_be_decorated_and_name_their_parameters_freely(raft_cluster):
+    class Own(Counter):
+        @traced
+        def check(self, amount: str):
+            def is_negative():
+                return amount < 0
+
+            if is_negative():
+                raise trio_raft.Rejected("negative")
+
+        def next_expiry(self):
+            return 0 if self.total else None
+
+        def expire(self, now: str) -> int:
+            self.total = 0
+            return 1
+
+        def status_figures(self, now):
+            yield trio_raft.Figure("answer", 42)
+
+    async with raft_cluster(Own, size=1) as cluster:
+        node = await cluster.wait_leader()
+        assert [await node.propose(1), await node.propose(1)] == [1, 1]
+        with pytest.raises(trio_raft.Rejected, match="negative"):
+            await node.propose(-1)
+        await trio.sleep(2)
+        assert [each.value for each in (await node.status()).figures] == [42]
