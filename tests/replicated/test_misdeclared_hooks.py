@@ -7,7 +7,7 @@ import trio
 
 import trio_raft
 from tests.simulation.simulated import Counter
-from trio_raft.testing import check_machine
+from trio_raft.testing import NodeFailed, check_machine
 
 PRELUDE = """
 import functools, trio_raft
@@ -52,7 +52,7 @@ async def test_a_misdeclared_hook_is_refused_before_any_file_is_made(load, confi
 
 @pytest.mark.parametrize("member", [0, property(lambda _: 1 / 0)])
 async def test_the_simulator_refuses_a_hook_that_is_no_method(raft_cluster, member):
-    with pytest.raises(trio_raft.ConfigurationError, match=r"Own\.check has the name of a hook"):
+    with pytest.raises(NodeFailed, match=r"Own\.check has the name of a hook"):
         async with raft_cluster(type("Own", (Counter,), {"check": member})):
             pytest.fail("it has started")
 

@@ -6,7 +6,7 @@ import pytest
 
 import trio_raft
 from tests.replicated.test_evolution import files_in
-from trio_raft.testing import check_machine
+from trio_raft.testing import NodeFailed, check_machine
 
 CONVERT = "self.amounts[0] *= 100"
 GUARD = "self.state_version < 2 <= entry.version"
@@ -109,7 +109,7 @@ async def test_the_hook_of_a_base_counts_only_if_it_is_called(load, raft_cluster
     class Replacing(Calling):
         def switch_version(self, entry): ...
 
-    with pytest.raises(trio_raft.ConfigurationError, match=r"of App\.switch_version would run again"):
+    with pytest.raises(NodeFailed, match=r"of App\.switch_version would run again"):
         async with raft_cluster(Calling):
             pytest.fail("it has started")
     async with raft_cluster(Replacing, size=1) as cluster:

@@ -4,7 +4,7 @@ import pytest
 
 import trio_raft
 from tests.sqlite.machines import Sql, with_migrations
-from trio_raft.testing import check_machine
+from trio_raft.testing import NodeFailed, check_machine
 
 TABLES = "create table users (id integer primary key); create table notes (user REFERENCES users on delete cascade);"
 ON = "PRAGMA foreign_keys=ON;"
@@ -36,7 +36,7 @@ async def test_keys_without_a_choice_are_refused_before_any_file_is_made(config,
 
 
 async def test_the_simulator_refuses_them_too(raft_cluster):
-    with pytest.raises(trio_raft.ConfigurationError, match="declares a foreign key"):
+    with pytest.raises(NodeFailed, match="declares a foreign key"):
         async with raft_cluster(with_migrations(TABLES)):
             pytest.fail("it has started")
 
