@@ -19,6 +19,7 @@ from typing import Any
 from trio_raft._node import Node
 from trio_raft._rules.state import Role
 from trio_raft._server.raft.core.server import Server
+from trio_raft._server.requests.forwarding import wait_until_current
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import EntryKind
 from trio_raft._types.messages import ServerId
@@ -126,7 +127,7 @@ async def _serves(cluster: Cluster[Any], leader: Node[Any]) -> bool:
         await cluster.clock.sleep(POLL_SECONDS)
     if server.leadership is leadership:
         with suppress(*NOT_TAKEN):
-            await leader.barrier()
+            await (wait_until_current(server) if server.trust.is_tied else leader.barrier())
             return True
     return False
 
