@@ -295,6 +295,16 @@ MESSAGES: dict[str, Message] = {
         state_bytes=400,
         database_free=1 << 20,
     ),
+    "status_reply_tie": StatusReply(
+        role="follower",
+        term=Term(7),
+        commit_index=LogIndex(45),
+        last_applied=LogIndex(44),
+        version="1.2.3",
+        votes=True,
+        trust="disputed",
+        is_tied=True,
+    ),
     "unsupported": Unsupported(message_type=77),
 }
 """File name → the message that it holds, with ``REQUEST_ID``."""

@@ -1,6 +1,7 @@
 """The shops of the accidents in ``repairs``.  ``sell`` books a sale, and returns its price.
 
-Each edit is written out, because only other source gives another code hash.
+Members refuse each other if their code hashes conflict.  So each edit is one that a hash misses: of a value or function
+that a factory gets, as from a file or a library.  Only the correction of a clock is an edit of the source.
 """
 
 import sqlite3
@@ -11,6 +12,7 @@ import attrs
 from trio_raft import Replicated, ReplicatedSQLite, command, query
 
 SCHEMA = "create table sales (number integer primary key, price integer)"
+NEW_COLUMN = "alter table sales add column tax integer default 20"
 
 
 @attrs.define
@@ -41,14 +43,23 @@ class DatabaseShop(ReplicatedSQLite):
 # ---------------------------------------------------------------------------------------- classes
 
 
-def usual_class():
-    class Shop(ClassShop):
+def priced_class(book, sale_class=Sale, base=ClassShop):
+    class Shop(base):
+        sold: dict[int, sale_class] = {}
+
         @command
         def sell(self, number: int) -> int:
-            self.sold[number] = Sale(100)
-            return 100
+            return book(self, number, sale_class)
 
     return Shop
+
+
+def booking(price, *more):
+    def book(shop, number, sale_class):
+        shop.sold[number] = sale_class(price, *more)
+        return price
+
+    return book
 
 
 def counting_class():
@@ -71,54 +82,39 @@ def class_with_clock(now):
     return Shop
 
 
-def dearer_class():
-    class Shop(ClassShop):
-        @command
-        def sell(self, number: int) -> int:
-            self.sold[number] = Sale(120)
-            return 120
-
-    return Shop
-
-
 def class_with_attribute():
-    class Shop(ClassShop):
+    class TaxingShop(ClassShop):
         tax: int = 0
 
-        @command
-        def sell(self, number: int) -> int:
-            self.sold[number] = Sale(120)
-            self.tax += 20
-            return 120
+    def book(shop, number, sale_class):
+        shop.tax += 20
+        return booking(120)(shop, number, sale_class)
 
-    return Shop
+    return priced_class(book, base=TaxingShop)
+
+
+def class_with_version():
+    class NextShop(ClassShop):
+        state_version = 2
+
+    return priced_class(booking(120), base=NextShop)
 
 
 def class_with_field():
-    @attrs.define
-    class Sale:
-        price: int
-        tax: int = 0
-
-    class Shop(ClassShop):
-        sold: dict[int, Sale] = {}
-
-        @command
-        def sell(self, number: int) -> int:
-            self.sold[number] = Sale(120, 20)
-            return 120
-
-    return Shop
+    sale_class = attrs.make_class("Sale", {"price": attrs.field(type=int), "tax": attrs.field(type=int, default=0)})
+    return priced_class(booking(120, 20), sale_class)
 
 
 # ---------------------------------------------------------------------------------------- databases
 
 
-def usual_database():
+def priced_database(price, *scripts):
     class Shop(DatabaseShop):
+        migrations = (SCHEMA, *scripts)
+
         @command
         def sell(self, number: int) -> int:
-            return self.book(number, 100)
+            return self.book(number, price)
 
     return Shop
 
@@ -141,33 +137,18 @@ def database_with_clock(now):
     return Shop
 
 
-def dearer_database():
-    class Shop(DatabaseShop):
-        @command
-        def sell(self, number: int) -> int:
-            return self.book(number, 120)
-
-    return Shop
-
-
-def database_with_column():
-    class Shop(DatabaseShop):
-        migrations = (SCHEMA, "alter table sales add column tax integer default 20")
-
-        @command
-        def sell(self, number: int) -> int:
-            return self.book(number, 120)
-
-    return Shop
-
-
-USUAL = {"class": usual_class(), "database": usual_database()}
+USUAL = {"class": priced_class(booking(100)), "database": priced_database(100)}
 COUNTING = {"class": counting_class(), "database": counting_database()}
 """Their prices depend on the earlier sales, so that damage shows in the results."""
 WITH_CLOCK = {"class": class_with_clock, "database": database_with_clock}
 EDITS = {
-    "class": {"a price": dearer_class(), "an attribute": class_with_attribute(), "a field": class_with_field()},
-    "database": {"a price": dearer_database(), "a column": database_with_column()},
+    "class": {
+        "a price": priced_class(booking(120)),
+        "an attribute": class_with_attribute(),
+        "a field": class_with_field(),
+        "a version": class_with_version(),
+    },
+    "database": {"a price": priced_database(120), "a column": priced_database(120, NEW_COLUMN)},
 }
 
 
