@@ -97,7 +97,7 @@ class HeldSorts:
             count = len(values.values) if len(classes) == 1 else countOf(map(type, values.values), cls)
             self._counts[place][exact_sort(cls)] += count
         found = defaultdict[Block, list[int]](list)
-        for block, row in map(self._view.graph.find, values.numbers()):
+        for block, row in self._view.graph.find_all(list(values.numbers())):
             found[block].append(row)
         for block, rows in found.items():
             self._counts[place][exact_sort(self._view.sort_of(block).layout.cls, block.kind.form)] += len(rows)
