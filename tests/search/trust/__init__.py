@@ -13,6 +13,7 @@ properties judge by nothing else.  These words have a precise meaning:
   outvoted nor a copy, and found no majority.  It does so until a majority or the operator decides.
 * A *copy* is a state that was taken while the giver or the taker knew a difference or had a copy, or while the taker
   was outvoted or chosen.  What only a third member knows does not count, and neither does what a lost disk knew.
+* A member *knows of a tie* if it knows a difference or has a copy, and is not outvoted.
 * A *majority* is a quorum with one state, of which none is a copy.
 * A state *may be the only right one* if it is no copy, and it is replaced by a copy or by a chosen state.
 

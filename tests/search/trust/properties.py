@@ -26,6 +26,8 @@ class Broken(enum.Enum):
     FENCED_TIES = "a fenced member makes a tie"
     COPY_TIES = "a copy makes a tie"
     # V6
+    TIED_ANSWERS = "a member answers calls, although it knows of a tie"
+    FALSE_STOP = "a member answers no calls, although it knows of no tie"
     NO_SERVICE = "a member is fenced, although nothing speaks against it"
     NO_LEADER = "the cluster does not serve, although a voter with the log may"
     NO_RETURN = "a member gets no state from a leader that serves"
@@ -44,6 +46,10 @@ def require(holds, broken):
         raise Violation(broken)
 
 
+def require_answers(answers, *, knows_tie):
+    require(answers != knows_tie, Broken.TIED_ANSWERS if answers else Broken.FALSE_STOP)
+
+
 def check_member(trust, past):
     for condition in ApplyCondition:
         may = rules.permissions(trust, condition)
@@ -51,9 +57,10 @@ def check_member(trust, past):
         require(is_able or not may.apply, Broken.UNABLE_APPLIES)
         # Calls wait at a waiting member, which answers none before it applies entries again.
         if past.is_outvoted or condition in (ApplyCondition.REFUSED, ApplyCondition.HALTED):
-            require(not may.serve, Broken.FENCED_SERVES)
+            require(not (may.serve or may.answer), Broken.FENCED_SERVES)
         else:
             require(may.serve, Broken.NO_SERVICE)
+            require_answers(may.answer, knows_tie=past.knows_tie)
         if past.is_outvoted or not is_able:
             require(not may.lead, Broken.FENCED_LEADS)
             require(not may.give, Broken.FENCED_GIVES)
@@ -64,17 +71,23 @@ def check_member(trust, past):
         # An outvoted member that applied nothing would have no digest for a majority to confirm.
         require(may.apply or not is_able, Broken.MAJORITY_IGNORED)
     is_reported = any(each.code == "diverged" for each in problems_of("n1", trust, ApplyCondition.ABLE))
-    if (past.knows_difference or past.is_copy) and not past.is_outvoted:
+    if past.knows_tie:
         require(is_reported, Broken.DIFFERENCE_FORGOTTEN)
     else:
         require(not is_reported, Broken.FALSE_ALARM)
 
 
-def problems_of(name, trust, condition):
-    """What a real member reports of itself."""
+def started_with(saved, name="n1"):
+    """The trust of a real member that starts with these notes."""
     events = SimpleNamespace(publish=lambda event: None, publish_finding=lambda event: None)
     member = MemberTrust(SimpleNamespace(node_id=name, events=events, note_trust_changed=lambda: None))
-    member.begin(SavedTrust(trust, since=1), notes=None, hooks=None)
+    member.begin(SavedTrust.of(saved.notes()), notes=None, hooks=None)
+    return member
+
+
+def problems_of(name, trust, condition):
+    """What a real member reports of itself."""
+    member = started_with(SavedTrust(trust, since=1), name)
     if condition is ApplyCondition.HALTED:
         member.halt(SimpleNamespace(problem="it lacks a command", remedy="Deploy that command"), "")
     elif condition is ApplyCondition.REFUSED:

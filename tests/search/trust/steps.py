@@ -3,7 +3,7 @@
 from itertools import combinations
 from typing import NamedTuple
 
-from tests.search.trust.properties import Broken, require
+from tests.search.trust.properties import Broken, require, require_answers, started_with
 from trio_raft._rules import trust as rules
 from trio_raft._rules.trust import ApplyCondition, Finding, Opinion, Trust
 from trio_raft._server.trust.member_trust import SavedTrust
@@ -16,6 +16,10 @@ class Past(NamedTuple):
     is_copy: bool = False
     is_outvoted: bool = False
     is_chosen: bool = False
+
+    @property
+    def knows_tie(self):
+        return (self.knows_difference or self.is_copy) and not self.is_outvoted
 
 
 CLEAN = Past()
@@ -41,6 +45,7 @@ def steps(cluster, states):
         yield place, "loses its disk, and replays the log", (Member, member.state)
         yield place, "is unfenced", (_is_unfenced, member, ApplyCondition.ABLE)
         yield place, "refuses its replay, and is unfenced", (_is_unfenced, member, ApplyCondition.REFUSED)
+        yield place, "is kept by a repair that fails, and restarts", (_is_kept, member)
         for count in range(len(cluster)):
             for reached in combinations(others, count):
                 seen = (member, *(cluster[each] for each in reached))
@@ -48,6 +53,7 @@ def steps(cluster, states):
                 yield place, what, (_compares, seen, len(cluster))
         for leader in others:
             giver = cluster[leader]
+            yield place, f"hears a heartbeat of {name(leader)}", (_hears, member, giver)
             if rules.permissions(giver.trust).give:
                 source = f"while {name(leader)} leads"
                 yield place, f"loses its disk {source}", (_takes, Member(), giver)
@@ -67,6 +73,23 @@ def _restarts(member):
 def _is_unfenced(member, condition):
     is_in_doubt = member.past != CLEAN or condition is ApplyCondition.REFUSED
     return Member(member.state, rules.after_unfence(member.trust, condition), Past(is_chosen=is_in_doubt))
+
+
+def _is_kept(member):
+    """As after ``unfence``, but a tie is not over before a majority has that state."""
+    kept = _is_unfenced(member, ApplyCondition.ABLE)
+    restarted = started_with(SavedTrust(kept.trust, since=1, awaits_majority=member.past.knows_tie))
+    if kept.past.is_chosen and rules.permissions(kept.trust).answer:  # ``check_member`` judges the table.
+        require_answers(restarted.may.answer, knows_tie=member.past.knows_tie)
+    return kept
+
+
+def _hears(member, leader):
+    """A member in no doubt has missed the comparison by which its leader knows of a tie."""
+    is_held_back = rules.is_held_back(member.trust, leader.trust, awaits_majority=False)
+    if rules.permissions(member.trust).answer:
+        require_answers(not is_held_back, knows_tie=member.past == CLEAN and leader.past.knows_tie)
+    return member
 
 
 # ------------------------------------------------------------------------------------------ comparisons
