@@ -33,5 +33,5 @@ class Call:
 def fence(server):
     """It serves no call any more, but still applies entries."""
     server.trust.condition = ApplyCondition.HALTED
-    server.trust.may = server.trust.may._replace(serve=False)
+    server.trust.may = server.trust.may._replace(serve=False, answer=False)
     server.note_trust_changed()
