@@ -59,6 +59,8 @@ async def migrating(old, new, *, size=3, trial=0, leader=0, followers=0, next_co
 
     class Slow(new):
         def switch_version(self, entry):
+            if self.state_version >= entry.version:
+                return
             for member in members_with(self):
                 seconds = followers
                 if cluster.nodes[member].statistics().role == "leader" and leaders_runs:

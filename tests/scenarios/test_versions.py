@@ -405,7 +405,8 @@ async def test_a_machine_with_its_own_storage_is_migrated_once(tmp_path):
 
         def switch_version(self, entry):
             assert (self.state_version, entry.version) == (1, 3)
-            disk.update(index=entry.index, total=disk["total"] * 100)
+            if self.state_version < 3 <= entry.version:
+                disk.update(index=entry.index, total=disk["total"] * 100)
 
     await add_alone(tmp_path, Stored())
     async with alone(tmp_path, Migrating()) as node:

@@ -155,7 +155,7 @@ def database(first, *later, hook="", opening=""):
             db.executescript(opening)
 
         def switch_version(self, entry):
-            if entry.version > 2:
+            if 2 <= self.state_version < entry.version:
                 self.db.executescript(hook)
 
     return Drawn

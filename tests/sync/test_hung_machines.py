@@ -196,7 +196,8 @@ def test_the_status_tells_a_trial_from_the_real_migration(config, tmp_path, capl
             db.create_function("pause", 0, lambda: pause(is_in_script))
 
         def switch_version(self, entry):
-            pause(not is_in_script)
+            if self.state_version < entry.version:
+                pause(not is_in_script)
 
     with serving(config, Old(tmp_path / "n1.db")):
         pass
