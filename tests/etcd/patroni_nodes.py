@@ -1,7 +1,5 @@
 """Patroni as it comes from PyPI, with a real PostgreSQL."""
 
-import os
-import pwd
 import secrets
 import shutil
 import signal
@@ -19,6 +17,7 @@ import yaml
 from tests.etcd.programs import DEADLINE_SECONDS, eventually, missing, plain_environment
 from tests.processes.programs import processes_naming
 from tests.support.ports import held_ports
+from tests.support.users import without_root
 
 SCOPE = "orders"
 PASSWORD = secrets.token_hex()
@@ -78,7 +77,7 @@ class Node:
     def start(self) -> None:
         with self._log.open("ab") as log:
             self._patroni = subprocess.Popen(
-                [*_without_root(), sys.executable, "-m", "patroni", self.settings],
+                [*without_root(), sys.executable, "-m", "patroni", self.settings],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -201,22 +200,3 @@ def _postgres_programs() -> Path:
     """Debian keeps them off the PATH."""
     found = shutil.which("postgres") or max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=None)
     return Path(found or missing("PostgreSQL (Debian: postgresql)")).resolve().parent
-
-
-def _without_root() -> list[str]:
-    """What to put before a command, because PostgreSQL refuses to run as root.
-
-    The other user keeps root's access to files: the interpreter, the checkout and pytest's directories may be private.
-    """
-    if os.geteuid() != 0:
-        return []
-    nobody = pwd.getpwnam("nobody")
-    return [
-        shutil.which("setpriv") or missing("setpriv (Debian: util-linux), or another user than root"),
-        f"--reuid={nobody.pw_uid}",
-        f"--regid={nobody.pw_gid}",
-        "--clear-groups",
-        "--inh-caps=+dac_override",
-        "--ambient-caps=+dac_override",
-        "--securebits=+no_setuid_fixup",  # access(2) then counts that capability too
-    ]

@@ -39,37 +39,37 @@ def haproxy_of_the_manual(cluster):
 
 
 @contextmanager
-def haproxy(directory, cluster, text):
+def haproxy(directory, cluster, text, *, before=()):
     """``text`` is a configuration with the line ``bind :2379``."""
     assert "bind :2379\n" in text
     with held_ports() as [port]:
         file = directory / "haproxy.cfg"
         file.write_text(text.replace("bind :2379", f"bind 127.0.0.1:{port}"))
         # Without -n, it allocates memory for as many connections as the hard limit of open files allows.
-        command = [_program("haproxy", "haproxy"), "-db", "-n", "100", "-f", file]
+        command = [*before, _program("haproxy", "haproxy"), "-db", "-n", "100", "-f", file]
         with _serving(Server("haproxy", command, port, directory, context=cluster.members[0].context)) as proxy:
             yield proxy
 
 
 @contextmanager
-def nginx(directory, cluster, settings=""):
-    """With the default of every other setting that affects a request."""
+def nginx(directory, cluster, settings="", *, before=(), status=200):
+    """With the default of every other setting that affects a request.  Waits until one gets ``status``."""
     with held_ports() as [port]:
         temporary = (f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
         servers = (f"server 127.0.0.1:{member.port};" for member in cluster.members)
         file = directory / "nginx.conf"
         parts = {"temporary": " ".join(temporary), "servers": " ".join(servers), "port": port, "settings": settings}
         file.write_text(NGINX % parts)
-        command = [_program("nginx", "nginx-light"), "-e", "stderr", "-p", directory, "-c", file]
-        with _serving(Server("nginx", command, port, directory)) as proxy:
+        command = [*before, _program("nginx", "nginx-light"), "-e", "stderr", "-p", directory, "-c", file]
+        with _serving(Server("nginx", command, port, directory), status) as proxy:
             yield proxy
 
 
 @contextmanager
-def _serving(proxy):
+def _serving(proxy, status=200):
     with running(proxy):
         try:
-            proxy.wait_until_ready()
+            proxy.wait_until_ready(status)
             yield proxy
         finally:
             print(f"---- {proxy.name}\n{proxy.log}")  # noqa: T201  # pytest shows it after a failure

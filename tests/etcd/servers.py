@@ -105,10 +105,10 @@ class Server:
         """Of its status: its ids, revision and term."""
         return self.post("/v3/maintenance/status")[1]["header"]
 
-    def wait_until_ready(self):
+    def wait_until_ready(self, status=200):
         def is_ready():
             assert self.is_running, self.log
-            return self.post("/v3/kv/range", {"key": "AA=="})[0] == 200
+            return self.post("/v3/kv/range", {"key": "AA=="})[0] == status
 
         wait_for(is_ready, f"{self.name}, whose log is {self.log_file}")
 

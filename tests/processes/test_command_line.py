@@ -1,20 +1,23 @@
 """``trio-raft serve`` and its clients, as real processes."""
 
+import http.client
 import json
 import os
 import pty
 import select
 import signal
+import socket
 import subprocess
 import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
 import trio
 
 import trio_raft
+import trio_raft.sync
 from tests.processes.programs import OWN_SESSION, STEADY_FLAGS
 from tests.support.ports import held_ports
 from trio_raft.store import Put, connect_store, open_store
@@ -322,3 +325,35 @@ def test_guard_survives_signals_to_the_whole_service(stubborn):
         os.kill(guard, number)
     holder.kill()
     assert select.select([alive], [], [], PATIENCE)[0]
+
+
+def test_open_store_with_a_path_opens_no_port(shell):
+    def ports():
+        found = set()
+        for number in map(int, os.listdir("/dev/fd")):
+            with suppress(OSError), socket.fromfd(number, socket.AF_INET, socket.SOCK_STREAM) as each:
+                if each.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and isinstance(each.getsockname(), tuple):
+                    found.add(each.getsockname())
+        return found
+
+    before = ports()
+    with trio_raft.sync.open_store(shell.directory / "data") as store:
+        store.put("key", 1)
+        assert ports() == before
+        assert b"verified backup" in shell.run("backup", "saved", "-d", "data")
+
+
+@pytest.mark.parametrize(("listening", "foreign"), [("127.0.0.1", 403), ("0.0.0.0", 200)])
+def test_http_on_loopback_refuses_the_host_of_a_rebound_page(shell, listening, foreign):
+    """A proxy names no port, or its own."""
+
+    def status(host):
+        with closing(http.client.HTTPConnection(shell.addresses[1], timeout=PATIENCE)) as connection:
+            connection.request("GET", "/status", headers={"Host": host})
+            return connection.getresponse().status
+
+    port = shell.addresses[1].split(":")[1]
+    shell.serve("--http", f"{listening}:{port}")
+    own = [f"{host}:{port}" for host in ("127.0.0.1", "[::1]", "LOCALHOST")]
+    assert {status(host) for host in (*own, "upstream", "raft.example", "raft.example:8443")} == {200}
+    assert status(f"page.example:{port}") == foreign

@@ -159,6 +159,22 @@ def test_new_cluster_has_the_rows_of_each_backup_of_the_day(host):
             assert node.query(Notes.texts()) == texts
 
 
+def test_an_empty_cluster_replaces_no_backup_until_the_operator_says_so(host):
+    """Neither on the old host, nor on a new one, which lacks the last file."""
+    need("restic")
+    with host.node("app") as node:
+        node.propose(Notes.add("tea"))
+        host.run(ENABLE)
+    good = host.backups()
+    with host.node("app"):
+        for step in ("true", 'rm "$BACKUP_FILE"'):
+            assert "move the file away" in host.run(f"{LOAD_SETTINGS}; {step}; {BACK_UP}", succeeds=False).stderr
+            assert host.backups() == good
+        keep_new = 'mv "$BACKUP_FILE" old; /opt/trio-raft/bin/trio-raft backup "$BACKUP_FILE" -d "$DATA_DIRECTORY"'
+        host.run(f"{LOAD_SETTINGS}; {keep_new}; {BACK_UP}")
+    assert host.backups() > good
+
+
 def test_only_a_stored_backup_removes_old_ones_and_sets_the_time(host):
     """Of three backups of a day long ago, the second is due. Some versions of restic keep the oldest."""
     need("restic")

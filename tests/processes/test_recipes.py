@@ -10,6 +10,7 @@ import socket
 
 import pytest
 
+import trio_raft.sync
 from tests.processes.programs import TIMEOUT_SECONDS
 from tests.processes.terminals import open_terminals, until
 from tests.support.manual import DOCS, blocks, section
@@ -184,6 +185,21 @@ def test_backups_rotate_only_after_a_good_one(terminals):
     new = new.rename(folder / "auto-20000101T030000Z.snapshot")  # The next run may be in the same second.
     assert terminals.start(command).end() == 5
     assert sorted(folder.iterdir()) == [lock, new, *others]
+
+
+def test_backups_of_an_unrelated_cluster_are_not_rotated_away(terminals):
+    """The newest of them is damaged, and so names no cluster."""
+    _, command = save(terminals, "Scheduled backups")
+    (folder := terminals.directory / "backups").mkdir()
+    with trio_raft.sync.open_store(terminals.directory / "earlier") as store:
+        store.put("key", 1)
+        assert terminals.start("trio-raft backup backups/auto-20000101T030000Z.snapshot -d earlier").end() == 0
+    for day in range(2, 9):
+        (folder / f"auto-2000010{day}T030000Z.snapshot").touch()
+    before = sorted(folder.glob("auto-*"))
+    refused = terminals.start(command)
+    assert (refused.end(), "of another cluster" in refused.output) == (1, True)
+    assert sorted(folder.glob("auto-*")) == before
 
 
 # ------------------------------------------------------------------------------------------- in an outage

@@ -59,9 +59,12 @@ async def test_crowd_leaves_in_turns_and_stays_spread_out(autojump_clock, dials)
         slow_down(cluster, sick)
         await trio.sleep(15)
         assert clients_of(cluster, sick) == [0]
-        assert min(clients_of(cluster, leader, other)) >= CLIENTS / 4
-        assert len(dials) == CLIENTS
-        assert most_at_once(dials) <= CLIENTS / 4
+        assert clients_of(cluster, leader, other) == [pytest.approx(CLIENTS / 2, abs=1)] * 2
+        for member in (leader, other):
+            own = [each for each in dials if each[1] == member]
+            assert len(own) == CLIENTS
+            assert most_at_once(own) <= CLIENTS / 4
+        assert len(dials) == 2 * CLIENTS
 
 
 async def test_move_loses_no_call_lock_or_change(autojump_clock):
@@ -124,15 +127,33 @@ async def test_crowd_behind_a_load_balancer_leaves(autojump_clock, monkeypatch):
         assert min(clients_of(cluster, leader, other)) > 0
 
 
-async def test_crowd_prefers_the_addresses_that_it_was_given(autojump_clock):
-    """The member that the program has left out may be far away."""
-    async with written_cluster() as (cluster, _, (leader, sick, near)), crowd_of(cluster, sick, near):
-        await trio.sleep(1)
-        assert clients_of(cluster, leader) == [0]
-        assert clients_of(cluster, sick) > [0]
-        slow_down(cluster, sick)
-        await trio.sleep(15)
-        assert clients_of(cluster, leader, sick, near) == [0, 0, CLIENTS]
+@pytest.mark.parametrize("crowded", [0, 2], ids=["leader", "follower"])
+async def test_crowd_goes_to_the_member_with_fewer_clients(autojump_clock, crowded):
+    """Even though the program has given only the address of the crowded one."""
+    async with written_cluster() as (cluster, _, ids), crowd_of(cluster, ids[crowded]):
+        sick, empty = ids[1], ids[2 - crowded]
+        cluster.network.refuse(ids[crowded])  # Only new connections.
+        async with crowd_of(cluster, sick, ids[crowded]):
+            await trio.sleep(1)
+            cluster.heal()
+            assert clients_of(cluster, ids[crowded], sick, empty) == [CLIENTS, CLIENTS, 0]
+            slow_down(cluster, sick)
+            await trio.sleep(15)
+            assert clients_of(cluster, ids[crowded], sick, empty) == [CLIENTS, 0, CLIENTS]
+
+
+@pytest.mark.parametrize("is_leader_reachable", [True, False])
+async def test_crowd_goes_to_a_distant_member_only_if_no_near_one_is_better(autojump_clock, is_leader_reachable):
+    async with written_cluster() as (cluster, _, (leader, sick, distant)):
+        for name in (f"client{number + 1}" for number in range(CLIENTS)):
+            cluster.network.set_delay(name, distant, 0.008)
+            if not is_leader_reachable:
+                cluster.network.refuse(leader, source=name)
+        async with crowd_of(cluster, sick):
+            await trio.sleep(1)
+            slow_down(cluster, sick)
+            await trio.sleep(15)
+            assert clients_of(cluster, leader if is_leader_reachable else distant) == [CLIENTS]
 
 
 async def test_crowd_behind_one_host_name_spreads_out(autojump_clock, monkeypatch):

@@ -1,7 +1,9 @@
 """The calls of the store with typed values, and with durations in each of their forms."""
 
+import copy
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 from datetime import date, timedelta
 
@@ -181,3 +183,24 @@ def test_settings_take_a_timedelta():
     assert Snapshots(interval=timedelta(minutes=1)) == Snapshots(interval=60)
     with pytest.raises(ConfigurationError, match=r"timeouts\.dial_timeout"):
         Timeouts(dial_timeout=timedelta(seconds=-1))
+
+
+def test_a_mirror_raises_for_a_misfit_and_serves_its_other_keys(address, name):
+    def show(revision):
+        deadline = time.monotonic() + PATIENCE
+        while limits.revision < revision:
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+
+    reads = [lambda each: each["bad"], lambda each: each.get("bad", 0), lambda each: "bad" in each]
+    reads += [dict, list, lambda each: {**each}, lambda each: each.items(), lambda each: each.values()]
+    with sync.connect_store(address) as store, store.mirror(f"{name}/", value_type=int) as limits:
+        store.put(f"{name}/bad", "50")
+        show(store.put(f"{name}/good", 1))
+        for mirror in (limits, copy.deepcopy(limits)):
+            for read in reads:
+                with pytest.raises(InvalidArgument, match=f"'{name}/bad' does not fit int"):
+                    read(mirror)
+            assert (mirror["good"], mirror.get("absent", 7), "absent" in mirror, len(mirror)) == (1, 7, False, 2)
+        show(store.put(f"{name}/bad", 50))
+        assert dict(limits) == {"good": 1, "bad": 50}

@@ -1,0 +1,111 @@
+"""The system names the user at the other end of a connection on loopback.  Real nodes: ``etcd/test_other_users.py``."""
+
+import errno
+import os
+import socket
+import struct
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from tests.support.users import needs_another_user
+from trio_raft._transport import local_users
+from trio_raft._transport.local_users import is_other_user
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the user")
+
+OTHER = 12345
+HOSTS = [("127.0.0.1", "127.0.0.1"), ("127.0.0.2", "127.0.0.2"), ("::1", "::1"), ("127.0.0.1", "::ffff:127.0.0.1")]
+"""Where the server listens, and what the client dials.  Java dials IPv4 addresses in the last form."""
+
+
+@contextmanager
+def connection(listening="127.0.0.1", dialled="127.0.0.1", *, user=None):
+    """Yields the accepted socket and the client's."""
+    own = os.geteuid()
+    families = [socket.AF_INET6 if ":" in host else socket.AF_INET for host in (listening, dialled)]
+    if socket.AF_INET6 in families:
+        try:
+            socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+        except OSError:
+            pytest.skip("this machine has no IPv6")
+    os.seteuid(own if user is None else user)
+    try:
+        client = socket.socket(families[1])
+    finally:
+        os.seteuid(own)
+    with client, socket.create_server((listening, 0), family=families[0]) as server:
+        client.connect((dialled, server.getsockname()[1]))
+        with server.accept()[0] as accepted:
+            yield accepted, client
+
+
+@pytest.mark.parametrize("hosts", HOSTS)
+def test_the_own_user_is_no_other(hosts):
+    with connection(*hosts) as (accepted, client):
+        assert not is_other_user(accepted)
+        client.shutdown(socket.SHUT_WR)  # As nc does after its request.
+        assert not is_other_user(accepted)
+
+
+@needs_another_user
+@pytest.mark.parametrize("hosts", HOSTS)
+def test_another_user_is_noticed(hosts):
+    with connection(*hosts, user=OTHER) as (accepted, _):
+        assert is_other_user(accepted)
+
+
+@needs_another_user
+@pytest.mark.parametrize(("caller", "expected"), [(0, False), (OTHER, False), (OTHER + 1, True)])
+def test_an_ordinary_user_serves_itself_and_root(monkeypatch, caller, expected):
+    with connection(user=caller) as (accepted, _):
+        monkeypatch.setattr(os, "geteuid", lambda: OTHER)
+        assert is_other_user(accepted) is expected
+
+
+@pytest.mark.parametrize("resets", [False, True])
+def test_a_caller_that_has_hung_up_has_no_user(resets):
+    """The system shows such a socket as root's."""
+    with connection() as (accepted, client):
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
+        client.close()
+        with pytest.raises(OSError, match=r"not open|not connected"):
+            is_other_user(accepted)
+
+
+@pytest.fixture
+def fail_look_ups(monkeypatch):
+    """Makes opening the kernel's socket fail with an error number, in a process that has not looked up a user yet."""
+    real = socket.socket
+
+    def fail(number):
+        def opening(family=socket.AF_INET, *others, **options):
+            if number and family == socket.AF_NETLINK:
+                raise OSError(number, os.strerror(number))
+            return real(family, *others, **options)
+
+        monkeypatch.setattr(socket, "socket", opening)
+
+    local_users._system_tells.cache_clear()
+    yield fail
+    local_users._system_tells.cache_clear()
+
+
+def test_a_lack_of_descriptors_admits_nobody_then_or_later(fail_look_ups):
+    with connection() as (accepted, client):
+        for _ in range(2):  # Before the first look-up, and after it.
+            fail_look_ups(errno.EMFILE)
+            with pytest.raises(OSError, match="Too many open files"):
+                is_other_user(accepted)
+            fail_look_ups(0)
+            assert not is_other_user(accepted)
+        client.close()
+        with pytest.raises(OSError, match="not open"):
+            is_other_user(accepted)
+
+
+def test_a_system_that_never_tells_refuses_nobody(fail_look_ups):
+    with connection() as (accepted, _):
+        fail_look_ups(errno.EAFNOSUPPORT)
+        assert not is_other_user(accepted)
