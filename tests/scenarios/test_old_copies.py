@@ -5,14 +5,13 @@ import shutil
 import pytest
 import trio
 
-from tests.support.extent import extent
 from trio_raft import Config, HandshakeRefused
 from trio_raft.store import StoreMachine, connect_store, open_store, use_store
 from trio_raft.testing import ClusterSettings, Latency, running_cluster
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("only_reads", extent([True], [True, False]))
+@pytest.mark.parametrize("only_reads", [True, False])
 async def test_a_client_refuses_an_old_copy_and_a_new_client_uses_it(tmp_path, held_address, only_reads):
     data, copy = tmp_path / "data", tmp_path / "copy"
     config = Config(node_id="n1", cluster_id="store", members={"n1": held_address}, data_directory=data, max_clients=5)

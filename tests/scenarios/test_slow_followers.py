@@ -132,6 +132,7 @@ async def test_crowd_goes_to_the_member_with_fewer_clients(autojump_clock, crowd
     """Even though the program has given only the address of the crowded one."""
     async with written_cluster() as (cluster, _, ids), crowd_of(cluster, ids[crowded]):
         sick, empty = ids[1], ids[2 - crowded]
+        await trio.sleep(1)
         cluster.network.refuse(ids[crowded])  # Only new connections.
         async with crowd_of(cluster, sick, ids[crowded]):
             await trio.sleep(1)

@@ -295,16 +295,16 @@ async def test_a_mirror_loads_again_when_its_history_is_gone(raft_cluster, monke
     assert states == [({"kept": 1, "deleted": 1, "expired": 1}, False), ({"kept": 1, "new": 2}, True)]
 
 
-async def test_a_key_that_does_not_fit_is_left_out_and_logged(raft_cluster, caplog):
+async def test_a_key_that_does_not_fit_raises_and_is_logged(raft_cluster, caplog):
     async with one_store(raft_cluster) as store:
         await store.commit([Put("mail/good", Mail("ann")), Put("mail/bad", {"from": "secret"})])
         async with store.mirror("mail/", value_type=Mail) as mails:
-            assert mails == {"good": Mail("ann")}
-            with pytest.raises(KeyError, match=r"'mail/bad'.*\bto\b"):
+            assert mails["good"] == Mail("ann")
+            with pytest.raises(InvalidArgument, match=r"'mail/bad'.*\bto\b"):
                 mails["bad"]
             await store.commit([Put("mail/good", []), Put("mail/bad", Mail("bob"))])
             await trio.sleep(1)
-            assert (mails, mails.is_current) == ({"bad": Mail("bob")}, True)
+            assert (mails["bad"], mails.is_current) == (Mail("bob"), True)
     first, second = lines(caplog, "mirror")
     assert ("'mail/bad'" in first, "secret" in first, "'mail/good'" in second) == (True, False, True)
 

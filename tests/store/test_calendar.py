@@ -227,7 +227,7 @@ async def test_status_warns_against_a_restart_while_log_time_is_behind(raft_clus
         await trio.sleep(40)
         leader = await cluster.wait_leader()
         [problem] = [each for each in (await leader.status()).problems if each.code == "clock_skew"]
-        assert "do not restart a lone node, or all members together" in problem.remedy
+        assert "do not reboot the machine of a lone node, or of all members together" in problem.remedy
         assert "keys with a ttl would end early" in problem.remedy
         assert "no action" not in problem.remedy
         assert problem.text.endswith("The difference shrinks by 3 s a minute")
