@@ -75,7 +75,10 @@ class Class(Machine):
         return (await self.node.read(type(self.node.machine).contents))["items"]
 
     def format(self):
-        return getattr(self.node._server.versions, "format", 1)
+        versions = self.node._server.versions
+        if hasattr(versions, "format"):  # Since 0.8.0.
+            return versions.format
+        return 2 if getattr(versions, "has_second_format", False) else 1
 
 
 class Database(Class):
