@@ -19,7 +19,7 @@ REFUSED = COMMITS["0.12.0"]
 
 
 def names_both_ways(text):
-    phrases = ("before 0.13.0", "Upgrade it; its data stays valid", "first upgrade all members and clients to 0.18.0")
+    phrases = ("before 0.13.0", "Stop all members, upgrade them", "first upgrade each to 0.18.0")
     return all(phrase in text for phrase in phrases)
 
 
