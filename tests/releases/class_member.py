@@ -1,11 +1,13 @@
-"""``member.py`` with the replicated class or the database of ``tests/golden/habits.py``."""
+"""``member.py`` with the replicated class or the database of ``tests/golden/habits.py`` or ``tokens.py``."""
 
 import re
 import sys
+from functools import partial
 from pathlib import Path
 
 from tests.golden.habit_programs import call_all
 from tests.golden.habits import EVERYDAY_VALUES, Daybook, Notebook, outcome_of
+from tests.golden.tokens import Vault, Wallet
 from tests.releases import member
 
 
@@ -34,6 +36,12 @@ class Member(member.Member):
     async def outcomes(self):
         return (await call_all(self.node))["outcomes"]
 
+    async def facts(self, keys=None):
+        return await call_all(self.node, keys)
+
+    async def secret_of_snapshot(self):
+        return (await self.node.snapshot()).meta.secret.split()[1]
+
     async def taken_values(self):
         """The names of those that pass as an argument."""
         take = type(self.node.machine).take
@@ -43,4 +51,6 @@ class Member(member.Member):
 
 
 if __name__ == "__main__":
-    member.run(Member, {"Notebook": Notebook, "Daybook": lambda: Daybook(Path(sys.argv[1], f"{sys.argv[2]}.db"))})
+    path = Path(sys.argv[1], f"{sys.argv[2]}.db")
+    databases = {each.__name__: partial(each, path) for each in (Daybook, Vault)}
+    member.run(Member, {"Notebook": Notebook, "Wallet": Wallet, **databases})

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.golden import habit_programs
+from tests.golden import habit_programs, token_programs
 from tests.golden.doubting_programs import SCENES, check_scene
 from tests.golden.habits import lifted_in
 from tests.golden.program_checks import (
@@ -36,6 +36,7 @@ CLASSES = ARCHIVES.with_name("classes")
 DATABASES = ARCHIVES.with_name("databases")
 FENCED = ARCHIVES.with_name("fenced")
 REFUSALS = ARCHIVES.with_name("refusals")
+FORMAT_5 = ARCHIVES.with_name("format_5")
 DOUBTS = ARCHIVES.with_name("doubts")
 
 
@@ -91,6 +92,13 @@ async def test_one_replay_has_the_old_rules_before_the_switch_and_the_new_ones_a
     assert after["outcomes"] != before["outcomes"]
     for facts in before, after:
         await habit_programs.check_outcomes(name, "log", tmp_path, facts | {"contents": after["contents"]})
+
+
+@pytest.mark.parametrize("source", token_programs.SOURCES)
+@pytest.mark.parametrize("name", names_in(FORMAT_5))
+async def test_format_5_keeps_its_secret_its_values_and_its_commits(name, source, tmp_path):
+    """The entries from before the switch keep those of format 4."""
+    await token_programs.check_outcomes(name, source, tmp_path, unpack(name, tmp_path, FORMAT_5))
 
 
 class LenientHamper(Hamper):
