@@ -169,5 +169,5 @@ def delete_sales(cluster, member):
     if isinstance(machine, ClassShop):
         machine.sold.clear()
         return
-    with closing(sqlite3.connect(cluster.members[member].storage.value, timeout=0)) as connection, connection:
-        connection.execute("delete from sales")
+    # On the node's own connection, because a write of another one would stop the node.
+    machine._raft_database.writer.db.run("delete from sales")
