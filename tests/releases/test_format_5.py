@@ -62,6 +62,7 @@ async def test_each_old_entry_keeps_its_outcome(cluster, python_of, program):
         command = [sys.executable, "-m", "trio_raft", *arguments]
         ended = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False, **python_of(OLD))
         printed.append(f"{ended.stdout}{ended.stderr}")
+    printed += [each.read_text() for each in cluster.root.rglob("audit.jsonl")]
     assert secret[:8] not in "".join(printed)
 
     await cluster.start_founders(NEW, NEW, NEW)

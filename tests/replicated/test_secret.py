@@ -107,7 +107,7 @@ async def test_nothing_prints_the_secret(tmp_path, capsys, caplog, program):
     shown += [recovery.inspect_log(directory), recovery.inspect_snapshot(file), recovery.survey([directory])]
     for arguments in offline_commands(directory, file, tmp_path):
         assert await trio.to_thread.run_sync(main, arguments) == 0
-    texts = [repr(shown), caplog.text, *capsys.readouterr(), *map(type(tmp_path).read_text, tmp_path.rglob("*.json"))]
+    texts = [repr(shown), caplog.text, *capsys.readouterr(), *map(type(tmp_path).read_text, tmp_path.rglob("*.jsonl"))]
     assert snapshot.meta.secret[-16:] not in "".join(texts)
 
 
@@ -116,6 +116,7 @@ def offline_commands(directory, file, root):
     for number, form in enumerate([[], ["--json"]]):
         target = ["--node-id", "n1", "--cluster-id", "later", *form]
         yield ["log", "inspect", directory, *form]
+        yield ["log", "inspect", directory, "--entries", "1:1000", *form]
         yield ["snapshot", "inspect", directory, *form]
         yield ["snapshot", "inspect", file, *form]
         yield ["snapshot", "save", directory, f"{root}/saved{number}", *form]

@@ -15,7 +15,7 @@ from tests.support.extent import seeds
 from tests.support.formats import held_at
 from trio_raft import ConfigurationError, MethodFailed, Rejected, ReplicatedSQLite, command, query
 from trio_raft.__main__ import main
-from trio_raft.testing import check_machine
+from trio_raft.testing import ClusterSettings, check_machine
 
 ENDINGS = {
     "commit": ["commit"],
@@ -399,7 +399,7 @@ def choosing(choice):
 
 
 async def test_a_change_of_the_choice_is_an_edit(raft_cluster):
-    async with raft_cluster(choosing(None)) as cluster:
+    async with raft_cluster(choosing(None), settings=ClusterSettings(compares_code=True)) as cluster:
         await cluster.client().propose(CommitsAtTheEnd.add())
         await cluster.deploy(choosing(False))
         cluster.expect_failure("n1", ConfigurationError)

@@ -143,11 +143,11 @@ def test_open_refuses_a_newer_format() -> None:
     """A snapshot of a later version prevents the start; it does not count as damaged."""
     disk = disk_with(5)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(snapshot_format, "FIRST_VERSION", 3)
+        patch.setattr(snapshot_format, "FIRST_VERSION", 4)
         disk.overwrite(path_of(6), encoded(meta(6)))
     with pytest.raises(IncompatibleVersion) as caught:
         find(disk)
-    assert (caught.value.what, caught.value.found, caught.value.supported) == (str(path_of(6)), 3, 2)
+    assert (caught.value.what, caught.value.found, caught.value.supported) == (str(path_of(6)), 4, 3)
 
 
 def test_open_refuses_another_cluster() -> None:
@@ -445,7 +445,7 @@ def test_receiver_remembers_what_was_wrong() -> None:
         receiver.finish()
     assert (caught.value.path.name, caught.value.offset) == ("snapshot-aa-1.partial", 0)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(snapshot_format, "FIRST_VERSION", 3)
+        patch.setattr(snapshot_format, "FIRST_VERSION", 4)
         newer = encoded(meta(6))
     receiver = store.receive(size=len(newer), digest="")
     receiver.write(newer)
