@@ -27,7 +27,7 @@ async def test_both_sides_are_told_how_to_upgrade(cluster, python_of):
     """The upgraded members serve without the old one, which rejoins with its data once it is upgraded too."""
 
     async def refusal_of_client(release, member):
-        words = ["put", "key", "value", "--cluster-id=store", f"--members={cluster.addresses[member]}", "--timeout=5"]
+        words = ["put", "key", "value", "--cluster-id=store", f"--address={cluster.addresses[member]}", "--timeout=5"]
         options = {"capture_stdout": True, "stderr": subprocess.STDOUT, "check": False, **python_of(release)}
         client = await trio.run_process([sys.executable, "-m", "trio_raft", *words], **options)
         assert client.returncode != 0
