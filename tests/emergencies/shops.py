@@ -22,6 +22,10 @@ class Shop(trio_raft.Replicated):
         return total, self.entry.index
 
     @trio_raft.command
+    def pad(self, padding: bytes) -> None:
+        pass
+
+    @trio_raft.command
     def poison(self) -> None:
         raise MemoryError
 
@@ -41,6 +45,10 @@ class Shop(trio_raft.ReplicatedSQLite):
         total = {formula}
         self.db.execute("insert into orders (id, total) values (?, ?)", [number, total])
         return total, self.entry.index
+
+    @trio_raft.command
+    def pad(self, padding: bytes) -> None:
+        pass
 
     @trio_raft.command
     def poison(self) -> None:

@@ -21,6 +21,7 @@ from trio_raft._recovery.saving import save_newest
 from trio_raft._storage import snapshot_format
 from trio_raft._storage.files import OsFiles
 from trio_raft._storage.snapshot_format import HEADER, PIECE
+from trio_raft.store import open_store
 
 
 def directory_with_two(parent: Path) -> Path:
@@ -155,6 +156,31 @@ def test_save_copies_the_newest(tmp_path: Path) -> None:
     assert (tmp_path / "saved").read_bytes() == path_of(directory, 6).read_bytes()
     assert contents(directory) == before
     assert sorted(path.name for path in tmp_path.iterdir()) == ["n1", "saved"]
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_save_refuses_a_copy_that_lacks_commands(tmp_path: Path, is_damaged: bool) -> None:
+    """The log goes on after the snapshot, or cannot tell.  Nothing is written."""
+    directory = directory_with_two(tmp_path)
+    if is_damaged:
+        flip(min(directory.glob("log-*")), 100)
+    with pytest.raises(RecoveryRefused, match=f"would lack {'any' if is_damaged else 3} entries.*accept_data_loss"):
+        recovery.save_snapshot(directory, tmp_path / "saved")
+    assert [path.name for path in tmp_path.iterdir()] == ["n1"]
+
+
+async def test_save_needs_no_consent_if_nothing_is_lacking(tmp_path: Path) -> None:
+    """The entries of a restart are no data, and a directory without a log holds only its snapshot."""
+    async with open_store(tmp_path / "n1") as store:
+        await store.put("key", 1)
+        await store.node.snapshot()
+    async with open_store(tmp_path / "n1") as store:
+        await store.node.barrier()
+    saved = recovery.save_snapshot(tmp_path / "n1", tmp_path / "saved")
+    assert saved.saved.index < recovery.inspect_log(tmp_path / "n1").last.index
+    for path in tmp_path.glob("n1/log-*"):
+        path.unlink()
+    assert recovery.save_snapshot(tmp_path / "n1", tmp_path / "again").lacks_entries == 0
 
 
 def test_save_passes_over_what_is_damaged(tmp_path: Path) -> None:
