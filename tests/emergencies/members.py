@@ -27,6 +27,8 @@ class Members:
         """Those that run."""
         self.codes = {}
         """With which each has started last."""
+        self.last_codes = {}
+        """With which each has run last, unlike a start that was refused."""
         self.errors = {}
         """The texts of those that have refused to start, or have stopped."""
         self._nursery = nursery
@@ -109,6 +111,7 @@ class Members:
             with scope:
                 async with trio_raft.open_node(self._config(name, settings), machine, **world) as node:
                     self.nodes[name] = node
+                    self.last_codes[name] = self.codes[name]
                     started.set()
                     await node.wait_closed()
         except trio_raft.RaftInternalError:
