@@ -58,7 +58,7 @@ def explain_refusal(
             steps += f". {alone}: {_command(config, directory, 'snapshot', 'restore', snapshot.name)}{then}"
         else:
             command = f"trio-raft recover --salvage {shlex.quote(str(directory))}"
-            steps += f". {alone}: {command}. If it finds nothing, restore a backup"
+            steps += f". {alone}: {command}. If a backup is newer than what that saves, restore the backup"
     finding = f"{error.path}: the log is gone, in whole or in part, probably because files were deleted"
     steps = f"Stop whatever deletes files there, and keep what is left. {steps} (docs/runbook.md, 'A deleted log')"
     error.args = (f"{finding}: {error.problem}. {ends}Nothing was changed. {steps}.",)
