@@ -9,8 +9,9 @@ Add archives for each release.  Never make an existing one again: users have dat
 """
 
 import json
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
+from unittest import mock
 
 import attrs
 import trio
@@ -19,7 +20,8 @@ from tests.corpus.members import Members
 from tests.corpus.on_nodes import RECORDING_SECONDS, RUN_SECONDS
 from tests.golden.busy_programs import make_archive
 from tests.golden.programs import Basket, OddBasket, OddShelf, Shelf
-from trio_raft import Snapshots, testing
+from trio_raft import NoLeader, Snapshots, testing
+from trio_raft._rules.trust import Trust, permissions
 
 NAMES = ("n1", "n2", "n3")
 
@@ -61,7 +63,8 @@ async def play(scene, cluster):
         await trio.sleep(RECORDING_SECONDS)
 
     async def return_by_snapshot(name):
-        await leader.propose(program.add("ann", "in doubt"))
+        with suppress(NoLeader):  # In a tie, it has missed the entries of ``diverge``.
+            await leader.propose(program.add("ann", "in doubt"))
         await leader.snapshot()
         await cluster.start(name)
         await cluster.nodes[name].wait_applied(leader.last_applied)
@@ -83,6 +86,7 @@ async def check_scene(name, scene, root, facts):
     """Each member has its trust before it meets the others, and keeps it afterwards.  No state has changed."""
     async with open_cluster(name, root / scene) as cluster:
         assert cluster.trusts() == SCENES[scene], cluster.trusts()
+        assert [each._server.trust.is_tied for each in cluster.nodes.values()] == [scene == "tie"] * 3
         found = await cluster.compare()
         assert found == facts[scene], (found, facts[scene])
         await trio.sleep(RECORDING_SECONDS)
@@ -115,16 +119,22 @@ class Cluster(Members):
         return {name: node._server.trust.value.value for name, node in self.nodes.items()}
 
     async def compare(self):
-        """Who differs, what each member serves, and the files in which members keep earlier states."""
+        """Who differs, what each member holds, and the files in which members keep earlier states."""
         await self.nodes["n1"].wait_leader()
         verification = await self.nodes["n1"].verify()
         serving = [name for name, trust in self.trusts().items() if trust != "replaced"]
         return {
             "compared": sorted(verification.digests),
             "diverged": sorted(verification.diverged),
-            "contents": {name: await self.nodes[name].read(self.program.contents) for name in serving},
+            "contents": {name: await self.contents(self.nodes[name]) for name in serving},
             "kept": {name: sorted(path.name for path in self.home_of(name).glob("data/fenced-*")) for name in NAMES},
         }
+
+    async def contents(self, node):
+        """A member in a tie answers no read, so this lifts its stop for one."""
+        trust = node._server.trust
+        with mock.patch.object(trust, "may", permissions(Trust.TRUSTED)):
+            return await node.read(self.program.contents)
 
     def _config(self, name, home):
         return attrs.evolve(super()._config(name, home), snapshots=Snapshots(trailing_entries=0, pinned_entries=0))

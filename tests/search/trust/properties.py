@@ -51,6 +51,8 @@ def require_answers(answers, *, knows_tie):
 
 
 def check_member(trust, past):
+    is_reported = any(each.code == "diverged" for each in problems_of("n1", trust, ApplyCondition.ABLE))
+    require(is_reported or not past.knows_tie, Broken.DIFFERENCE_FORGOTTEN)
     for condition in ApplyCondition:
         may = rules.permissions(trust, condition)
         is_able = condition is ApplyCondition.ABLE
@@ -70,11 +72,9 @@ def check_member(trust, past):
             require(may.give, Broken.NO_RETURN)
         # An outvoted member that applied nothing would have no digest for a majority to confirm.
         require(may.apply or not is_able, Broken.MAJORITY_IGNORED)
-    is_reported = any(each.code == "diverged" for each in problems_of("n1", trust, ApplyCondition.ABLE))
-    if past.knows_tie:
-        require(is_reported, Broken.DIFFERENCE_FORGOTTEN)
-    else:
-        require(not is_reported, Broken.FALSE_ALARM)
+    if not past.is_outvoted:
+        require_answers(started_with(SavedTrust(trust, since=1)).may.answer, knows_tie=past.knows_tie)
+    require(past.knows_tie or not is_reported, Broken.FALSE_ALARM)
 
 
 def started_with(saved, name="n1"):
