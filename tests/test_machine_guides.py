@@ -76,6 +76,7 @@ async def test_seats_are_restored():
 
 async def test_seats_are_compared(raft_cluster):
     guide = Guide("state-machines")
+    await guide.run("Snapshots")
     await guide.run("Comparing replicas")
     async with raft_cluster(guide.ComparedSeats) as cluster:
         node = await cluster.wait_leader()

@@ -105,6 +105,28 @@ def test_a_test_may_call_the_hooks_itself(office):
     assert (office.ends(), ended(office)) == ([20], [[5, 3]])
 
 
+class Clock(trio_raft.Replicated):
+    ticks: list[float] = [0.0]
+
+    def next_expiry(self):
+        return self.ticks[-1] + 1
+
+    def expire(self, time):
+        assert self.entry.time == time
+        self.ticks.append(time)
+
+    @trio_raft.command
+    def now(self) -> float:
+        return self.entry.time
+
+
+@pytest.mark.parametrize(("time", "ticks"), [(3.5, [0, 1, 2, 3]), (1.8e9, [*range(1000), 1.8e9])])
+def test_expire_runs_at_each_time_that_has_fallen_due_within_a_bound(time, ticks):
+    clock = Clock()
+    move(clock, time)
+    assert (clock.now(), clock.ticks) == (time, ticks)
+
+
 def test_a_stand_in_for_the_entry_moves_the_time_too():
     office = InMemory()
     office.hold(5)

@@ -31,6 +31,10 @@ class Total(trio_raft.StateMachine[int, int]):
 
 
 class Compared(Total):
+    """A member that differs is reported, and goes on serving."""
+
+    guards_state = False
+
     def state_digest(self):
         if "state_digest" in self.broken:
             raise StopIteration("no digest today")
