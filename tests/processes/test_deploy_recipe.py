@@ -1,6 +1,6 @@
-"""Three processes of ``serve --machine`` under writes: a forgotten pause is noticed, and the manual's recipe works."""
+"""Three processes of ``serve --machine`` under writes: a forgotten pause is refused, and the manual's recipe works."""
 
-import json
+import re
 import runpy
 import signal
 import threading
@@ -76,7 +76,7 @@ EDITS = {
 class Cluster:
     """The members, a client that writes all the time, and the operator."""
 
-    def __init__(self, directory, stack, source, *, require_pause):
+    def __init__(self, directory, stack, source):
         ports = stack.enter_context(held_ports(4))
         self.addresses = {name: f"127.0.0.1:{port}" for name, port in zip((*MEMBERS, JOINER), ports, strict=True)}
         self.terminals = Terminals(directory, ports, stack, tls=False)
@@ -84,7 +84,7 @@ class Cluster:
         self.program = directory / "shop.py"
         self.running = {}
         self.acknowledged = []
-        settings = f'machine = "shop:Shop"\ncluster_id = "shop"\nrequire_pause = {json.dumps(require_pause)}\n'
+        settings = 'machine = "shop:Shop"\ncluster_id = "shop"\n'
         (directory / "shop.toml").write_text(settings)
         self.install(source)
         self.shop = runpy.run_path(str(self.program))["Shop"]
@@ -94,13 +94,13 @@ class Cluster:
     def install(self, source):
         self.program.write_text(source)
 
-    def start(self, name):
+    def start(self, name, more_flags="", **variables):
         if name == JOINER:
             flags = f"--address={self.addresses[name]} --join={self.addresses['n1']}"
         else:
             flags = " ".join(f"--members={each}={self.addresses[each]}" for each in MEMBERS)
-        command = f"trio-raft serve --config shop.toml --node-id {name} -d {name} {flags}"
-        self.running[name] = self.terminals.start(command, TRIO_RAFT_ADDRESS="")
+        command = f"trio-raft serve --config shop.toml --node-id {name} -d {name} {flags} {more_flags}"
+        self.running[name] = self.terminals.start(command, TRIO_RAFT_ADDRESS="", **variables)
         return self.running[name]
 
     def restart(self, name):
@@ -151,31 +151,32 @@ def edit(request):
 
 
 @pytest.fixture
-def make_cluster(tmp_path, warm_starts, edit):
+def cluster(tmp_path, warm_starts, edit):
     with ExitStack() as stack:
-        yield lambda *, require_pause: Cluster(tmp_path, stack, edit.old, require_pause=require_pause)
+        yield Cluster(tmp_path, stack, edit.old)
 
 
-def test_without_the_setting_a_forgotten_pause_is_named_in_a_warning(make_cluster, edit):
-    cluster = make_cluster(require_pause=False)
+@pytest.mark.parametrize("edit", ["class"], indirect=True)
+def test_a_harmless_edit_starts_with_the_value_that_its_refusal_names(cluster, edit):
     with cluster.serving_writes():
-        cluster.install(edit.new)
-        member = cluster.restart("n3")
-        member.wait_for("is serving on")
-    [warning] = [line for line in member.output.splitlines() if "the code of sell has changed" in line]
-    assert "WARNING" in warning
-    assert "stop the deploy, and run trio-raft status" in warning
+        cluster.install(edit.old.replace("euros > 100", "100 < euros"))
+        refused = cluster.restart("n3")
+        assert refused.end() != 0
+        [value] = re.findall(r"accept_code=([\w-]+)", refused.output)
+        cluster.start("n3", f"--accept-code {value}").wait_for("is serving on")
+        assert cluster.running["n2"].end(signal.SIGTERM) == 0
+        cluster.start("n2", TRIO_RAFT_ACCEPT_CODE=value).wait_for("is serving on")
+        cluster.wait_for_writes()
+    assert "3 members have the same state" in cluster.repeat("trio-raft verify -d DIR")
 
 
-def test_with_the_setting_an_edit_starts_only_by_the_recipe(make_cluster, edit):
+def test_an_edit_starts_only_by_the_recipe(cluster, edit):
     pause, resume = [block.strip() for block in blocks("deploying-versions", "With a pause", "sh")]
-    cluster = make_cluster(require_pause=True)
     with cluster.serving_writes():
         cluster.install(edit.new)
         refused = cluster.restart("n3")
         assert refused.end() != 0
-        assert "require_pause" in refused.output
-        assert "the code of sell has changed" in refused.output
+        assert "the code of sell differs from that on n1 and n2" in refused.output
         cluster.install(edit.old)
         cluster.start("n3").wait_for("is serving on")
         cluster.wait_for_writes()
@@ -196,4 +197,4 @@ def test_with_the_setting_an_edit_starts_only_by_the_recipe(make_cluster, edit):
     assert "4 members have the same state" in cluster.run("trio-raft verify -d DIR")
     assert cluster.ledger() == [(number, number >= before) for number in cluster.acknowledged]
     for member in cluster.running.values():
-        assert "has changed" not in member.output
+        assert "the code of" not in member.output

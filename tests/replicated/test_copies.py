@@ -12,6 +12,7 @@ from tests.support.status import problem, problems, until_status
 from trio_raft import command
 from trio_raft._classes.copier import ClassCopier
 from trio_raft._cli.cluster.output import verification_lines
+from trio_raft._server import guard
 from trio_raft._server.machine import hashing
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings
@@ -184,49 +185,55 @@ async def test_a_leaders_snapshot_is_restored_only_after_a_copy(raft_cluster, sl
         assert await follower.read(lambda shelf: shelf.count) == 2
 
 
-async def test_close_timeout_ends_the_copy_for_the_closing_snapshot(raft_cluster, slow, caplog):
-    settings = ClusterSettings(size=1, timeouts=trio_raft.Timeouts(close_timeout=1.0))
-    async with raft_cluster(Shelf, settings) as cluster:
-        node = await begin(cluster)
-        slow.next_takes(1000, *cluster.machines.values())
-        began = trio.current_time()
-        await cluster.deploy(Shelf, node.node_id, orderly=True)
-        assert trio.current_time() - began < 2
-        assert "closes without a snapshot" in caplog.text
-        assert await (await cluster.wait_leader()).propose(Shelf.add()) == 2
-
-
-async def test_a_close_begins_no_snapshot_whose_encoding_would_end_too_late(raft_cluster, slow, caplog):
-    settings = ClusterSettings(size=1, timeouts=trio_raft.Timeouts(close_timeout=1.0))
-    async with raft_cluster(Shelf, settings) as cluster:
-        node = await begin(cluster)
-        slow.next_takes(0.3, *cluster.machines.values())
-        await node.verify()
-        await cluster.deploy(Shelf, node.node_id, orderly=True)
-        assert "closes without a snapshot" in caplog.text
-
-
-async def test_a_single_node_whose_close_takes_no_snapshot_deploys_with_a_pause(raft_cluster, slow, caplog):
+@pytest.mark.parametrize("was_copied_before", [False, True])
+async def test_an_orderly_close_outlasts_close_timeout_for_its_snapshot(raft_cluster, slow, caplog, was_copied_before):
     class Tenfold(Shelf):
-        state_version = 2
-
         @command
         def add(self) -> int:
             self.count += 10
             return self.count
 
-    async with raft_cluster(Shelf, size=1) as cluster:
-        await begin(cluster)
-        slow.next_takes(3, *cluster.machines.values())
-        await cluster.deploy(Shelf, orderly=True)
-        assert "start this code again, and run trio-raft pause" in caplog.text
-        caplog.clear()
-        node = await cluster.wait_leader()
-        await node.pause_writes()
-        slow.next_takes(3, *cluster.machines.values())
+    settings = ClusterSettings(size=1, timeouts=trio_raft.Timeouts(close_timeout=1.0), compares_code=True)
+    async with raft_cluster(Shelf, settings) as cluster:
+        node = await begin(cluster)
+        if was_copied_before:
+            slow.next_takes(0.6, *cluster.machines.values())
+            await node.verify()
+        slow.next_takes(5, *cluster.machines.values())
         await cluster.deploy(Tenfold, orderly=True)
         assert "closes without a snapshot" not in caplog.text
         assert await (await cluster.wait_leader()).propose(Tenfold.add()) == 11
+
+
+async def test_a_copy_that_never_ends_holds_a_close_only_for_a_bounded_time(raft_cluster, slow, caplog, monkeypatch):
+    monkeypatch.setattr(guard, "MAX_COPY_SECONDS", 3.0)
+    async with raft_cluster(Shelf, size=1) as cluster:
+        await begin(cluster)
+        slow.next_takes(1000, *cluster.machines.values())
+        began = trio.current_time()
+        await cluster.deploy(Shelf, orderly=True)
+        assert trio.current_time() - began < 4
+        assert "closes without a snapshot" in caplog.text
+        assert await (await cluster.wait_leader()).propose(Shelf.add()) == 2
+
+
+async def test_a_disk_that_hangs_during_the_closing_snapshot_ends_the_close(raft_cluster, slow, caplog):
+    async with raft_cluster(Shelf, size=1) as cluster, trio.open_nursery() as nursery:
+        node = await begin(cluster)
+        slow.next_takes(3, *cluster.machines.values())
+        closed = trio.Event()
+
+        async def close():
+            await node.aclose()
+            closed.set()
+
+        nursery.start_soon(close)
+        await slow.begun()
+        cluster.workers["n1"].pause()
+        with trio.fail_after(3 + 2 * cluster.settings.timeouts.replication_stall_timeout):
+            await closed.wait()
+        assert "closes without a snapshot" in caplog.text
+        cluster.workers["n1"].resume()
 
 
 async def test_hashing_pauses_while_commands_wait_for_a_copy(raft_cluster, slow, monkeypatch):
