@@ -4,6 +4,7 @@ import itertools
 import json
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -23,6 +24,7 @@ from tests.support.relay import Relay
 from tests.support.releases import LAST
 from tests.support.tls import Authority
 from trio_raft import sync
+from trio_raft._transport import local_users as diag
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc to tell who has dialled")
 
@@ -60,14 +62,27 @@ class Door(Relay):
         self._name, self._fleet = name, fleet
 
     def gates_of(self, caller):
-        ends = [f"0100007F:{port:04X}" for _, port in (caller.getpeername(), caller.getsockname())]
-        rows = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
-        sockets = {f"socket:[{row[9]}]" for row in rows if row[1:3] == ends}
+        dialler = f"socket:[{inode_of_other_end(caller)}]"
         for name, process in self._fleet.members.copy().items():
-            if name != self._name and sockets.intersection(files_of(process)):
+            if name != self._name and dialler in files_of(process):
                 gate = self._fleet.gates[frozenset([name, self._name])]
                 return gate, gate
         return super().gates_of(caller)
+
+
+def inode_of_other_end(connected):
+    """By sock_diag(7).  On a machine with many sockets, reading /proc/net/tcp takes longer than a dial may."""
+    try:
+        ports = [socket.htons(port) for _, port in (connected.getpeername(), connected.getsockname())]
+    except OSError:
+        return 0  # The caller has left.
+    host = socket.inet_aton("127.0.0.1")
+    header = diag._REQUEST.size, diag._SOCK_DIAG_BY_FAMILY, diag._NLM_F_REQUEST
+    request = diag._REQUEST.pack(*header, socket.AF_INET, socket.IPPROTO_TCP, diag._ANY, *ports, host, host, diag._ANY)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, diag._NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(request)
+        kind, _, _, inode = diag._REPLY.unpack_from(kernel.recv(1024).ljust(diag._REPLY.size))
+    return inode if kind == diag._SOCK_DIAG_BY_FAMILY else 0
 
 
 def files_of(process):
