@@ -5,12 +5,27 @@ import shutil
 import pytest
 import trio
 
-from trio_raft import Config, HandshakeRefused
+from trio_raft import Config, HandshakeRefused, NoLeader
+from trio_raft._server.requests import client_service
 from trio_raft.store import StoreMachine, connect_store, open_store, use_store
 from trio_raft.testing import ClusterSettings, Latency, running_cluster
 
 
+@pytest.fixture
+def _first_check_fails(monkeypatch):
+    """The member loses its leader just when it checks for the first time whether it runs on an old copy."""
+    real, errors = client_service.find_read_index, [NoLeader(0, "an election is under way")]
+
+    async def find_read_index(server):
+        if errors:
+            raise errors.pop()
+        return await real(server)
+
+    monkeypatch.setattr(client_service, "find_read_index", find_read_index)
+
+
 @pytest.mark.slow
+@pytest.mark.usefixtures("_first_check_fails")
 @pytest.mark.parametrize("only_reads", [True, False])
 async def test_a_client_refuses_an_old_copy_and_a_new_client_uses_it(tmp_path, held_address, only_reads):
     data, copy = tmp_path / "data", tmp_path / "copy"

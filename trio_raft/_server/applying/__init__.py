@@ -35,6 +35,7 @@ what the next start must know::
     record              notes what the machine has done
     replay              checks that it does the same again
     applied_note        tells ``trio-raft reject`` which entries were applied
+    lag_note            says how far log time was behind the wall clock
 
 and what programs can follow::
 
