@@ -94,6 +94,19 @@ async def test_a_new_cluster_goes_on_with_the_secret(tmp_path, program, way):
         assert (await node.snapshot()).meta.secret == secret
 
 
+async def test_an_import_draws_a_new_secret(tmp_path):
+    later = tmp_path / "later"
+    later.mkdir()
+    async with opened(tmp_path, new(Vault, tmp_path)) as node:
+        _, digits = (await node.snapshot()).meta.secret.split()
+    source = [str(tmp_path / "n1.db"), "--machine", "tests.golden.tokens:Vault"]
+    target = ["--to", str(later / "n1"), "--node-id", "n1", "--cluster-id", "later"]
+    assert await trio.to_thread.run_sync(main, ["import", *source, *target]) == 0
+    async with opened(later, new(Vault, later), cluster_id="later") as node:
+        _, new_digits = (await node.snapshot()).meta.secret.split()
+    assert (len(new_digits), new_digits != digits) == (64, True)
+
+
 @PROGRAMS
 async def test_nothing_prints_the_secret(tmp_path, capsys, caplog, program):
     caplog.set_level(logging.DEBUG)

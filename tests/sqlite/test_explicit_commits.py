@@ -133,6 +133,14 @@ class Logins(Sql):
     def leave_open(self, sql: str) -> None:
         self.db.execute(sql).fetchone()
 
+    @command
+    def catch_all(self) -> bool:
+        try:
+            self.db.executescript(f"{ONE}; commit; {ENDINGS['conflict'][0]}")
+        except BaseException:
+            return False
+        return True
+
     def next_expiry(self):
         return self.db.execute("select min(due) from holds").fetchone()[0]
 
@@ -174,6 +182,13 @@ def test_a_return_with_uncommitted_writes_fails_and_names_the_cure(statements):
 def test_the_unread_rows_of_a_returning_count_as_uncommitted():
     with pytest.raises(MethodFailed, match="uncommitted writes"):
         Logins(":memory:").leave_open("insert into t values (1), (2), (3) returning n")
+
+
+def test_a_conflict_fails_a_command_that_catches_everything_but_leaves_its_commit():
+    machine = Logins(":memory:")
+    with pytest.raises(sqlite3.IntegrityError):
+        machine.catch_all()
+    assert machine.rows(NUMBERS) == [(1,)]
 
 
 @pytest.mark.parametrize("last", ["insert into children values (9)", ENDLESS])
