@@ -18,7 +18,7 @@ WITH_LOG = ClusterSettings(snapshots=Snapshots())
 OTHER_STATE = "the chosen state has|have kept"
 
 
-@pytest.mark.parametrize("seed", extent((2, 3, 4, 5, 6, 10, 14, 19, 25), range(40)))
+@pytest.mark.parametrize("seed", extent((2, 4, 5, 6, 10, 14, 16, 19, 25), range(40)))
 def test_an_operator_who_obeys_the_messages_and_a_disturbed_repair_both_reach_equal_states(seed):
     """No acknowledged command is lost (V7).  The seeds of the gate have each cause of an accident."""
     assert repairs.run_seed(seed)["repairs that succeeded"] > 0
