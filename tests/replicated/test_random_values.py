@@ -90,8 +90,10 @@ def test_an_entry_is_still_plain_data():
     assert Committed(**attrs.asdict(entry)).uuid() == attrs.evolve(entry, command="inner").uuid() == first
 
 
-@pytest.mark.parametrize("make", [Orders, lambda: Rows(":memory:")], ids=["class", "database"])
-def test_a_unit_test_gets_different_values_and_the_same_in_each_run(make):
+@pytest.mark.parametrize(("make", "count"), [(Orders, 36), (lambda: Rows(":memory:"), 20)], ids=["class", "database"])
+def test_a_unit_test_gets_different_values_and_the_same_in_each_run(make, count):
+    """Five commands draw four values each.  Once an entry is assigned, so do four calls of the class's ``expire``."""
+
     def run():
         machine = make()
         machine.place()
@@ -103,7 +105,7 @@ def test_a_unit_test_gets_different_values_and_the_same_in_each_run(make):
         machine.node_closed()
         return values
 
-    assert count_of_different(run()) == 20
+    assert count_of_different(run()) == count
     assert run() == run()
 
 
