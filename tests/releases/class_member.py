@@ -9,6 +9,7 @@ from tests.golden.habit_programs import call_all
 from tests.golden.habits import EVERYDAY_VALUES, Daybook, Notebook, outcome_of
 from tests.golden.tokens import Vault, Wallet
 from tests.releases import member
+from trio_raft import MembershipRefused
 
 
 class Member(member.Member):
@@ -38,6 +39,12 @@ class Member(member.Member):
 
     async def facts(self, keys=None):
         return await call_all(self.node, keys)
+
+    async def refusal_of(self, name, address):
+        try:
+            return await self.node.add_member(name, address)
+        except MembershipRefused as error:
+            return str(error)
 
     async def secret_of_snapshot(self):
         return (await self.node.snapshot()).meta.secret.split()[1]
