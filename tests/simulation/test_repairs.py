@@ -24,12 +24,24 @@ def test_an_operator_who_obeys_the_messages_and_a_disturbed_repair_both_reach_eq
     assert repairs.run_seed(seed)["repairs that succeeded"] > 0
 
 
+class OutvotedLeaderRun(AccidentRun):
+    """A deploy reaches all followers between two sales.  Few seeds draw that, and the others end in a tie."""
+
+    async def deploy_to_some(self, members):
+        leader = await self.cluster.wait_leader()
+        for member in members:
+            if member != leader.node_id:
+                await self.operator.deploy(self.accident.correct_code, member, orderly=True)
+        await trio.sleep(1)
+        await self.trade(3)
+
+
 @pytest.mark.parametrize(
     ("name", "half", "likely_seed", "failure"),
     [
-        ("majority-always-wins", AccidentRun, 42, "has replaced a better state"),
+        ("majority-always-wins", OutvotedLeaderRun, 47, "has replaced a better state"),
         ("outvoted-leader-first", AccidentRun, 25, "are lost"),
-        ("repair-ends-early", FaultRun, 0, OTHER_STATE),
+        ("repair-ends-early", FaultRun, 6, OTHER_STATE),
         pytest.param("kept-state-unwatched", FaultRun, 76, OTHER_STATE, marks=pytest.mark.soak),
     ],
 )
