@@ -16,7 +16,7 @@ from trio_raft import HandshakeRefused, NoLeader, PermissionDenied, SessionExpir
 from trio_raft._calls.command_encoder import QUICK_BYTES
 from trio_raft._calls.session_table import encode_lifetime
 from trio_raft._client.client import settings_of
-from trio_raft._client.members import handshake_of
+from trio_raft._client.members import Members, handshake_of
 from trio_raft._server.requests.client_guard import RightsGuard
 from trio_raft._transport.channel import dial
 from trio_raft._types.entry import OPEN_SESSION
@@ -166,6 +166,8 @@ async def test_command_is_applied_once_through_a_follower_that_lags(raft_cluster
             raise
 
     monkeypatch.setattr(RightsGuard, "in_own_session", noting)
+    # Otherwise the member would catch up while it checks that it is no old copy.  Clients of 0.18.0 name no index.
+    monkeypatch.setattr(Members, "_seen", lambda _: ("", 0))
     async with raft_cluster(Counts, SETTINGS) as cluster:
         await caught_up(cluster)
         leader, network = cluster.leader().node_id, cluster.network
