@@ -48,7 +48,7 @@ async def test_a_result_survives_a_kill_at_any_point_of_an_upgrade(one_node, pat
         kill.go_back()
         async with one_node(Later(path)) as node, node.session() as session:
             assert await session.propose(Orders.add(), key=key) == first
-        assert plain_rows(path, "select format, count(note is null) from _trio_raft, orders") == [(4, 1)]
+        assert plain_rows(path, "select format, count(note is null) from _trio_raft, orders") == [(5, 1)]
 
 
 async def propose_again_after_restart(one_node, machine, path, command):
