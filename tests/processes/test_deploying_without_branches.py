@@ -260,7 +260,7 @@ def test_the_handler_refuses_only_writes_in_a_pause(tmp_path):
 
 async def test_beside_the_store_snapshots_replace_the_pause(cluster):
     new = CLASS_OF_VERSION_2 + CLASS_TOTAL
-    backup, migrate = commands("Beside the store", "class-guarantees")
+    [backup] = commands("Beside the store", "class-guarantees")
     cluster.role = "store"
     await cluster.start(FIRST_CLASS)
     await cluster.earn(5)
@@ -270,7 +270,7 @@ async def test_beside_the_store_snapshots_replace_the_pause(cluster):
         assert (await cluster.run(backup, name)).status == 0
     await cluster.stop(number=signal.SIGKILL)  # An orderly close would hide a backup that took no snapshot.
     await cluster.start(new)
-    await cluster.repeat(migrate, until_it_says="State version 2 is in force.")
+    await cluster.repeat("trio-raft migrate -d DIR", until_it_says="State version 2 is in force.")
     await cluster.earn(2)
     assert await cluster.total_after_a_disaster(new) == 25
 
