@@ -152,13 +152,6 @@ def unites_like_collections(deploy, detail):
     return are_alike and "the members of a union must be of classes with different names" in detail
 
 
-def unites_one_encoding(deploy, _):
-    """As from ``Decimal`` to ``Decimal | str``, in which an old call's value is a ``str``."""
-    sent = [kind for slot in deploy.slots if slot.places != (STATE,) for _, kind in slot.type.walk()]
-    widened = [kind for kind in sent if kind.mark and kind.mark.change == "widen to a union" and not kind.parts]
-    return any(class_of(kind) not in PRIMITIVES and class_of(kind.mark.other) in PRIMITIVES for kind in widened)
-
-
 EXCEPTIONS = [
     Known(
         "the source of a new computed field changes",
@@ -208,12 +201,6 @@ EXCEPTIONS = [
         "A new union is refused if its stored default is ambiguous",
         (Fault.CHANGE_REFUSED,),
         blurs_a_default,
-    ),
-    Known(
-        "two types of a parameter have one encoding",
-        "Do not switch a parameter between types that are sent alike",
-        (Fault.WRONG_STATE, Fault.WRONG_RESULT, Fault.FENCED, Fault.REPLAY_REFUSED, Fault.RESTORE_CHANGED),
-        unites_one_encoding,
     ),
     Known(
         "a union has a deque and a list, or two dicts",
