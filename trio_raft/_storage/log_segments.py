@@ -15,7 +15,6 @@ House rule: one segment is prepared completely before the next is created.  So o
 the others, and recovery can detect a shortened one.
 """
 
-import contextlib
 import re
 from collections.abc import Iterable
 from contextlib import suppress
@@ -150,7 +149,7 @@ def _create(path: Path, files: Files, open_files: OpenFiles) -> int:
         sync_data_directory(files, path.parent)
     except OSError:
         open_files.close_one(descriptor)
-        with contextlib.suppress(OSError):
+        with suppress(OSError):
             files.remove(path)
         raise
     return descriptor
