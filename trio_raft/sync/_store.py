@@ -89,10 +89,10 @@ class Store(Generic[OwnT_co]):
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if isinstance(error, KeyboardInterrupt | SystemExit):
-            self._store.close()  # A member's failure must not replace Ctrl-C or SystemExit.
-        else:
-            self.close()
+        problem = self._store.close(has_body_failed=isinstance(error, Exception))
+        # A member's failure must not replace Ctrl-C or SystemExit.
+        if problem is not None and not isinstance(error, KeyboardInterrupt | SystemExit):
+            raise problem
 
     def close(self) -> None:
         """Close the store, and end its thread and all pending calls.  If its node has failed, raises that error."""
