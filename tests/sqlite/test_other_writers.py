@@ -1,5 +1,6 @@
 """A node stops if another program writes to its database, but lets it read."""
 
+import resource
 import sys
 
 import pytest
@@ -45,3 +46,31 @@ async def test_another_program_may_read_and_checkpoint(one_node, path):
             await in_other_program(path, statement)
             await node.propose(Bank.open(statement, 0))
         assert len(await node.query(Bank.balances())) == 1 + len(statements)
+
+
+async def test_a_write_that_the_disk_refuses_is_not_taken_for_an_edit(one_node, path):
+    """SQLite drops its cache after such an error, as after another program's write."""
+    sizes = []
+
+    class Archive(trio_raft.ReplicatedSQLite):
+        migrations = ("create table files (data blob)",)
+
+        @trio_raft.command
+        def add(self, size: int) -> None:
+            sizes.append(size)
+            is_full = len(sizes) == 2
+            usual = resource.getrlimit(resource.RLIMIT_FSIZE)
+            resource.setrlimit(resource.RLIMIT_FSIZE, (4 << 20, usual[1]) if is_full else usual)
+            try:
+                self.db.execute("insert into files values (zeroblob(?))", [size if is_full else 1])
+            finally:
+                resource.setrlimit(resource.RLIMIT_FSIZE, usual)
+
+    with pytest.raises(trio_raft.StorageError):
+        async with one_node(Archive(path)) as node:
+            await node.propose(Archive.add(1))
+            node.submit_nowait(Archive.add(100 << 20))
+            await trio.sleep_forever()
+    async with one_node(Archive(path)) as node:
+        await node.propose(Archive.add(0))
+    assert sizes.count(1) == 1, "the file was rebuilt from the log"
