@@ -1,6 +1,7 @@
 """A method that has a hook's name is that hook, or the machine is refused."""
 
 import functools
+from typing import NoReturn
 
 import pytest
 import trio
@@ -65,6 +66,16 @@ async def test_an_instance_may_have_attributes_of_these_names(raft_cluster):
 
     async with raft_cluster(Own, size=1) as cluster:
         assert [await cluster.client().propose(1) for _ in range(7)] == list(range(1, 8))
+
+
+async def test_a_check_may_declare_that_it_always_refuses(raft_cluster):
+    class Frozen(Counter):
+        def check(self, command) -> NoReturn:
+            raise trio_raft.Rejected("read-only")
+
+    async with raft_cluster(Frozen, size=1) as cluster:
+        with pytest.raises(trio_raft.Rejected, match="read-only"):
+            await cluster.client().propose(1)
 
 
 def traced(method):
