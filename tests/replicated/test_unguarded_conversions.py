@@ -24,6 +24,13 @@ class Base(trio_raft.Replicated):
     def convert(self, entry=None):
         if entry is None or {GUARD}:
             {CONVERT}
+    def convert_always(self, entry):
+        {CONVERT}
+    def convert_once(self):
+        if self.state_version < 2 <= self.entry.version:
+            {CONVERT}
+    def crosses(self, version):
+        return self.state_version < version <= self.entry.version
 class App(Base):
     state_version = {version}
     def switch_version(self, entry):
@@ -37,6 +44,10 @@ class App(Base):
         f"{CONVERT}  # here",
         "self.convert()  # here",
         "return self.convert()  # here",
+        "self.convert_always(entry)  # here",
+        f"version = entry.version\nif version >= 2:\n  {CONVERT}  # here",
+        f"if self.entry.version >= 2:\n  {CONVERT}  # here",
+        f"def is_due():\n  return self.amounts\nif is_due():\n  {CONVERT}  # here",
         "self.amounts[0] += int(entry.time)  # here",
         f"if self.amounts:\n  {CONVERT}  # here",
         f"if entry.version >= 2:\n  {CONVERT}  # here",
@@ -72,6 +83,12 @@ def test_the_refusal_names_the_line(load, body):
         f"match entry.version:\n  case 3:\n    {CONVERT}",
         f"if not self.amounts:\n  raise ValueError\nfor _ in [1]:\n  if {GUARD}:\n    {CONVERT}",
         "super().switch_version(entry)\nself.convert(entry)",
+        "self.convert_once()",
+        f"if self.crosses(2):\n  {CONVERT}",
+        f"def crosses(version):\n  return self.state_version < version <= entry.version\nif crosses(2):\n  {CONVERT}",
+        f"if (old := self.state_version) > 9:\n  pass\nif old < 2:\n  {CONVERT}",
+        f"if {GUARD}:\n  pass\nelse:\n  return\n{CONVERT}",
+        f"first, factor = 0, 100\nif {GUARD}:\n  self.amounts[first] *= factor",
         f"self.amounts.append(entry.version)\nif self.state_version < entry.version:\n  {CONVERT}",
     ],
 )
