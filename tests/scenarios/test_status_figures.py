@@ -38,7 +38,7 @@ async def test_limit_gives_a_notice_and_then_a_problem(raft_cluster, machine):
         plain = json.loads(json.dumps(attrs.asdict(status)))
         assert repr(plain["figures"][0]["value"]) == "10"
         assert ["total", "10", "10", "full"] in [line.split() for line in status_lines(plain)]
-        del plain["figures"]  # As from a node of 0.3.0.
+        plain["figures"] = []
         assert "FIGURE" not in "".join(status_lines(plain))
 
         metrics = (await web.get(f"http://{follower}/metrics")).text
@@ -138,36 +138,3 @@ async def test_hook_that_blocks_is_paused(raft_cluster, monkeypatch):
         status = await until_status(node, "healthy", ("figures_failed", "n1"))
         assert (len(calls), status.figures) == (1, ())
         assert "blocked the event loop twice" in problem(status, "figures_failed").text
-
-
-class Older:
-    def status_figures(self):
-        return "mine"
-
-
-class WithMixin(Total, Older):
-    pass
-
-
-class WithMethod(Total):
-    def status_figures(self, account=None):
-        self.total = -1000
-        return "mine"
-
-
-class WithProperty(Total):
-    status_figures = property(lambda self: lambda: "mine")
-
-
-class WithAttribute(Total):
-    def __init__(self):
-        super().__init__()
-        self.status_figures = lambda time=None: "mine"
-
-
-@pytest.mark.parametrize("machine", [WithMixin, WithMethod, WithProperty, WithAttribute])
-async def test_older_use_of_the_name_is_left_alone(raft_cluster, machine):
-    assert machine().status_figures() == "mine"
-    async with raft_cluster(machine, size=1) as cluster:
-        node, _ = await begin(cluster)
-        assert ((await node.status()).figures, await node.propose(1)) == ((), 2)

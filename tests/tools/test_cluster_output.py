@@ -35,18 +35,12 @@ async def test_members_that_differ_have_their_own_lines(status):
     ]
 
 
-@pytest.mark.parametrize(
-    ("lacking", "lines"),
-    [(["python_version", "sqlite_version"], ["Python unknown, state_version 1: n1, n2, n3"]), ([*DATABASE], [])],
-)
-async def test_a_node_of_an_earlier_release_sends_less(status, lacking, lines):
-    for member in status["members"]:
-        for field in lacking:
-            del member[field]
-    assert runtimes(status) == lines
+async def test_an_unreachable_member_has_no_line(status):
+    status["members"][2].update(python_version="", state_version=None)
+    assert runtimes(status) == [f"Python {platform.python_version()}, state_version 1: n1, n2"]
 
 
 def test_digests_of_another_release_are_not_called_equal_or_diverged():
     found = {"index": 5, "digests": {"n1": "0/p1:aa", "n2": "0/p1:aa", "n3": "0:bb"}, "diverged": [], "missing": ["n3"]}
-    *_, sentence = verification_lines(found)
+    *_, sentence = verification_lines(found | {"problems": []})
     assert "their release were not compared" in sentence

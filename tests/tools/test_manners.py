@@ -181,7 +181,7 @@ def test_only_our_own_colour_reaches_a_terminal(monkeypatch, line, flag, variabl
 def test_a_verdict_is_coloured_and_the_names_in_it_stay_text():
     terminal = Terminal()
     found = {"index": 7, "digests": {"n1": "a", "\x1b[2J": "b"}, "diverged": ["\x1b[2J"], "missing": []}
-    console.say(*output.verification_lines(found), stream=terminal)
+    console.say(*output.verification_lines(found | {"problems": []}), stream=terminal)
     assert "\x1b[1;31mdiverged\x1b[0m at log index 7: \\x1b[2J." in terminal.getvalue()
     assert "\x1b[2J" not in terminal.getvalue()
 
@@ -197,7 +197,7 @@ def test_offline_commands_find_the_directory(capsys, monkeypatch, tmp_path):
         return os.path.basename(json.loads(capsys.readouterr().out)["log"]["directory"])
 
     (tmp_path / "a.toml").write_text('node_id = "a"\ndata_directory = "a"')
-    assert run("init --config a.toml") == run("init -d b --node-id b --c shop") == 0
+    assert run("init --config a.toml") == run("init -d b --node-id b --cluster-id shop") == 0
     assert run("init c --config a.toml --node-id c") == 0
     assert inspected("--config a.toml") == "a"
     monkeypatch.setenv("TRIO_RAFT_CONFIG", "a.toml")

@@ -52,8 +52,6 @@ class Housekeeping:
         self._watched_term = 0
         self._correction: object = None
         """The command to correct the calendar that is queued or in flight; None if there is none."""
-        self.is_calendar_wrong = False
-        """Whether the calendar needs a correction, and the last command to make it was refused."""
         self._idle_lot = trio.lowlevel.ParkingLot()
         self._tried_lot = trio.lowlevel.ParkingLot()
 
@@ -87,7 +85,6 @@ class Housekeeping:
             self._watch = CalendarWatch()
         setting = self._watch.correction(self._read_calendar(dates.log_time, term), dates)
         if setting is None:
-            self.is_calendar_wrong = False
             return
         self._correction = v4.StoreCalendarV4(term, setting.offset, setting.rate)
         self._idle_lot.unpark_all()
@@ -113,11 +110,9 @@ class Housekeeping:
     async def _correct_calendar(self, propose: Propose) -> None:
         try:
             await propose(self._correction)
-            self.is_calendar_wrong = False
         except RaftError:
             pass  # The next leader, or this one, looks again.
         except Exception:  # The ``check`` of a subclass may raise anything.
-            self.is_calendar_wrong = True
             await self._clock.sleep(PAUSE_SECONDS)
         self._correction = None
 
