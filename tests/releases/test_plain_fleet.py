@@ -78,7 +78,9 @@ def inode_of_other_end(connected):
         return 0  # The caller has left.
     host = socket.inet_aton("127.0.0.1")
     header = diag._REQUEST.size, diag._SOCK_DIAG_BY_FAMILY, diag._NLM_F_REQUEST
-    request = diag._REQUEST.pack(*header, socket.AF_INET, socket.IPPROTO_TCP, diag._ANY, *ports, host, host, diag._ANY)
+    request = diag._REQUEST.pack(
+        *header, socket.AF_INET, socket.IPPROTO_TCP, diag._ANY, *ports, host, host, 0, diag._ANY
+    )
     with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, diag._NETLINK_SOCK_DIAG) as kernel:
         kernel.send(request)
         kind, _, _, inode = diag._REPLY.unpack_from(kernel.recv(1024).ljust(diag._REPLY.size))

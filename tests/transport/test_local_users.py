@@ -21,7 +21,7 @@ HOSTS = [("127.0.0.1", "127.0.0.1"), ("127.0.0.2", "127.0.0.2"), ("::1", "::1"),
 
 
 @contextmanager
-def connection(listening="127.0.0.1", dialled="127.0.0.1", *, user=None):
+def connection(listening="127.0.0.1", dialled="127.0.0.1", *, user=None, device=b""):
     """Yields the accepted socket and the client's."""
     own = os.geteuid()
     families = [socket.AF_INET6 if ":" in host else socket.AF_INET for host in (listening, dialled)]
@@ -36,6 +36,8 @@ def connection(listening="127.0.0.1", dialled="127.0.0.1", *, user=None):
     finally:
         os.seteuid(own)
     with client, socket.create_server((listening, 0), family=families[0]) as server:
+        if device:
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device)
         client.connect((dialled, server.getsockname()[1]))
         with server.accept()[0] as accepted:
             yield accepted, client
@@ -47,6 +49,38 @@ def test_the_own_user_is_no_other(hosts):
         assert not is_other_user(accepted)
         client.shutdown(socket.SHUT_WR)  # As nc does after its request.
         assert not is_other_user(accepted)
+
+
+@needs_another_user
+@pytest.mark.parametrize("hosts", HOSTS)
+@pytest.mark.parametrize("user", [None, OTHER])
+def test_a_caller_may_be_bound_to_the_loopback_device(hosts, user):
+    with connection(*hosts, user=user, device=b"lo") as (accepted, _):
+        assert is_other_user(accepted) is (user is not None)
+
+
+def test_a_machine_may_lack_ipv4(monkeypatch):
+    class OnlyIPv6(socket.socket):
+        def bind(self, address):
+            if self.family == socket.AF_INET:
+                raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
+            super().bind(address)
+
+    local_users._system_tells.cache_clear()
+    with connection("::1", "::1") as (accepted, _):
+        monkeypatch.setattr(socket, "socket", OnlyIPv6)
+        assert not is_other_user(accepted)
+
+
+def test_a_caller_that_was_routed_to_loopback_is_another_user():
+    """Its socket is not on this machine.  It is refused with the cures, and not dropped as if it had hung up."""
+
+    class Routed(socket.socket):
+        def getpeername(self):
+            return "192.0.2.1", 1234
+
+    with connection() as (accepted, _), Routed(fileno=os.dup(accepted.fileno())) as routed:
+        assert is_other_user(routed)
 
 
 @needs_another_user
