@@ -15,7 +15,7 @@ from trio_raft._recovery.atomic import refuse_if_there
 from trio_raft._recovery.guarded import is_fenced
 from trio_raft._recovery.log import commands_after
 from trio_raft._recovery.snapshot_copies import copy_snapshot, send_snapshot
-from trio_raft._recovery.snapshots import SnapshotReport, newest_whole, report_of
+from trio_raft._recovery.snapshots import SnapshotReport, newest_whole, report_of, why_not_to_replace
 from trio_raft._storage.files import Files, ReportProgress, no_progress, storage_errors
 
 
@@ -55,6 +55,8 @@ def save_newest(
         return attrs.evolve(found, saved=report_of(copy))
     refuse_if_there(files, to, replace=replace)
     found = _newest_to_save(files, directory, progress, accept_data_loss=accept_data_loss)
+    if replace and (problem := why_not_to_replace(files, to, found.saved)):
+        raise RecoveryRefused(problem)
     # Copying never replaces a file, renaming does: so the copy gets another name first.
     copied = to.with_name(f"{to.name}.new")
     refuse_if_there(files, copied)
