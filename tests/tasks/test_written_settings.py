@@ -142,6 +142,12 @@ def test_toml_in_another_encoding(tmp_path, encoding):
         Config.from_toml(tmp_path / "file")
 
 
+def test_toml_with_a_no_break_space(tmp_path):
+    (tmp_path / "file").write_text('# a\xa0comment\nnode_id\xa0= "n1"\n', "utf-8")
+    with pytest.raises(ConfigurationError, match=r"Line 2 has U\+00A0 \(no-break space\)"):
+        Config.from_toml(tmp_path / "file")
+
+
 @pytest.mark.parametrize("name", ["certificate", "key", "authority"])
 @pytest.mark.parametrize(("encoding", "indent"), [("utf-16", ""), ("ascii", "  ")])
 def test_pem_that_openssl_cannot_read(tmp_path, name, encoding, indent):
