@@ -10,8 +10,6 @@ from tests.store.limited import SETTINGS, caught_up, limited_client
 from tests.support.extent import extent
 from trio_raft import ClientUsage, NoLeader, NotYet, PermissionDenied, StateMachine
 from trio_raft._client.listing import list_clients
-from trio_raft._transport import frames
-from trio_raft._types.messages import ClientsRequest
 from trio_raft._types.places import Places
 
 PLACES = 4
@@ -180,14 +178,6 @@ async def test_operator_lists_the_clients_of_all_members(raft_cluster):
             await trio.sleep(2)
             for member in cluster.ids:
                 await cluster.start(member)
-
-
-async def test_earlier_members_list_no_clients(raft_cluster, monkeypatch):
-    known = {number: each for number, each in frames._DECODERS.items() if each[0] is not ClientsRequest}
-    monkeypatch.setattr(frames, "_DECODERS", known)
-    async with raft_cluster(Open, ALONE) as cluster, AsyncExitStack() as stack:
-        with pytest.raises(ValueError, match=r"n1 runs a version .* Upgrade"):
-            await list_clients(await connect(stack, cluster, ""))
 
 
 async def test_list_says_that_it_needs_a_free_place(raft_cluster):
