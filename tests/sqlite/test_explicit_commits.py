@@ -13,7 +13,7 @@ from tests.sqlite.test_operator_sql import sql as operator_sql
 from tests.sqlite.test_transactions import SEARCH, TABLES, Model, Plain, Player, draw, follow, play, rows
 from tests.support.extent import seeds
 from tests.support.formats import held_at
-from trio_raft import ConfigurationError, MethodFailed, Rejected, ReplicatedSQLite, command, query
+from trio_raft import ConfigurationError, MethodFailed, Rejected, ReplicatedSQLite, State, command, query
 from trio_raft.__main__ import main
 from trio_raft.testing import ClusterSettings, check_machine
 
@@ -141,6 +141,11 @@ class Logins(Sql):
             return False
         return True
 
+    @command
+    def drain(self, statements: list[str]) -> None:
+        while statements:
+            self.db.execute(statements.pop(0))
+
     def next_expiry(self):
         return self.db.execute("select min(due) from holds").fetchone()[0]
 
@@ -189,6 +194,24 @@ def test_a_conflict_fails_a_command_that_catches_everything_but_leaves_its_commi
     with pytest.raises(sqlite3.IntegrityError):
         machine.catch_all()
     assert machine.rows(NUMBERS) == [(1,)]
+
+
+async def test_a_second_run_gets_the_arguments_that_the_first_has_used_up(one_node, path):
+    statements = [ONE, "commit", TWO, *ENDINGS["conflict"], "commit"]
+    async with one_node(Logins(path)) as node:
+        await together(node, Logins.drain(statements))
+        assert await node.query(Sql.rows(NUMBERS)) == [(1,)]
+    machine = Logins(":memory:")
+    with pytest.raises(sqlite3.IntegrityError):
+        machine.drain(statements)
+    assert machine.rows(NUMBERS) == [(1,)]
+
+
+async def test_a_command_that_runs_again_for_its_neighbour_publishes_as_usual(one_node, path):
+    async with one_node(ExplicitPlayer(path)) as node, node.subscribe(Player.log(), "log") as subscription:
+        await anext(subscription)
+        await together(node, ExplicitPlayer.finish([["add", 100], "commit"]), ExplicitPlayer.finish(["conflict"]))
+        assert not isinstance(await anext(subscription), State)
 
 
 @pytest.mark.parametrize("last", ["insert into children values (9)", ENDLESS])
@@ -329,6 +352,71 @@ class CallsItsCommand(CommitsAtTheEnd):
         return self.add() + self.add()
 
 
+class RaisesAfterItsBase(CommitsAtTheEnd):
+    @command
+    def add(self) -> int:
+        super().add()
+        raise Rejected
+
+
+class RenamesItsConnection(Base):
+    @command
+    def add(self) -> None:
+        conn = self.db
+        with conn:
+            conn.execute(ONE)
+        raise Rejected
+
+
+class SwallowsAnError(Base):
+    @command
+    def add(self) -> None:
+        try:
+            self.db.execute(ONE)
+            self.db.execute(ONE)
+            self.db.commit()
+        except sqlite3.IntegrityError:
+            pass
+
+
+class ReturnsInLoop(Base):
+    @command
+    def add(self) -> None:
+        for sql in ONE, "":
+            if not sql:
+                return
+            self.db.execute(sql)
+        self.db.commit()
+
+
+class EndsEachTransaction(Base):
+    """Both meanings of a commit give the same here."""
+
+    @command
+    def add(self) -> bool:
+        if self.db.execute("select 1 from t where n = ?", [1]).fetchone():
+            return False
+        if not self.db.execute(ONE).rowcount:
+            self.db.rollback()
+            return False
+        self.db.commit()
+        self.publish("added", 1)
+        return True
+
+    @command
+    def add_carefully(self) -> bool:
+        try:
+            self.db.execute(TWO)
+            self.db.execute(ONE)
+            self.db.commit()
+        except sqlite3.IntegrityError:
+            self.db.rollback()
+            return False
+        except ValueError:
+            raise Rejected from None
+        return True
+
+
 class NeedsNoChoice(Base):
     """Guesses at run time would fail each of these correct commands."""
 
@@ -362,9 +450,10 @@ class NeedsNoChoice(Base):
 
 
 DOUBTFUL = [SkipsItsCommit, RaisesAfterCommit, RaisesAfterBlock, HasTwoBlocks, CommitsInLoop, CommitsInHelper]
+DOUBTFUL += [CallsItsCommand, RaisesAfterItsBase, RenamesItsConnection, SwallowsAnError, ReturnsInLoop]
 
 
-@pytest.mark.parametrize("program", [*DOUBTFUL, CallsItsCommand])
+@pytest.mark.parametrize("program", DOUBTFUL)
 async def test_a_doubtful_commit_is_refused_until_the_class_has_chosen(one_node, path, program):
     with pytest.raises(ConfigurationError, match=rf"{program.__name__}\.\w+ commits in line \d+.*explicit_commits = "):
         async with one_node(program(path)):
@@ -383,6 +472,12 @@ async def test_correct_commands_need_no_choice_and_keep_their_writes(one_node, p
 async def test_a_final_commit_needs_no_choice(one_node, path):
     async with one_node(CommitsAtTheEnd(path)) as node:
         assert await node.propose(CommitsAtTheEnd.add()) == 1
+
+
+async def test_a_commit_that_is_skipped_only_without_writes_needs_no_choice(one_node, path):
+    async with one_node(EndsEachTransaction(path)) as node:
+        calls = EndsEachTransaction.add(), EndsEachTransaction.add(), EndsEachTransaction.add_carefully()
+        assert await together(node, *calls) == [True, False, False]
 
 
 def test_check_machine_asks_for_the_choice():
