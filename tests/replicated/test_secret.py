@@ -205,6 +205,17 @@ async def test_the_switch_waits_for_a_member_that_has_gone_back_unseen(raft_clus
         assert await formats_soon(cluster) == {4}
 
 
+@pytest.mark.parametrize("keeps_commit_index", [True, False])
+async def test_a_lone_node_switches_before_its_first_command(raft_cluster, old, keeps_commit_index):
+    old.add("n1")
+    async with raft_cluster(Wallet, size=1) as cluster:
+        await cluster.client().propose(Wallet.write("a"))
+        cluster.members["n1"].drops_commit_index = not keeps_commit_index
+        await restart_as(cluster, old, "n1", is_old=False)
+        await cluster.client().propose(Wallet.write("b"))
+        assert [server.versions.format for server in cluster.servers()] == [5]
+
+
 async def test_an_old_node_cannot_be_added_after_the_switch(raft_cluster, old):
     old.add("n4")
     async with raft_cluster(Wallet) as cluster:
