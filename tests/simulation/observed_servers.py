@@ -19,6 +19,7 @@ from trio_raft.abc import Append, Committed, Compact, JournalItem, LogPosition, 
 from trio_raft.events import Event
 from trio_raft.testing._checks.durable_state import DurableItem
 from trio_raft.testing._checks.invariants import Invariants
+from trio_raft.testing._world.environment import EPOCH
 
 __all__ = ["N1", "N2", "N3", "FakeDisk", "Bench", "Words", "request_of", "make_bench"]
 
@@ -121,6 +122,9 @@ class Bench:
     def elect(self, candidate: ServerId, *voters: ServerId) -> None:
         """A whole election; then the first entry of the term is durable on the leader."""
         self.stand(candidate, *voters)
+        clock = self[candidate].environment.clock
+        for voter in voters:  # Their replies to heartbeats, without which a leader has no time for its entries.
+            self[candidate].log_clock.note_date(voter, clock.wall_time(), asked_at=clock.now_for_leases())
         self[candidate].transition(self[candidate].state.current_term, Role.LEADER, "the test says so")
         self.sync(candidate)
 
@@ -179,6 +183,7 @@ async def make_bench(
     bench = Bench(Invariants(77, now=lambda: 1.5, fault_explains=explains), {}, {}, {})
     for name in THREE:
         server = await make_server(config=make_config(name, limits=limits), terms=terms, term=term)
+        server.environment.clock.wall_time = lambda: EPOCH + 1.5
         disk = FakeDisk(incarnation(name))
         inner = store_of(server).inner
         assert inner._bootstrap is not None

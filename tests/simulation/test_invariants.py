@@ -19,7 +19,7 @@ from trio_raft._rules.state import Role
 from trio_raft._server.raft.core.server import Server
 from trio_raft._settings.config import Limits
 from trio_raft._types.configuration import Configuration
-from trio_raft._types.entry import LogIndex, Term, make_entry
+from trio_raft._types.entry import Entry, LogIndex, Term
 from trio_raft._types.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -674,8 +674,7 @@ async def restart(
 
 def make_entry_of(slot: Any) -> Any:
     """The entry of a slot."""
-    data = slot.record[32 : 32 + int.from_bytes(slot.record[4:8], "little")]
-    return make_entry(index=LogIndex(slot.index), term=Term(slot.term), kind=slot.kind, data=data)
+    return Entry(LogIndex(slot.index), Term(slot.term), slot.kind, slot.record)
 
 
 async def voted(terms: tuple[int, ...] = ()) -> Bench:
