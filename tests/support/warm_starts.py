@@ -253,6 +253,8 @@ def _reopened(stream, mode):
 
 def _import_whole(name):
     for module in pkgutil.walk_packages(getattr(importlib.import_module(name), "__path__", []), f"{name}."):
+        if module.name.endswith(".__main__"):
+            continue  # runpy warns of a program that is imported already.
         with suppress(ImportError):  # It needs an extra.
             importlib.import_module(module.name)
 
