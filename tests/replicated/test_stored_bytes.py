@@ -17,6 +17,15 @@ GOLDEN = Path(__file__).parent.parent / "golden" / "replicated_1.json"
 CALLS = [Stock.put("tea", 5), Stock.take("tea"), Stock.take("tea", 2), Stock.order("tea", note="hot")]
 RESULTS = [None, 4, 2, Order("tea", ["hot"])]
 
+METHODS = {
+    "put": [{"item": 1, "amount": 2}, ["item", "amount"]],
+    "take": [{"item": 1, "amount": 2}, ["item"]],
+    "order": [{"item": 1, "note": 1}, ["item"]],
+    "stamp": [{}, []],
+}
+VOCABULARY = msgpack.packb([["methods", METHODS], ["primitive", "str"], ["primitive", "int"]])
+"""The group ``(calls)``, which release 0.19.0 has added to the outline."""
+
 
 def written():
     codecs, stock = CallCodecs.of(Stock), Stock()
@@ -36,6 +45,8 @@ def test_the_same_bytes_are_written():
     stored = json.loads(GOLDEN.read_text())
     marks = [{0: [3, {"notes": [1, {}]}], 1: [3, {"notes": [1, {}]}]}, {0: [1, {}], 1: [1, {}]}]
     stored["snapshot"] = stored["snapshot"].replace(*(msgpack.packb(each).hex() for each in marks))
+    types, first_state, groups = msgpack.unpackb(bytes.fromhex(stored["outline"]))
+    stored["outline"] = msgpack.packb([types, first_state, groups | {"(calls)": {"(calls)": VOCABULARY}}]).hex()
     assert written() == stored
 
 
@@ -43,6 +54,7 @@ def test_the_stored_bytes_are_read():
     stored, codecs, stock = json.loads(GOLDEN.read_text()), CallCodecs.of(Stock), Stock()
     assert [codecs.commands.decode(bytes.fromhex(each)) for each in stored["calls"]] == CALLS
     assert [for_caller(codecs.results.decode(bytes.fromhex(each))) for each in stored["outcomes"]] == RESULTS
+    assert evolution.is_unchanged(bytes.fromhex(written()["outline"]), bytes.fromhex(stored["outline"]))
     evolution.require_same_defaults(Stock.__raft_declaration__, bytes.fromhex(stored["outline"]))
     stock.restore(trio_raft.SavedState(1, 1, 1, iter([bytes.fromhex(stored["snapshot"])])))
     assert vars(stock) == {"counts": {"tea": 1}, "orders": [Order("tea", ["hot"])] * 2}
