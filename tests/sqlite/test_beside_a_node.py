@@ -1,6 +1,7 @@
 """The proof of a database's file fits the program's settings, and what other programs do beside the node."""
 
 import sqlite3
+import threading
 from contextlib import closing
 
 import attrs
@@ -50,12 +51,14 @@ async def test_a_checkpoint_leaves_an_attached_database_alone(one_node, path, tm
 
 
 async def test_a_commit_that_has_failed_is_no_reason_to_build_again(one_node, path, caplog, monkeypatch):
+    is_mended = threading.Event()
+
     class Unlucky(Ledger):
         def meanwhile(self):
             run = self.db.run
 
             def failing(sql, *parameters):
-                if sql == "commit":
+                if sql == "commit" and not is_mended.is_set():
                     raise sqlite3.OperationalError("disk I/O error")
                 return run(sql, *parameters)
 
@@ -65,7 +68,8 @@ async def test_a_commit_that_has_failed_is_no_reason_to_build_again(one_node, pa
         async with one_node(Unlucky(path)) as node:
             await node.propose(Ledger.deposit())
     caplog.clear()
-    assert await balance_after_start(one_node, path) == 1
+    is_mended.set()
+    assert await balance_after_start(one_node, path, Unlucky) == 1
     assert REBUILT not in caplog.text
 
 

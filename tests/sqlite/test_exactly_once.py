@@ -55,8 +55,8 @@ async def fill(node, deposits=1):
         await node.propose(command)
 
 
-async def balance_after_start(one_node, path):
-    async with one_node(Ledger(path)) as node:
+async def balance_after_start(one_node, path, kind=Ledger):
+    async with one_node(kind(path)) as node:
         return await node.query(Ledger.balance())
 
 
@@ -104,9 +104,11 @@ def kill(tmp_path, tmp_path_factory, monkeypatch):
 
 @pytest.mark.parametrize("error", [ImportError, OSError(errno.EIO, "I/O error"), MemoryError, SystemExit])
 async def test_a_command_at_which_a_member_stopped_is_applied_after_its_restart(one_node, path, error):
+    is_mended = threading.Event()
+
     class Sick(Ledger):
         def meanwhile(self):
-            if self.balance() == 2:
+            if self.balance() == 2 and not is_mended.is_set():
                 raise error
 
     with pytest.raises((trio_raft.StateMachineError, SystemExit)):
@@ -115,7 +117,8 @@ async def test_a_command_at_which_a_member_stopped_is_applied_after_its_restart(
             for _ in range(3):
                 node.submit_nowait(Ledger.deposit())
             await trio.sleep_forever()
-    assert await balance_after_start(one_node, path) == 3
+    is_mended.set()
+    assert await balance_after_start(one_node, path, Sick) == 3
 
 
 async def test_an_expiry_at_which_a_member_stopped_runs_after_its_restart(one_node, path):
@@ -140,10 +143,11 @@ async def test_an_expiry_at_which_a_member_stopped_runs_after_its_restart(one_no
 
 async def test_a_transaction_that_was_lost_unseen_stops_the_node(one_node, path):
     """The node ignores an error of the last ``next_expiry`` of a batch, with which SQLite may have rolled back."""
+    is_mended = threading.Event()
 
     class Losing(Ledger):
         def next_expiry(self):
-            if self.db.in_transaction and self.balance() == 1:
+            if self.db.in_transaction and self.balance() == 1 and not is_mended.is_set():
                 self.db.run("rollback")
 
         def expire(self, time):
@@ -154,7 +158,8 @@ async def test_a_transaction_that_was_lost_unseen_stops_the_node(one_node, path)
             with pytest.raises(trio_raft.OutcomeUnknown):
                 await node.propose(Ledger.deposit())
             await trio.sleep_forever()
-    assert await balance_after_start(one_node, path) == 1
+    is_mended.set()
+    assert await balance_after_start(one_node, path, Losing) == 1
 
 
 class Buffered(trio_raft.StateMachine[int, None]):
