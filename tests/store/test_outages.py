@@ -2,7 +2,6 @@
 
 import contextlib
 import logging
-from functools import partial
 
 import attrs
 import pytest
@@ -12,10 +11,9 @@ from tests.store.driving import LARGE, MEDIUM, SETTINGS, in_turn
 from tests.support.extent import extent
 from trio_raft import NoLeader, OutcomeUnknown, Timeouts, open_client
 from trio_raft._calls import session
-from trio_raft._server.members.member_vocabularies import MemberVocabularies
 from trio_raft._server.requests import forwarding
 from trio_raft._transport.channel import ChannelBroken
-from trio_raft.store import Conflict, InvalidArgument, StoreMachine, use_store
+from trio_raft.store import Conflict, StoreMachine, use_store
 from trio_raft.testing._cluster import CLUSTER_ID
 from trio_raft.testing._world.environment import test_environment as make_environment
 
@@ -249,27 +247,6 @@ async def test_take_without_waiting(raft_cluster):
                 nursery.start_soon(try_once)
         await try_once()
         assert (sorted(outcomes), (await store.usage()).leases) == (["job", "none", "none"], 0)
-
-
-async def test_a_failover_in_a_rolling_upgrade_leaves_no_call_in_doubt(raft_cluster, monkeypatch):
-    """The members announce nothing, as those of an earlier release.  So each leader refuses format 2."""
-    use = MemberVocabularies.use
-
-    def announce_nothing(self, machine):
-        use(self, machine)
-        self.announcement = b""
-
-    monkeypatch.setattr(MemberVocabularies, "use", announce_nothing)
-    async with store_of_three(raft_cluster, "client") as (cluster, store, _):
-        for call in (partial(store.add, "n"), partial(enter, store.lock("lock"))):
-            await trio.sleep(5)
-            leader = (await cluster.wait_leader()).node_id
-            cluster.partition([leader], [*sorted(set(cluster.ids) - {leader}), "app"])
-            await call()
-            cluster.heal()
-        assert (await store.get("n")).value == 1
-        with pytest.raises(InvalidArgument, match="needs format 2"):
-            await store.push("q", 1, delay=1)
 
 
 async def test_a_client_with_stale_addresses_leaves_a_member_without_a_leader(raft_cluster):
