@@ -1,6 +1,7 @@
 """A member with the real parts of trust, but without a log, a machine or a network."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 from tests.tasks.parts import N1, make_config
 from trio_raft._errors import StorageFull
@@ -42,6 +43,7 @@ class Member:
         self.environment = test_environment(1, latency=0.0)
         self.events = Events()
         self.notes = FenceNotes(SavedTrust(value, since, kept))
+        self.state = SimpleNamespace(log=SimpleNamespace(last_index=9))
         self.can_keep = True
         self.steps = []
         """What the guard has done."""
