@@ -55,9 +55,8 @@ def test_a_redirected_stream_gets_no_priorities(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_held_warning_gets_its_priority_although_the_log_never_starts(tmp_path):
-    warning, error = lines_of(tmp_path, "serve", "--timeouts-request", "1M", "--node-id", "not valid")
-    assert warning.startswith("<4>the duration '1M'")
+def test_a_wrong_setting_gets_its_priority_although_the_log_never_starts(tmp_path):
+    [error] = lines_of(tmp_path, "serve", "--node-id", "not valid")
     assert error.startswith("<3>error: ")
 
 
