@@ -16,7 +16,7 @@ NEED_TIME_T = {"fromtimestamp", "utcfromtimestamp", "gmtime", "localtime", "mkti
 
 
 def test_the_package_leaves_no_date_to_the_c_library():
-    """Only the stand-ins for the standard library's own functions do."""
+    """Only the stand-ins for the standard library's own functions do, and a look-up of the local zone's past offsets."""
     package = Path(trio_raft.__file__).parent
     users = set()
     for path in package.rglob("*.py"):
@@ -25,7 +25,7 @@ def test_the_package_leaves_no_date_to_the_c_library():
             names = {node.attr for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Attribute)}
             if names & NEED_TIME_T:
                 users.add(path.relative_to(package).as_posix())
-    assert users == {"testing/_world/surroundings.py"}
+    assert users == {"_cli/store/period.py", "testing/_world/surroundings.py"}
 
 
 def test_a_date_after_2038_is_printed():
