@@ -2,6 +2,7 @@
 
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 from tests.tasks.parts import N1, make_config
 from trio_raft._errors import StorageFull
@@ -44,6 +45,7 @@ class Member:
         self.events = Events()
         self.notes = FenceNotes(SavedTrust(value, since, kept))
         self.state = SimpleNamespace(log=SimpleNamespace(last_index=9))
+        self.host = mock.AsyncMock()
         self.can_keep = True
         self.steps = []
         """What the guard has done."""
