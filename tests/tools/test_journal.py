@@ -56,7 +56,7 @@ def test_a_redirected_stream_gets_no_priorities(tmp_path):
 
 @pytest.mark.slow
 def test_a_wrong_setting_gets_its_priority_although_the_log_never_starts(tmp_path):
-    [error] = lines_of(tmp_path, "serve", "--node-id", "not valid")
+    [error] = lines_of(tmp_path, "serve", "--timeouts-request", "1M")
     assert error.startswith("<3>error: ")
 
 

@@ -16,7 +16,7 @@ NEED_TIME_T = {"fromtimestamp", "utcfromtimestamp", "gmtime", "localtime", "mkti
 
 
 def test_the_package_leaves_no_date_to_the_c_library():
-    """Only the stand-ins for the standard library's own functions do, and a look-up of the local zone's past offsets."""
+    """Only the stand-ins for the standard library's own functions do, and a look-up of the local offset."""
     package = Path(trio_raft.__file__).parent
     users = set()
     for path in package.rglob("*.py"):
