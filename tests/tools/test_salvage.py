@@ -286,7 +286,10 @@ def test_one_survivor_of_two_is_damaged(tmp_path, damaged_at, best):
     damaged = make_directory(tmp_path / "n1", start_of(1), *each_alone(1, 9), [vote(7)])
     behind = make_directory(tmp_path / "n2", start_of(1), *each_alone(1, 4), node_id="n2")
     spoil(damaged, command(damaged_at).record)
-    result, new = recover(damaged, behind)
+    if best == "n1":
+        with pytest.raises(RecoveryRefused, match="--salvage, because there is newer data"):
+            recover(damaged, behind)
+    result, new = recover(damaged, behind, survivor=behind if best == "n1" else None)
     assert (result.survivor.node_id, new.commands, new.found.term, new.found.last_index) == ("n2", history(4), 8, 10)
     result, new = recover(damaged, behind, salvage=True)
     assert (result.survivor.node_id, new.commands) == (best, history(max(damaged_at - 1, 4)))
