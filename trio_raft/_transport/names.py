@@ -12,6 +12,7 @@ House rule: what is known belongs to the Trio run, not to a transport.  So a nod
 program keeps it, and so does a transport that makes a new ``TCPTransport`` for each connection.
 """
 
+import codecs
 import ipaddress
 import socket
 from collections.abc import Awaitable, Callable, Iterable
@@ -154,6 +155,10 @@ def addresses_behind(address: str) -> list[str]:
     return [address, *(f"[{host}]:{name.port}" if ":" in host else f"{host}:{name.port}" for host in several)]
 
 
+_encode_idna = codecs.getencoder("idna")
+"""Looked up now, so that the first dial imports nothing on the event loop."""
+
+
 def _check_spelling(host: str) -> None:
     """Raise OSError if ``host`` cannot be encoded as a host name.
 
@@ -161,7 +166,7 @@ def _check_spelling(host: str) -> None:
     addresses in the same way, and the interface in ``fe80::1%eth0`` may be any text.
     """
     try:
-        host.encode("idna")
+        _encode_idna(host)
     except UnicodeError as error:
         # Not ``from error``: the text would be lost where only the cause is reported.
         raise OSError(f"{host!r} is not a host name: {error}") from None
