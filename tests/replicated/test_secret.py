@@ -206,7 +206,8 @@ async def test_the_switch_waits_for_a_member_that_has_gone_back_unseen(raft_clus
 
 
 @pytest.mark.parametrize("keeps_commit_index", [True, False])
-async def test_a_lone_node_switches_before_its_first_command(raft_cluster, old, keeps_commit_index):
+async def test_a_lone_node_switches_before_its_first_command(raft_cluster, old, keeps_commit_index, caplog):
+    caplog.set_level("INFO", "trio_raft")
     old.add("n1")
     async with raft_cluster(Wallet, size=1) as cluster:
         await cluster.client().propose(Wallet.write("a"))
@@ -214,6 +215,7 @@ async def test_a_lone_node_switches_before_its_first_command(raft_cluster, old, 
         await restart_as(cluster, old, "n1", is_old=False)
         await cluster.client().propose(Wallet.write("b"))
         assert [server.versions.format for server in cluster.servers()] == [5]
+        assert "n1 has applied the switch to format 5" in caplog.messages
 
 
 async def test_an_old_node_cannot_be_added_after_the_switch(raft_cluster, old):
