@@ -26,6 +26,7 @@ from tests.support.ports import held_ports
 from tests.support.tls import Authority
 from trio_raft._transport.frames import Frame, FrameDecoder, encode_frame
 from trio_raft._types.messages import AppendEntries, Heartbeat, Hello, HelloReply, Incarnation, RequestVote
+from trio_raft._types.releases import FEATURES
 
 NODES = ("n1", "n2", "n3")
 CLUSTER = "attacked"
@@ -187,6 +188,7 @@ class Attacker:
             boot_id="of the attacker",
             purpose=purpose,
             max_frame_body=1 << 30,
+            features=FEATURES,
         )
 
     async def flood(self) -> None:
