@@ -43,6 +43,17 @@ class User:
         if await node.verify_leader() != node.node_id:
             await node.transfer_leadership(node.node_id)
 
+    async def wait_heard(self):
+        """A restarted member can know its leader before the leader has got its first answer."""
+        node = self.store.node
+        with trio.fail_after(60):
+            while True:
+                status = await node.status()
+                [age] = [each.last_contact_age for each in status.members if each.id == node.node_id]
+                if status.health == "healthy" and age is not None and age < 0.5:
+                    return
+                await trio.sleep(0.05)
+
     async def snapshot(self):
         await self.store.node.snapshot()
 

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from tests.golden.tokens import Vault, Wallet
+from tests.releases.member import until
 from tests.releases.test_class_upgrade import check_equal, wait_format
 from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, OLD, cluster, ports
 from tests.replicated.test_secret import offline_commands
@@ -43,6 +44,8 @@ async def test_each_old_entry_keeps_its_outcome(cluster, python_of, program):
     assert parts[-1]["outcomes"] != parts[0]["outcomes"]
     await rebuild(cluster, "n2")
     await cluster.wait_writes()
+    with trio.fail_after(60):  # The steps so far may have been too quick for the writes that the checks ask for.
+        await until(lambda: (cluster.root / "acknowledged").read_text().count("\n") > 100)
     lines = await cluster.call("n2", "lines")
     for part in parts:
         assert (await cluster.call("n2", "facts", part["keys"]))["outcomes"] == part["outcomes"]

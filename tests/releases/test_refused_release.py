@@ -52,5 +52,6 @@ async def test_both_sides_are_told_how_to_upgrade(cluster, python_of):
 
     await cluster.kill("n3")
     await cluster.start("n3", NEW)
+    await cluster.call("n3", "wait_heard")
     await cluster.call("n3", "lead")
     assert await cluster.call("n3", "probe") == 3
