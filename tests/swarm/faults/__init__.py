@@ -4,5 +4,6 @@
 ``snapshots``, ``transfers``, ``members``, ``founders``, ``clocks``, ``machines``, ``strangers`` and ``clients`` hold
 one function for each kind.  ``strikes`` has the faults that wait for an event of the protocol.  ``takeovers`` and
 ``databases`` have those of a machine's own storage, which build on ``interception``, ``host_errors`` and
-``database_files``.
+``database_files``.  ``stepped_thread`` lets a call hang in its middle, and ``successor`` starts a node while its
+predecessor still runs.
 """

@@ -4,6 +4,8 @@ It makes a few blocking calls, and then does not get the CPU until its predecess
 member's running process.  A correct node does not get so far: its first call finds the directory locked.
 """
 
+# pyright: reportPrivateUsage=false
+
 import math
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -16,9 +18,12 @@ from trio_raft._errors import DirectoryInUse
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._settings.config import Config
 from trio_raft.abc import Transport
+from trio_raft.testing import Cluster
+from trio_raft.testing._checks.equality import close_connections
 from trio_raft.testing._world.determinism import divide
 from trio_raft.testing._world.environment import SimulatedClock
 from trio_raft.testing._world.member import Life, LifeObserver, MachineT, SimulatedMember, begin_life, serve_life
+from trio_raft.testing._world.watched_transport import WatchedTransport
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -28,6 +33,35 @@ MAX_CALLS = 3
 
 Every start of a node makes at least that many before it has a server.
 """
+
+
+async def start_successor(
+    cluster: Cluster[MachineT],
+    member: SimulatedMember[MachineT],
+    calls: int,
+    end_predecessor: Callable[[], Awaitable[None]],
+) -> bool:
+    """Start a second process of ``member`` while the first may still run, and return whether it took over.
+
+    The new process makes ``calls`` blocking calls, and then awaits ``end_predecessor()``.  Returns False if its
+    start failed before that, normally because the data directory is locked.
+    """
+    checker = cluster._checker_of(member)
+    try:
+        machine = member.storage.open(cluster._deployed.get(member.id, cluster.make_machine))
+    except Exception:  # A state machine may try to lock its storage as soon as it is made.
+        return False
+    successor = Successor(member, Life(member.lives, machine), checker, calls, end_predecessor)
+    transport = WatchedTransport(cluster.network.transport(member.id), member.id, checker.watch_send)
+    await cluster._nursery.start(successor.run, cluster._config_of(member), transport, name=f"{member.id}, successor")
+    if successor.has_taken_over:
+        cluster._close_files(member)
+        cluster._note_machine(member, machine)
+        for program in cluster._programs:
+            cluster._nursery.start_soon(cluster._run_beside, member, program)
+    elif member.storage.directory is not None:
+        close_connections(machine)
+    return successor.has_taken_over
 
 
 @attrs.define(eq=False, slots=False)

@@ -14,10 +14,9 @@ import trio
 
 from trio_raft.testing._world.determinism import in_this_run
 from trio_raft.testing._world.disk import PowerCut
+from trio_raft.testing._world.environment import is_in_stepped_thread
 
 T = TypeVar("T")
-
-is_in_stepped_thread = contextvars.ContextVar("is_in_stepped_thread", default=False)
 
 
 class SteppedThread:
@@ -48,7 +47,7 @@ class SteppedThread:
 
         await self._wait_while_hanging()
         context = contextvars.copy_context()
-        threading.Thread(target=context.run, args=[in_this_run(run)], daemon=True).start()  # noqa: TID251
+        threading.Thread(target=context.run, args=[in_this_run(run)], daemon=True).start()
         self._loop_may_run.acquire()
         await self._wait_while_hanging()
         if failures:
