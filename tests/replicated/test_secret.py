@@ -115,7 +115,8 @@ async def test_nothing_prints_the_secret(tmp_path, capsys, caplog, program):
         await node.propose(program.write("a"))
         snapshot = await node.snapshot()
         shown = [snapshot, await node.status(), node.statistics(), node.recent_events(), node.members]
-        shown.append(await anext(node.changes(after=0)))
+        entry = await anext(node.changes(after=0))
+        shown += [entry, attrs.asdict(entry)]
     [file] = map(str, tmp_path.glob("n1/*.snapshot"))
     shown += [recovery.inspect_log(directory), recovery.inspect_snapshot(file), recovery.survey([directory])]
     for arguments in offline_commands(directory, file, tmp_path):
@@ -178,6 +179,19 @@ async def test_the_switch_waits_for_a_founder_even_while_it_is_down(raft_cluster
         assert await formats_soon(cluster) == {4}
         await restart_as(cluster, old, "n3", is_old=False)
         assert await formats_soon(cluster) == {5}
+
+
+@PROGRAMS
+@pytest.mark.parametrize("switches", [False, True])
+async def test_the_simulator_replays_each_command_in_its_format(raft_cluster, old, program, switches):
+    """Its final check compares the snapshot with a replay of the log."""
+    old.add("n1")
+    async with raft_cluster(program, size=1) as cluster:
+        await cluster.client().propose(program.write("a"))
+        await restart_as(cluster, old, "n1", is_old=not switches)
+        await cluster.client().propose(program.write("b"))
+        snapshot = await cluster.nodes["n1"].snapshot()
+        assert snapshot.meta.machine_format == (5 if switches else 4)
 
 
 async def test_the_switch_waits_for_a_learner(raft_cluster, old):
