@@ -1,6 +1,7 @@
 """A method that has a hook's name is that hook, or the machine is refused."""
 
 import functools
+import types
 from typing import NoReturn
 
 import pytest
@@ -14,6 +15,15 @@ PRELUDE = """
 import functools, trio_raft
 def traced(method):
     return functools.wraps(method)(lambda *arguments: method(*arguments))
+def timed(method):
+    @functools.wraps(method)
+    def wrapper(self, command):
+        if not self.is_open:
+            raise trio_raft.Rejected("closed")
+        result = method(self, command)
+        print("done")
+        return result
+    return wrapper
 class App(trio_raft.Replicated):
     @trio_raft.command
     def add(self, amount: int) -> None: ...
@@ -30,6 +40,9 @@ class App(trio_raft.Replicated):
         ("def check(self, command) -> bool: ...", "raising Rejected"),
         ("def check(self, command): return False", "raising Rejected"),
         ("def check(self, command): return command.amount > 0", "raising Rejected"),
+        ("@traced\n    def check(self, command): return False", "raising Rejected"),
+        ("@timed\n    @traced\n    def check(self, command) -> bool: ...", "raising Rejected"),
+        ("@timed\n    def check(self, command): yield", "plain def check"),
         ("def switch_version(self, committed): ...", r"switch_version\(self, entry\)"),
         ("async def switch_version(self, entry): ...", "plain def switch_version"),
         ("def node_closed(self, reason): ...", r"node_closed\(self\)"),
@@ -80,6 +93,88 @@ async def test_a_check_may_declare_that_it_always_refuses(raft_cluster):
 
 def traced(method):
     return functools.wraps(method)(lambda *arguments: method(*arguments))  # noqa: PLW0108
+
+
+def require(is_valid):
+    if not is_valid:
+        raise trio_raft.Rejected("negative")
+
+
+def raising(method):
+    @functools.wraps(method)
+    def wrapper(self, command):
+        if method(self, command) is False:
+            raise trio_raft.Rejected("negative")
+
+    return wrapper
+
+
+def raising_and_returning(method):
+    @functools.wraps(method)
+    def wrapper(*arguments):
+        is_valid = method(*arguments)
+        require(is_valid)
+        return is_valid
+
+    return wrapper
+
+
+def raising_in_a_helper(method):
+    @functools.wraps(method)
+    def wrapper(*arguments):
+        return require(method(*arguments))
+
+    return wrapper
+
+
+class Raising:
+    def __init__(self, method):
+        functools.update_wrapper(self, method)
+
+    def __get__(self, machine, _owner):
+        return self if machine is None else types.MethodType(self, machine)
+
+    def __call__(self, machine, command):
+        require(self.__wrapped__(machine, command))
+
+
+@pytest.mark.parametrize(
+    "decorate",
+    [raising, raising_and_returning, raising_in_a_helper, Raising, lambda method: traced(raising(traced(method)))],
+)
+async def test_a_decorator_may_turn_a_verdict_into_rejected(raft_cluster, decorate):
+    class Own(Counter):
+        @decorate
+        def check(self, command) -> bool:
+            return command > 0
+
+    await check_refuses_only_negative(raft_cluster, Own)
+
+
+async def test_a_decorator_may_run_a_check_that_yields_its_objections(raft_cluster):
+    def objecting(method):
+        @functools.wraps(method)
+        def wrapper(self, command):
+            for objection in method(self, command):
+                raise trio_raft.Rejected(objection)
+
+        return wrapper
+
+    class Own(Counter):
+        @objecting
+        def check(self, command):
+            if command < 0:
+                yield "negative"
+
+    await check_refuses_only_negative(raft_cluster, Own)
+
+
+async def check_refuses_only_negative(raft_cluster, machine):
+    async with raft_cluster(machine, size=1) as cluster:
+        node = await cluster.wait_leader()
+        with pytest.raises(trio_raft.Rejected, match="negative"):
+            await node.propose(-1)
+        assert await node.propose(2) == 2
 
 
 async def test_hooks_may_be_decorated_and_name_their_parameters_freely(raft_cluster):
