@@ -20,6 +20,9 @@ from trio_raft.testing._world.network import MemoryNetwork
 
 MEMBERS = {name: f"{name}:7000" for name in ("n1", "n2", "n3")}
 
+ODD_CODE = {Shelf: "edit-450443f7", Basket: "edit-3e5b9fb6"}
+"""The values of ``accept_code`` without which the members refuse the wrong deploy on n3."""
+
 
 async def fill(root, target):
     """Returns the directory with the files to store."""
@@ -34,9 +37,8 @@ async def fill(root, target):
     async with AsyncExitStack() as stack:
         nodes = []
         for name, machine in zip(MEMBERS, machines, strict=True):
-            opening = trio_raft.open_node(
-                config_of(live, name, members=MEMBERS), machine, transport=network.transport(name)
-            )
+            config = config_of(live, name, members=MEMBERS, accept_code=ODD_CODE[program])
+            opening = trio_raft.open_node(config, machine, transport=network.transport(name))
             nodes.append(await stack.enter_async_context(opening))
         sound, _, odd = nodes
         await sound.wait_leader()

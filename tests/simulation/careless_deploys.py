@@ -175,7 +175,9 @@ class CarelessRun:
         [code] = [each for pair in self.codes if running in pair for each in pair if each is not running]
         for member in cluster.ids:
             await self.restart(member, code, how)
-            if cluster.nodes[member] is None:
+            if cluster.nodes[member] is not None and await self.all_answer(6):
+                continue
+            if cluster.nodes[member] is None:  # At its start, or once it has met the leader.
                 cluster.accept_code += "," + re.search(r"accept_code=([\w,-]+)", str(cluster.failures[member]))[1]
                 await cluster.start(member)
                 self.counts["accepted edits"] += 1

@@ -5,6 +5,7 @@ import trio
 
 from tests.golden import habit_programs, token_programs
 from tests.golden.doubting_programs import SCENES, check_scene
+from tests.golden.fenced_programs import ODD_CODE
 from tests.golden.habits import lifted_in
 from tests.golden.program_checks import (
     CLASS_SOURCES,
@@ -139,12 +140,10 @@ async def test_fenced_member_stays_fenced_with_its_state(name, tmp_path):
     members = {member: f"{member}:7000" for member in ("n1", "n2", "n3")}
     program, odd_program = (Shelf, OddShelf) if "_database" in name else (Basket, OddBasket)
     network = MemoryNetwork()
-    # n3 has other code, so it would stop when it meets the leader.  That refusal names these values.
-    difference = "edit-450443f7" if program is Shelf else "edit-3e5b9fb6"
 
     def opening(member, kind):
         machine = kind(tmp_path / f"{member}.db") if program is Shelf else kind()
-        config = config_of(tmp_path, member, members=members, accept_code=difference)
+        config = config_of(tmp_path, member, members=members, accept_code=ODD_CODE[program])
         return open_node(config, machine, transport=network.transport(member))
 
     async def require_fenced(node):

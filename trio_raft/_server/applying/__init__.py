@@ -8,6 +8,7 @@ In reading order, the task::
     apply               decides what comes next
     fetching            finds the records of the next batch
     batches             begins and ends a batch, and so advances ``last_applied``
+    batch_applier       holds the parts that the next two share
     on_loop             applies a batch on the event loop
     in_thread           applies a batch in the thread of a slow machine
     throttle            pauses between two batches
