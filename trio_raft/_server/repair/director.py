@@ -134,6 +134,7 @@ class Repair:
             ],
             "paused": self._server.is_paused if self._server.trust.may.apply else self._now.is_paused,
             "cause": self._cause or None,
+            "suspects": list(self._server.trust.suspects),
             "recommended": recommended(self._now),
             "members": members,
         }
