@@ -61,3 +61,12 @@ async def test_the_share_of_hashing_depends_on_the_load(monkeypatch, state, load
     monkeypatch.setattr(hashing, "digest_of", process.steps)
     assert (await hashing.hash_state(process, state)).hash == b"hash".hex()
     assert process.hashed / process.stopwatch() == pytest.approx(share, abs=0.01)
+
+
+async def test_short_steps_share_a_turn_of_the_event_loop(monkeypatch):
+    process = Process(load=0)
+    monkeypatch.setattr(hashing, "cpu_seconds", lambda: process.cpu_seconds)
+    monkeypatch.setattr(hashing, "digest_of", process.steps)
+    monkeypatch.setattr(hashing, "SLICE_SECONDS", 3.5 * STEP_SECONDS)
+    await hashing.hash_state(process, {})
+    assert process.cpu_seconds - process.hashed == pytest.approx(STEPS / 4 * TURN_SECONDS)
