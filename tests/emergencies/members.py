@@ -3,6 +3,7 @@
 import itertools
 import shutil
 
+import attrs
 import trio
 
 import trio_raft
@@ -106,7 +107,8 @@ class Members:
         before = claims.Files.of(self.directory(name), self.database(name))
         shop = self.shop(self.codes[name])
         machine = shop(self.database(name)) if self.is_database else shop()
-        world = {"transport": self._network.transport(name), "environment": make_environment(next(self._seeds))}
+        environment = attrs.evolve(make_environment(next(self._seeds)), compares_code=True)  # As a real node does.
+        world = {"transport": self._network.transport(name), "environment": environment}
         try:
             with scope:
                 async with trio_raft.open_node(self._config(name, settings), machine, **world) as node:

@@ -73,6 +73,10 @@ class Code:
     def __str__(self):
         return self.name
 
+    def has_wrong_branch_for(self, running):
+        """Has it a branch that does not keep the behaviour of the ``running`` code?"""
+        return len(self.fees) > 1 and self.fees[0] not in running.fees
+
 
 OLD = Code("old", "100 * number", (0,))
 EDITED = Code("edited", "100 * number + 5", (5,))
@@ -102,6 +106,7 @@ def shop_of(code, *, is_database):
     )
     module = types.ModuleType(f"shop_{'database' if is_database else 'class'}_{code}")
     module.__file__ = f"{module.__name__}.py"
+    module.__loader__ = types.SimpleNamespace(get_data=lambda _: source.encode())  # The code hashes read it so.
     linecache.cache[module.__file__] = len(source), None, source.splitlines(keepends=True), module.__file__
     sys.modules[module.__name__] = module
     exec(compile(source, module.__file__, "exec"), vars(module))

@@ -278,8 +278,8 @@ def commands_after(
     try:
         log = OpenLog(files, directory, snapshot=snapshot, progress=progress)
         return sum(has_command(entry.record) for entry in log.entries(snapshot.index + 1, log.last.index))
-    except ConfigurationError:  # There is no log.
-        return 0
+    except ConfigurationError:  # There is no log, but the snapshot of a close may hold later commands.
+        return None if any(name.startswith("closing-") for name in names_in(files, directory)) else 0
     except RaftError:
         return None
 

@@ -10,19 +10,24 @@ But what cannot be read may have replaced entries.  So the next entry continues 
 * this server is the only voter, so no other leader has replaced its entries;
 * it is the first entry after the snapshot, and the log is not known to contradict the snapshot.
 
+If the snapshot of the node's close reaches further than all that, it is the intact part instead.
+
 House rule: nothing here writes.
 """
 
 from array import array
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import attrs
 
 from trio_raft._errors import DirectoryMismatch, LogCorrupt, SnapshotCorrupt, StorageError
 from trio_raft._recovery.directories import header_in, names_in
+from trio_raft._recovery.guarded import read_notes
 from trio_raft._recovery.remains import Remains, batches_in, is_bad_block, read_around_bad_blocks, record_at
-from trio_raft._recovery.snapshots import whole_snapshot_at
+from trio_raft._recovery.snapshots import whole_snapshot, whole_snapshot_at
+from trio_raft._server.notes import CLOSING_NOTES, ClosingHeader
 from trio_raft._storage.files import Files, ReportProgress
 from trio_raft._storage.log_format import NO_VOTE, SegmentHeader, decode_first_batch_header, decode_item, sectors_up
 from trio_raft._storage.log_index import Locations
@@ -60,6 +65,15 @@ class IntactPart:
         for done, number in enumerate(numbers):
             progress("reading the damaged log", done, len(numbers))
             self._read_segment(number)
+        for name in CLOSING_NOTES:
+            with suppress(LogCorrupt, StorageError):
+                notes = read_notes(files, directory, name, self.headers[0].incarnation if self.headers else None)
+                if notes and ClosingHeader(*notes[0]).last_index > self.last.index:
+                    closing = whole_snapshot(directory / f"{name}.notes", files=files, progress=progress)
+                    meta = attrs.evolve(closing.meta, cluster_id=self.snapshot.meta.cluster_id if self.snapshot else "")
+                    self.snapshot = attrs.evolve(closing, meta=meta)
+                    self._chain = _Chain(closing)
+                    self._note_position(closing.position.index, closing.position.term)
 
     @property
     def last(self) -> LogPosition:

@@ -11,10 +11,12 @@ from pathlib import Path
 
 from trio_raft._errors import ConfigurationError, StorageError
 from trio_raft._recovery import streams
+from trio_raft._recovery.guarded import read_notes
+from trio_raft._server.notes import closing_parts
 from trio_raft._storage.files import Files, ReportProgress
 from trio_raft._storage.packed_files import NotASnapshot, packing_of
 from trio_raft._storage.snapshot_files import SnapshotFile, is_gone, snapshot_errors, stored_snapshot
-from trio_raft._storage.snapshot_format import HEADER, HEADER_MAGIC, BadSnapshot, SnapshotParser
+from trio_raft._storage.snapshot_format import HEADER, HEADER_MAGIC, BadSnapshot, SnapshotEncoder, SnapshotParser
 from trio_raft.abc import SnapshotMeta, StoredSnapshot
 
 
@@ -103,9 +105,16 @@ class CheckingReader:
 
 @contextmanager
 def read_snapshot(files: Files, path: Path) -> Iterator[CheckingReader]:
-    """Open a snapshot in a regular file.  It stays readable if a node removes it.  Raises as ``CheckingReader``."""
+    """Open a snapshot in a regular file.  It stays readable if a node removes it.  Raises as ``CheckingReader``.
+
+    The file may also be the notes of a node's close.  Damage to those raises LogCorrupt.
+    """
     with SnapshotFile(files, path) as file:
-        yield CheckingReader(path, file.blocks(), size=file.size())
+        if path.match("closing-?.notes") and (notes := read_notes(files, path.parent, path.stem, None)):
+            _, meta, pieces = closing_parts(notes)
+            yield CheckingReader(path, map(bytes, SnapshotEncoder(meta).encode(pieces)), size=None)
+        else:
+            yield CheckingReader(path, file.blocks(), size=file.size())
 
 
 @contextmanager

@@ -7,23 +7,11 @@ import shlex
 from contextlib import suppress
 from pathlib import Path
 
-from trio_raft._errors import ENDS_EARLY, SIGNS_OF_DELETION, SNAPSHOT_WITHOUT_LOG, LogCorrupt, RaftError
+from trio_raft._errors import LogCorrupt, RaftError
 from trio_raft._server.machine.storage import TransactionalStorage
-from trio_raft._server.notes import NotesFile
+from trio_raft._server.notes import closing_parts, notes_in
 from trio_raft._settings.config import Config
-from trio_raft.abc import Recovered, StoredSnapshot
-
-
-def require_applied(applied: NotesFile, log: Recovered, directory: Path) -> None:
-    """Raise LogCorrupt if the newest log files are gone, which leaves no gap.  Blocks.
-
-    Only durable entries are applied (S11).  A recovery may keep a note on lost entries, but it raises the term.
-    """
-    index = term = 0
-    with suppress(RaftError):  # A damaged note proves nothing.
-        index, term = max(applied.read(appended=True), default=(0, 0))
-    if index > log.last_index and term >= log.term:
-        raise LogCorrupt(directory, offset=0, index=index, problem=ENDS_EARLY)
+from trio_raft.abc import StoredSnapshot
 
 
 def explain_refusal(
@@ -34,7 +22,7 @@ def explain_refusal(
     snapshot: StoredSnapshot | None,
 ) -> None:
     """If a start has failed because files are missing, put the operator's steps into ``error``.  Blocks."""
-    if not error.problem.startswith(SIGNS_OF_DELETION):
+    if not error.lacks_files:
         return
     database = ""
     if storage is not None and not storage.path.is_relative_to(directory):
@@ -45,8 +33,12 @@ def explain_refusal(
         f"leader sends it all data. Otherwise stop all members, and run trio-raft recover with all their data "
         f"directories"
     )
-    covered = snapshot.position.index if snapshot else 0
-    ends = f"The snapshot ends at entry {covered}. " if snapshot else ""
+    covered, file = (snapshot.position.index, snapshot.name) if snapshot else (0, "")
+    for path in directory.glob("closing-?.notes"):
+        with suppress(OSError, ValueError, RaftError):
+            header, _, _ = closing_parts(notes_in(path.read_bytes(), None, path))
+            covered, file = (header.last_index, str(path)) if header.last_index > covered else (covered, file)
+    ends = f"The snapshot ends at entry {covered}. " if file else ""
     alone = "In a cluster of one, do this instead"  # An old snapshot cannot tell whether the cluster has grown.
     then = f". Before you start the new node, move {database} away" if database else ""
     if storage is not None and (stored := storage.index_in_file()) > covered:
@@ -54,8 +46,9 @@ def explain_refusal(
         command = _command(config, directory, "import", str(storage.path), "--machine", "MODULE:CLASS")
         steps += f". In a cluster of one, or if no log or other database is as new, do this instead: {command}{then}"
     elif snapshot is None or snapshot.meta.configuration.members == (config.node_id,):
-        if snapshot is not None and error.problem == SNAPSHOT_WITHOUT_LOG:  # Otherwise the log may reach further.
-            steps += f". {alone}: {_command(config, directory, 'snapshot', 'restore', snapshot.name)}{then}"
+        # If the error is about one file, the others may reach further.  A salvage then takes the newer data.
+        if file and error.path == directory and covered >= error.index:
+            steps += f". {alone}: {_command(config, directory, 'snapshot', 'restore', file)}{then}"
         else:
             command = f"trio-raft recover --salvage {shlex.quote(str(directory))}"
             steps += f". {alone}: {command}. If a backup is newer than what that saves, restore the backup"
