@@ -80,6 +80,17 @@ async def test_slow_disk_of_the_leader(autojump_clock: object) -> None:
 # ---------------------------------------------------------------------------------------------- stalled
 
 
+async def test_stalled_disk_of_a_single_node(autojump_clock: object) -> None:
+    """It leads again as soon as its disk answers, without waiting for a heartbeat that nobody could send (S9)."""
+    timeouts = trio_raft.Timeouts(heartbeat_timeout=30, election_timeout=30)
+    async with running_scenario(1, timeouts=timeouts) as cluster:
+        node = await cluster.elected()
+        await cluster.write(node, b"before")
+        cluster.workers["n1"].stall(timeouts.disk_stall_timeout + 1)
+        assert await outcome_of(node, b"unknown", within=10) == "LeadershipLost"
+        assert await outcome_of(node, b"after", within=1 + 2 * timeouts.heartbeat_interval) == "applied"
+
+
 async def test_stalled_disk_of_the_leader(autojump_clock: object) -> None:
     """A leader whose disk hangs is replaced within ``disk_stall_timeout`` plus an election (S9, X1)."""
     for seed in seeds(1, 5):
