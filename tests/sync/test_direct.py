@@ -552,3 +552,12 @@ def test_block_of_its_namespace_stops_a_client_on_the_short_way(tmp_path):
         with pytest.raises(TimeoutError):
             store.put("blocked", 1, timeout=0.2)
         assert member.get("shop/blocked") is None
+
+
+def test_direct_writes_count_against_an_old_copy(scene):
+    """The next handshake names them, also if no beat has arrived since."""
+    scene.lend()
+    before = scene.direct.answered
+    scene.client.propose("second", timeout=PATIENCE)
+    assert scene.direct.answered == before + 1
+    assert scene.direct._members._seen()[1] == scene.node.statistics().commit_index

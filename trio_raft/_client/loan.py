@@ -133,8 +133,11 @@ class Loan:
             return None
         if self._decoder.mid_frame or len(frame.message.replies) != 1:
             return None
-        number, status, _, _, reply = frame.message.replies[0]
-        return reply if number == self.ticket.number and status == DONE else None
+        number, status, index, _, reply = frame.message.replies[0]
+        if number != self.ticket.number or status != DONE:
+            return None
+        self.link.seen = max(self.link.seen, index)  # The client reads no reply while the socket is lent.
+        return reply
 
     # ------------------------------------------------------------------------------------ for any thread
 
