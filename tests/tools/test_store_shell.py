@@ -208,7 +208,9 @@ def test_put_replaces_text_and_any_type_that_it_is_told_to(store, tool, old, wor
         assert (result, repr(item.value)) == (Result(0, item.revision + "\n", ""), repr(new))
 
 
-@pytest.mark.parametrize(("kind", "data"), [("text", b""), ("text", b"\n"), ("json", b"\r\n"), ("bytes", b"")])
+@pytest.mark.parametrize(
+    ("kind", "data"), [("text", b""), ("text", b"\n"), ("text", b"\xef\xbb\xbf\r\n"), ("json", b"\r\n"), ("bytes", b"")]
+)
 @pytest.mark.parametrize("command", ["put", "queue push"])
 def test_empty_input_is_refused(store, tool, monkeypatch, command, kind, data):
     """The command before the pipe has failed, or has echoed a variable that is unset."""
