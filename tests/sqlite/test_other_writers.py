@@ -32,6 +32,9 @@ async def test_no_command_runs_on_edited_rows(one_node, path, statement):
 async def test_an_edit_just_before_the_close_is_undone(one_node, path):
     async with one_node(Bank(path)) as node:
         await node.propose(Bank.open("ada", 10))
+        for _ in range(3):  # Until the leader has appended its own entries.  One would notice the edit first.
+            await trio.sleep(trio_raft.Timeouts().heartbeat_interval)
+            await node.query(Bank.balances())
         await in_other_program(path, "update accounts set balance = 99")
     async with one_node(Bank(path)) as node:
         assert await node.query(Bank.balances()) == {"ada": 10}

@@ -39,8 +39,9 @@ class Refactored(Fees):
 
 @pytest.fixture
 async def charged(one_node, path):
-    """The index of the last command."""
+    """The index of the last command, which ends the log."""
     async with one_node(Fees(path)) as node:
+        await node.wait_applied(3)  # The record of its migrations follows the leader's no-op and the switch.
         await node.propose(Fees.charge(5))
         await node.propose(Fees.charge(7))
         return node.statistics().last_applied
