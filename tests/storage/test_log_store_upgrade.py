@@ -5,6 +5,7 @@ import itertools
 
 import pytest
 
+from tests.simulation.simulated import Counter
 from tests.storage.support import DIRECTORY, commands, keep_up, open_store, position, power_cuts, recover, save
 from trio_raft import LogCorrupt
 from trio_raft._recovery.directories import segment_headers
@@ -70,3 +71,14 @@ def test_mark_hides_no_damage():
     store.close()
     with pytest.raises(LogCorrupt):
         recover(disk)
+
+
+async def test_each_member_marks_its_log(raft_cluster):
+    """Otherwise a release that cannot read the entries would start on it."""
+    async with raft_cluster(Counter) as cluster:
+        await cluster.client().propose(1)
+        for name, node in cluster.nodes.items():
+            await node.barrier()
+            disk = cluster.members[name].disk
+            [first] = [path for path in disk.paths() if path == segment_path(path.parent, 1)]
+            assert [header.upgraded for header in segment_headers(disk, first.parent, [1])] == [True]
