@@ -2,6 +2,7 @@
 
 import re
 import sys
+from collections import Counter
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -12,6 +13,7 @@ import trio_raft.sync
 from tests.support.manual import blocks
 from tests.support.ports import held_ports
 from trio_raft._replay import steps
+from trio_raft.recovery import replay
 
 elapsed = []
 
@@ -108,10 +110,13 @@ def test_the_debugger_opens_in_the_failed_method(recipe, monkeypatch):
     assert (traceback.tb_frame.f_code.co_name, traceback.tb_frame.f_locals["item"]) == ("sell", "rice")
 
 
-def test_the_slow_method_comes_first(recipe, monkeypatch):
+def test_the_slow_method_comes_first(production, monkeypatch):
     monkeypatch.setattr(steps, "real_seconds", lambda: sum(elapsed))
-    [line] = recipe("The slow method")
-    assert line.startswith("[('count', 5), ")
+    seconds = Counter()
+    with replay(production / "data/shop", Shop()) as replayed:
+        for step in replayed:
+            seconds[type(step.command)] += step.seconds
+    assert seconds.most_common(1) == [(Shop.count, 5)]
 
 
 class TidyBank(Bank):

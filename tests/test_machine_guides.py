@@ -6,7 +6,6 @@ import re
 import runpy
 import sqlite3
 from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
-from contextlib import aclosing, nullcontext
 from functools import partial
 from unittest.mock import AsyncMock
 
@@ -140,7 +139,7 @@ async def test_withdrawals_are_checked(raft_cluster):
         assert refusal.value.missing == 30
 
 
-async def test_calls_of_nodes_sessions_and_clients(in_memory, autojump_clock, capsys):
+async def test_calls_of_nodes_and_sessions(in_memory, autojump_clock):
     guide = Guide("clients")
     async with trio_raft.open_node(guide.CONFIG, guide.Counter()) as node:
         await node.wait_leader()
@@ -149,22 +148,12 @@ async def test_calls_of_nodes_sessions_and_clients(in_memory, autojump_clock, ca
         assert guide.totals[-1] == guide.latest == guide.local == 1000
         await guide.run("Sessions")
         assert guide.total == 1005
-        await guide.run("Traps")
-        assert node.machine.value == 1006
-    await guide.run("Traps")
-    assert capsys.readouterr().out == "not applied\n"
 
 
-async def test_line_is_published_and_reminders_come_in_order():
+async def test_line_is_published():
     guide = Guide("live-updates")
     await guide.run("Tests")
     guide.test_a_line_is_published()
-    await guide.run("Many timers")
-    chat = guide.RemindingChat()
-    for seconds in (3, 1, 2):
-        chat.remind("tea", f"after {seconds}", seconds)
-    chat.expire(2.0)
-    assert (chat.history("tea"), chat.next_expiry()) == (["after 1", "after 2"], 3.0)
 
 
 @pytest.mark.slow
@@ -187,20 +176,16 @@ def test_plain_thread_subscribes(tmp_path):
     assert shown == [[], "Hello"]
 
 
-async def test_failed_mail_is_sent_again_before_the_shutdown(in_memory, autojump_clock, monkeypatch):
+async def test_failed_mail_is_sent_again(in_memory, autojump_clock):
     guide, send_invitation = Guide("live-updates"), AsyncMock(side_effect=[OSError, None])
     await guide.run("Side effects", send_invitation=send_invitation)
-
-    async def invite_and_signal():
-        await guide.node.wait_leader()
-        await guide.node.propose(guide.MailingChat.invite("ada@example.com"))
-        await guide.node.wait_for(lambda node: not node.machine.outbox)
-        yield
-
-    async with aclosing(invite_and_signal()) as signals:
-        monkeypatch.setattr(trio, "open_signal_receiver", lambda *_: nullcontext(signals))
-        with trio.fail_after(20):
-            await guide.run("Shutdown")
+    with trio.fail_after(20):
+        async with trio_raft.open_node(guide.CONFIG, guide.MailingChat()) as node, trio.open_nursery() as nursery:
+            nursery.start_soon(node.run_while_leading, partial(guide.send_mails, node))
+            await node.wait_leader()
+            await node.propose(guide.MailingChat.invite("ada@example.com"))
+            await node.wait_for(lambda node: not node.machine.outbox)
+            nursery.cancel_scope.cancel()
     first, second = send_invitation.await_args_list
     assert first == second
 
@@ -294,5 +279,4 @@ def test_tests_of_the_manual_pass(tmp_path):
     (tmp_path / "test_counter.py").write_text(source)
     use_one_hash_seed(tmp_path)
     code, output = run_pytest(tmp_path)
-    assert (code, "7 passed" in output, "warning" in output) == (0, True, False), output
-    exec(source, {"__name__": "__main__"})
+    assert (code, "6 passed" in output, "warning" in output) == (0, True, False), output

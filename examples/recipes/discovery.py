@@ -1,4 +1,7 @@
-"""An instance of a service registers its address, and knows those of the others."""
+"""An instance of a service registers its address, and knows those of the others.
+
+After an outage longer than the singleton's ``ttl``, the list may be briefly incomplete.
+"""
 
 import asyncio
 import sys

@@ -1,4 +1,9 @@
-"""Threads do not survive a fork, so each of gunicorn's workers starts its own."""
+"""Threads do not survive a fork, so each of gunicorn's workers starts its own.
+
+* ``--preload`` works too.
+* Keep the job worker's ``grace`` below gunicorn's ``--graceful-timeout``.
+* Under uWSGI, pass ``--lazy-apps`` if you open a mirror at import.
+"""
 
 from contextlib import ExitStack
 

@@ -1,5 +1,6 @@
 """APScheduler runs in one of the processes that run this program.
 
+* No scheduled time runs twice, even if the next host's clock is behind.
 * On SIGTERM the process keeps the lock until its jobs have ended, so set ``grace`` and your supervisor's kill timeout
   above your longest job.
 * Runs are skipped silently during a takeover or a long outage.

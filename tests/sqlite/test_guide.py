@@ -43,11 +43,16 @@ def test_program_prints_what_the_page_shows(capsys, program):
 
 
 def test_trio_and_asyncio_continue_with_its_data(program):
-    [source] = blocks(PAGE, "Trio and asyncio")
-    exec(source, program)
-    assert trio.run(program["pay"], program["config"]) == {"ada": 4, "bob": 4}
-    exec(source.replace("trio_raft.open_node", "trio_raft.aio.open_node"), program)
-    assert asyncio.run(program["pay"](program["config"])) == {"ada": 5, "bob": 3}
+    bank = program["Bank"]
+
+    async def pay(open_node):
+        async with open_node(program["config"], bank("bank.db")) as node:
+            await node.wait_leader()
+            await node.propose(bank.transfer("bob", "ada", 1))
+            return await node.query(bank.balances())
+
+    assert trio.run(pay, trio_raft.open_node) == {"ada": 4, "bob": 4}
+    assert asyncio.run(pay(trio_raft.aio.open_node)) == {"ada": 5, "bob": 3}
 
 
 @pytest.mark.slow

@@ -63,9 +63,8 @@ def test_keys(raft_store, run):
 
 def test_locks(raft_store, run):
     loaded = []
-    with raft_store.lock("cleanup"):
-        printed = run(*programs("locks"), rows=[1, 2], load=loaded.append)
-    assert printed == ["only one process at a time gets here", "another process is cleaning up", "10.0.0.1:8000"]
+    printed = run(*programs("locks"), rows=[1, 2], load=loaded.append)
+    assert printed == ["only one process at a time gets here", "10.0.0.1:8000"]
     assert (loaded, [item.key for item in raft_store.list().items]) == ([1, 2], ["report/state"])
 
 

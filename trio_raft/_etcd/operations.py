@@ -1,4 +1,7 @@
-"""Translates etcd's ranges, puts, deletes and transactions to store operations, with etcd's checks in etcd's order."""
+"""Translates etcd's ranges, puts, deletes and transactions to store operations, with etcd's checks in etcd's order.
+
+Unlike in etcd, ties in a sorted range are in key order, as are a lease's keys.  Leases are listed by id.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import Literal, TypeAlias

@@ -2,6 +2,7 @@
 
 A field has two spellings, an integer may be text, an enum is a name or a number, null is the default, and unknown
 fields are ignored.  A request becomes a dict with all of its fields, under their names in etcd's ``rpc.proto``.
+Unlike in etcd, an unknown number of an enum is refused.
 """
 
 import binascii

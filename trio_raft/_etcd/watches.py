@@ -1,5 +1,8 @@
 """Serves etcd's watches.  Each HTTP request opens one watch, and gets a stream of messages.
 
+Unlike in etcd, the header of a group of events has the revision up to which the watch is complete, and the header of
+the ``created`` response has the store's revision.  A negative ``start_revision`` counts as 1.
+
 House rule: while a watch waits for its client, it holds only one chunk of a message.  So it delays no other watch.
 """
 

@@ -1,5 +1,9 @@
 """Errors in Sentry: docs/recipes.md.
 
+It needs ``sentry-sdk>=3.1``.  A worker logs each failed attempt as an error, which goes to Sentry without the job's
+value.  A killed process sends nothing, so a second worker reports each job of ``mail/failed`` as ``fatal``, and moves
+it to ``mail/reported``.  Alert on that level.
+
 Run it with::
 
     trio-raft worker errors:send --queue mail

@@ -1,5 +1,7 @@
 """A job that is queued only once: docs/recipes.md.
 
+While the job runs, ``push_once`` pushes no other.  A second worker frees the key of a failed job.
+
 The ``ttl`` frees the key of a deleted job, so choose it above a job's longest wait and all its retries.
 
 Run it with::
