@@ -66,7 +66,8 @@ class ClusterStatus:
     """
     leader: ServerId | None
     tolerates: int
-    """How many more voters may fail; 0 also if the cluster is unavailable."""
+    """How many more voters may fail; 0 also if the cluster is unavailable.  During a membership change, the old and
+    the new voters each need a majority, so the lower number counts."""
     members: tuple[MemberStatus, ...]
     problems: tuple[Problem, ...]
     commit_seconds: float | None = None
