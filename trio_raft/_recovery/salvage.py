@@ -10,7 +10,8 @@ But what cannot be read may have replaced entries.  So the next entry continues 
 * this server is the only voter, so no other leader has replaced its entries;
 * it is the first entry after the snapshot, and the log is not known to contradict the snapshot.
 
-If the snapshot of the node's close reaches further than all that, it is the intact part instead.
+If the snapshot of the node's close reaches further than all that, it is the intact part instead, unless the
+member is fenced.
 
 House rule: nothing here writes.
 """
@@ -22,7 +23,7 @@ from pathlib import Path
 
 import attrs
 
-from trio_raft._errors import DirectoryMismatch, LogCorrupt, SnapshotCorrupt, StorageError
+from trio_raft._errors import DirectoryMismatch, LogCorrupt, RecoveryRefused, SnapshotCorrupt, StorageError
 from trio_raft._recovery.directories import header_in, names_in
 from trio_raft._recovery.guarded import read_notes
 from trio_raft._recovery.remains import Remains, batches_in, is_bad_block, read_around_bad_blocks, record_at
@@ -66,14 +67,14 @@ class IntactPart:
             progress("reading the damaged log", done, len(numbers))
             self._read_segment(number)
         for name in CLOSING_NOTES:
-            with suppress(LogCorrupt, StorageError):
+            with suppress(LogCorrupt, RecoveryRefused, StorageError):
                 notes = read_notes(files, directory, name, self.headers[0].incarnation if self.headers else None)
-                if notes and ClosingHeader(*notes[0]).last_index > self.last.index:
+                if notes and (header := ClosingHeader(*notes[0])).last_index > self.last.index:
+                    self._note_position(header.last_index, header.last_term)
                     closing = whole_snapshot(directory / f"{name}.notes", files=files, progress=progress)
                     meta = attrs.evolve(closing.meta, cluster_id=self.snapshot.meta.cluster_id if self.snapshot else "")
                     self.snapshot = attrs.evolve(closing, meta=meta)
                     self._chain = _Chain(closing)
-                    self._note_position(closing.position.index, closing.position.term)
 
     @property
     def last(self) -> LogPosition:

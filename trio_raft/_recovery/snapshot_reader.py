@@ -9,9 +9,9 @@ from contextlib import ExitStack, contextmanager
 from itertools import chain
 from pathlib import Path
 
-from trio_raft._errors import ConfigurationError, StorageError
+from trio_raft._errors import ConfigurationError, RecoveryRefused, StorageError
 from trio_raft._recovery import streams
-from trio_raft._recovery.guarded import read_notes
+from trio_raft._recovery.guarded import is_fenced, read_notes
 from trio_raft._server.notes import closing_parts
 from trio_raft._storage.files import Files, ReportProgress
 from trio_raft._storage.packed_files import NotASnapshot, packing_of
@@ -107,10 +107,15 @@ class CheckingReader:
 def read_snapshot(files: Files, path: Path) -> Iterator[CheckingReader]:
     """Open a snapshot in a regular file.  It stays readable if a node removes it.  Raises as ``CheckingReader``.
 
-    The file may also be the notes of a node's close.  Damage to those raises LogCorrupt.
+    The file may also be the notes of a node's close.  Damage to those raises LogCorrupt, and a fence RecoveryRefused.
     """
     with SnapshotFile(files, path) as file:
         if path.match("closing-?.notes") and (notes := read_notes(files, path.parent, path.stem, None)):
+            if is_fenced(files, path.parent):
+                raise RecoveryRefused(
+                    f"the member in {path.parent} is fenced, because its state differs. Use another member. If no "
+                    f"other has the data, copy {path.name} out of that directory, and use the copy"
+                )
             _, meta, pieces = closing_parts(notes)
             yield CheckingReader(path, map(bytes, SnapshotEncoder(meta).encode(pieces)), size=None)
         else:
