@@ -4,6 +4,8 @@ import collections
 import dataclasses
 import functools
 import itertools
+import subprocess
+import sys
 import uuid
 from collections import Counter, defaultdict, deque
 from decimal import Decimal
@@ -165,3 +167,19 @@ async def test_keys_that_stay_in_a_large_state_fence_nobody_and_refuse_no_start(
         await cluster.start(node.node_id)
         await cluster.wait_leader()
         assert await cluster.nodes[node.node_id].query(Hits.count("home", 1)) == 2
+
+
+@dataclasses.dataclass
+class Packed:
+    count: bytes
+
+
+class Parcels(trio_raft.Replicated):
+    totals: defaultdict[str, Totals] = defaultdict(Totals, home=Totals(1))
+    packed: list[Packed] = [Packed(b"1")]
+
+
+@pytest.mark.processes
+def test_a_digest_compares_no_bytes_with_the_field_of_another_class():
+    code = f"from {__name__} import Parcels, digest; digest(Parcels())"
+    subprocess.run([sys.executable, "-bb", "-c", code], check=True)

@@ -139,11 +139,14 @@ class Blanks:
         layout = self._view.declared.layout_of(type_of(sample))
         if layout is None or layout.form is not block.kind.form:
             return ()
+        sort = self._view.sort_of(block)
+        if sort.is_record and sort.layout.cls is not layout.cls:
+            return ()
         if block.lengths and _FACTORY not in block.kind.names:
             length = len(sample)
             rows = [row for row in rows if block.lengths[row] == length]
         fields = layout.attributes(sample)
-        for name, place in self._view.sort_of(block).counted.items():
+        for name, place in sort.counted.items():
             column = block.fields[place]
             if not column.mask:
                 expected = fields.get(name, NO_SAMPLE)
