@@ -11,7 +11,7 @@ from tests.emergencies.operator import Operator
 from tests.emergencies.shops import CODES, EDITED, OLD
 from tests.emergencies.story import Story
 
-HARMLESS = CODES[2]
+HARMLESS, BRANCH, WITHOUT_BRANCH = CODES[2], CODES[4], CODES[5]
 
 both_kinds = pytest.mark.parametrize("is_database", [False, True], ids=["class", "database"])
 
@@ -93,6 +93,18 @@ async def test_a_recovery_from_before_a_deploy_needs_the_code_of_that_time(shop,
     assert await shop.serve(OLD) == {1: 100, 2: 200}
 
 
+@both_kinds
+async def test_a_recovery_from_before_two_deploys_takes_the_code_of_that_time(shop):
+    index = await shop.order(1)
+    await shop.order(2)
+    for code in BRANCH, WITHOUT_BRANCH:
+        assert await shop.serve(code) == {1: 100, 2: 200}
+        await trio.sleep(RECORDING_SECONDS)
+    await shop.members.close("n1")
+    shop.recover("--as-of", index)
+    assert await shop.serve(OLD) == {1: 100}
+
+
 @pytest.mark.parametrize("is_database", [True])
 @pytest.mark.parametrize("has_served", [False, True])
 async def test_a_rebuild_runs_no_unrecorded_call_with_edited_code(shop, has_served):
@@ -103,11 +115,12 @@ async def test_a_rebuild_runs_no_unrecorded_call_with_edited_code(shop, has_serv
         assert await shop.serve(EDITED) == totals
         await shop.order(3)
         totals[3] = 305
-    await shop.lose_database()
-    assert messages.REBUILD.search(await shop.serve(EDITED))
-    await shop.lose_database()
-    await shop.serve(OLD)
-    assert await shop.serve(EDITED) == totals
+    for _ in range(2):
+        await shop.lose_database()
+        assert messages.REBUILD.search(await shop.serve(EDITED))
+        await shop.lose_database()
+        await shop.serve(OLD)
+        assert await shop.serve(EDITED) == totals
 
 
 @pytest.mark.parametrize("is_database", [True])

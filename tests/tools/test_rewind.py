@@ -1,6 +1,7 @@
 """``recover --as-of`` makes a cluster with an earlier state, for each kind of machine."""
 
 import json
+import re
 import shutil
 from datetime import UTC, datetime, timedelta, timezone
 
@@ -120,8 +121,12 @@ async def test_the_replay_is_still_checked(config):
     async with opened(config, Numbers) as node:
         good = await add(node, Numbers, 1)
         await add(node, Numbers, 2)
+    back = go_back(config, good)
+    with pytest.raises(ConfigurationError, match="the code of add has changed") as raised:
+        await numbers_in(back, Changed)
+    accept_code = re.search(r"accept_code=([\w-]+)", str(raised.value))[1]
     with pytest.raises(StateMachineError, match="would change what was acknowledged"):
-        await numbers_in(go_back(config, good), Changed)
+        await numbers_in(attrs.evolve(back, accept_code=accept_code), Changed)
 
 
 @pytest.mark.slow
