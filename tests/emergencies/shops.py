@@ -23,7 +23,7 @@ class Shop(trio_raft.Replicated):
 
     @trio_raft.command
     def pad(self, padding: bytes) -> None:
-        pass
+        {pad}
 
     @trio_raft.command
     def poison(self) -> None:
@@ -48,7 +48,7 @@ class Shop(trio_raft.ReplicatedSQLite):
 
     @trio_raft.command
     def pad(self, padding: bytes) -> None:
-        pass
+        {pad}
 
     @trio_raft.command
     def poison(self) -> None:
@@ -69,6 +69,7 @@ class Code:
     is_later: bool = False
     """Has it the second version of the state?"""
     command: str = "order"
+    pad: str = "pass"
 
     def __str__(self):
         return self.name
@@ -99,6 +100,7 @@ def shop_of(code, *, is_database):
     """The class of this code.  Its module can be imported, and has a source, as that of a user's program."""
     source = (DATABASE if is_database else CLASS).format(
         command=code.command,
+        pad=code.pad,
         formula=code.formula.format(later=3 if is_database else 2),
         version=2 if code.is_later else 1,
         migration='"alter table orders add column note text"' if code.is_later else "",

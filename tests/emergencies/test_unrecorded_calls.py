@@ -1,5 +1,6 @@
 """A kill leaves its last calls out of the record that checks a replay.  Edited code must not run those calls later."""
 
+import attrs
 import pytest
 import trio
 
@@ -13,11 +14,12 @@ from tests.emergencies.story import Story
 
 HARMLESS, BRANCH, WITHOUT_BRANCH = CODES[2], CODES[4], CODES[5]
 
+three_members = pytest.mark.parametrize("founders", [("n1", "n2", "n3")])
 both_kinds = pytest.mark.parametrize("is_database", [False, True], ids=["class", "database"])
 
 
 class Shop(Operator):
-    """A single node, and the steps that its operator takes."""
+    """A cluster, and the steps that its operator takes."""
 
     async def order(self, number):
         """Returns the index."""
@@ -26,16 +28,24 @@ class Shop(Operator):
 
     async def serve(self, code, **settings):
         """Restart with ``code``.  Returns the totals, or the error."""
-        await self.members.close("n1")
-        await self.members.start("n1", code, **settings)
+        await self.restart(self.members.names, code, **settings)
         totals = await self.totals()
         return totals[0] if totals else self.members.errors["n1"]
+
+    async def restart(self, names, code, **settings):
+        await self.members.close(*names)
+        for name in names:
+            await self.members.start(name, code, **settings)
+
+    def leader(self):
+        return next(name for name, node in self.members.nodes.items() if node.role == "leader")
 
     async def order_in_a_gap(self, number):
         """The order follows a snapshot, and is not recorded.  The entries after it are.  Returns the index."""
         await self.members.nodes["n1"].snapshot()
         index = await self.order(number)
-        await self.members.kill("n1")
+        await self.totals()
+        await self.members.kill(*self.members.names)
         assert (await self.serve(OLD))[number] == 100 * number
         await trio.sleep(RECORDING_SECONDS)
         return index
@@ -44,22 +54,27 @@ class Shop(Operator):
         await self.members.close("n1")
         self.members.move_database_away("n1")
 
-    def recover(self, *flags):
-        assert self.found_cluster("recover", self.members.directory("n1"), *flags, "--accept-data-loss").has_worked
+    def recover(self, *flags, name="n1"):
+        assert self.found_cluster("recover", self.members.directory(name), *flags, "--accept-data-loss").has_worked
 
 
 @pytest.fixture
-async def shop(nursery, autojump_clock, tmp_path, is_database):
+def founders():
+    return ("n1",)
+
+
+@pytest.fixture
+async def shop(nursery, tmp_path, is_database, founders):
     story = Story(tmp_path)
     settings = {"is_database": is_database, "snapshots": trio_raft.Snapshots()}
-    shop = Shop(Members(nursery, story.new_path("shop"), story, founders=("n1",), **settings), story)
+    shop = Shop(Members(nursery, story.new_path("shop"), story, founders=founders, **settings), story)
     assert await shop.serve(OLD) == {}
     return shop
 
 
 @both_kinds
 @pytest.mark.parametrize("goes_back", [False, True])
-async def test_a_recovered_node_refuses_an_edit_until_the_earlier_code_has_run(shop, goes_back):
+async def test_a_recovered_node_refuses_an_edit_until_the_earlier_code_has_run(shop, autojump_clock, goes_back):
     index = await shop.order(1)
     await shop.order(2)
     await shop.members.kill("n1")
@@ -71,7 +86,7 @@ async def test_a_recovered_node_refuses_an_edit_until_the_earlier_code_has_run(s
 
 
 @both_kinds
-async def test_a_recovered_node_takes_an_accepted_edit(shop):
+async def test_a_recovered_node_takes_an_accepted_edit(shop, autojump_clock):
     await shop.order(1)
     await shop.members.kill("n1")
     shop.recover()
@@ -81,7 +96,7 @@ async def test_a_recovered_node_takes_an_accepted_edit(shop):
 
 @both_kinds
 @pytest.mark.parametrize("tries_the_edit", [False, True])
-async def test_a_recovery_from_before_a_deploy_needs_the_code_of_that_time(shop, tries_the_edit):
+async def test_a_recovery_from_before_a_deploy_needs_the_code_of_that_time(shop, autojump_clock, tries_the_edit):
     await shop.order(1)
     index = await shop.order_in_a_gap(2)
     assert await shop.serve(EDITED) == {1: 100, 2: 200}
@@ -94,7 +109,7 @@ async def test_a_recovery_from_before_a_deploy_needs_the_code_of_that_time(shop,
 
 
 @both_kinds
-async def test_a_recovery_from_before_two_deploys_takes_the_code_of_that_time(shop):
+async def test_a_recovery_from_before_two_deploys_takes_the_code_of_that_time(shop, autojump_clock):
     index = await shop.order(1)
     await shop.order(2)
     for code in BRANCH, WITHOUT_BRANCH:
@@ -107,7 +122,7 @@ async def test_a_recovery_from_before_two_deploys_takes_the_code_of_that_time(sh
 
 @pytest.mark.parametrize("is_database", [True])
 @pytest.mark.parametrize("has_served", [False, True])
-async def test_a_rebuild_runs_no_unrecorded_call_with_edited_code(shop, has_served):
+async def test_a_rebuild_runs_no_unrecorded_call_with_edited_code(shop, autojump_clock, has_served):
     await shop.order(1)
     await shop.order_in_a_gap(2)
     totals = {1: 100, 2: 200}
@@ -124,7 +139,7 @@ async def test_a_rebuild_runs_no_unrecorded_call_with_edited_code(shop, has_serv
 
 
 @pytest.mark.parametrize("is_database", [True])
-async def test_a_rebuild_runs_an_unrecorded_call_with_its_own_or_accepted_code(shop):
+async def test_a_rebuild_runs_an_unrecorded_call_with_its_own_or_accepted_code(shop, autojump_clock):
     await shop.order_in_a_gap(1)
     await shop.lose_database()
     assert await shop.serve(OLD) == {1: 100}
@@ -132,3 +147,60 @@ async def test_a_rebuild_runs_an_unrecorded_call_with_its_own_or_accepted_code(s
     await shop.lose_database()
     accept_replay = int(messages.ACCEPT_REPLAY.search(await shop.serve(HARMLESS))[1])
     assert await shop.serve(HARMLESS, accept_replay=accept_replay) == {1: 100, 2: 200}
+
+
+@pytest.mark.parametrize("is_database", [True])
+async def test_a_rebuild_takes_the_oldest_code_after_a_rollback(shop, autojump_clock):
+    await shop.order_in_a_gap(1)
+    await shop.serve(EDITED)
+    await shop.members.nodes["n1"].propose(shop.members.shop(EDITED).pad(b""))
+    await shop.serve(attrs.evolve(EDITED, name="other_pad", pad="len(padding)"))
+    await shop.serve(EDITED)
+    await shop.lose_database()
+    assert await shop.serve(OLD) == {1: 100}
+
+
+@three_members
+@pytest.mark.parametrize("is_database", [True])
+async def test_a_leader_that_never_ran_the_earlier_code_does_not_rule_it_out(shop, autojump_clock):
+    await shop.order_in_a_gap(1)
+    await shop.serve(EDITED)
+    members = shop.members
+    emptied, survivor = (name for name in members.names if name != shop.leader())
+    await members.close(emptied)
+    members.move_directory_away(emptied)
+    members.move_database_away(emptied)
+    await members.start(emptied, EDITED)
+    await trio.sleep(60)
+    await members.nodes[shop.leader()].transfer_leadership(emptied)
+    await trio.sleep(10)
+    await members.close(*members.names)
+    shop.recover(name=survivor)
+    assert await shop.serve(OLD) == {1: 100}
+
+
+@three_members
+@pytest.mark.parametrize("is_database", [False])
+async def test_entries_that_replaced_an_uncommitted_tail_belong_to_the_new_code(shop, autojump_clock):
+    members = shop.members
+    await shop.order(1)
+    await trio.sleep(RECORDING_SECONDS)
+    leader = shop.leader()
+    others = [name for name in members.names if name != leader]
+    await members.kill(*others)
+    with trio.move_on_after(1):
+        async with trio.open_nursery() as nursery:
+            for _ in range(30):
+                nursery.start_soon(members.nodes[leader].propose, members.shop(OLD).pad(b""))
+    await members.kill(leader)
+    await shop.restart(others, OLD)
+    await trio.sleep(20)
+    await members.nodes[shop.leader()].snapshot()
+    await shop.restart(members.names, EDITED)
+    await shop.totals()
+    index = await shop.order(2)
+    await shop.order(3)
+    await trio.sleep(RECORDING_SECONDS)
+    await members.close(*members.names)
+    shop.recover("--as-of", index, name=leader)
+    assert await shop.serve(EDITED) == {1: 100, 2: 205}
