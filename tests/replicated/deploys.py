@@ -131,5 +131,6 @@ async def three_members(directory, code, *, timeouts=STEADY, **settings):
             await members["n1"].wait_leader()
             await members.lead("n1")
             yield members
-            for name in list(members.nodes):
+            # The leader closes last.  Its successor might have a code that stops the third member.
+            for name in sorted(members.nodes, key=lambda each: members[each].role == "leader"):
                 await members.stop(name)
