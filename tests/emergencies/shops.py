@@ -14,13 +14,7 @@ class Shop(trio_raft.Replicated):
     state_version = {version}
     orders: dict[int, int] = {{}}
     {attribute}
-
-    @trio_raft.command
-    def {command}(self, number: int) -> tuple[int, int]:
-        total = {formula}
-        self.orders[number] = total
-        return total, self.entry.index
-
+{orders}
     @trio_raft.command
     def pad(self, padding: bytes) -> None:
         {pad}
@@ -39,13 +33,7 @@ import trio_raft
 
 class Shop(trio_raft.ReplicatedSQLite):
     migrations = ["create table orders (id integer primary key, total integer)", {migration}]
-
-    @trio_raft.command
-    def {command}(self, number: int) -> tuple[int, int]:
-        total = {formula}
-        self.db.execute("insert into orders (id, total) values (?, ?)", [number, total])
-        return total, self.entry.index
-
+{orders}
     @trio_raft.command
     def pad(self, padding: bytes) -> None:
         {pad}
@@ -59,6 +47,16 @@ class Shop(trio_raft.ReplicatedSQLite):
         return [(number, total) for number, total in self.db.execute("select id, total from orders order by id")]
 """
 
+ORDER = """
+    @trio_raft.command
+    def {command}(self, number: int) -> tuple[int, int]:
+        total = {formula}
+        {store}
+        return total, self.entry.index
+"""
+IN_CLASS = "self.orders[number] = total"
+IN_DATABASE = """self.db.execute("insert into orders (id, total) values (?, ?)", [number, total])"""
+
 
 @attrs.frozen
 class Code:
@@ -70,9 +68,24 @@ class Code:
     """Has it the second version of the state?"""
     command: str = "order"
     pad: str = "pass"
+    put_back: tuple[tuple[str, str], ...] = ()
+    """The name and formula of each further command that takes an order."""
 
     def __str__(self):
         return self.name
+
+    def fitted_to(self, others):
+        """This code's commands, in a class that also has the state and the other commands of ``others``."""
+        formulas = dict(each for code in others for each in [*code.put_back, (code.command, code.formula)])
+        put_back = tuple(sorted((name, formula) for name, formula in formulas.items() if name != self.command))
+        is_later = any(code.is_later for code in [self, *others])
+        name = "_".join([self.name, "fitted_to", *(code.name for code in others)])
+        return attrs.evolve(self, name=name, is_later=is_later, put_back=put_back)
+
+    def followed_by(self, later, *, after):
+        """The ``later`` code, with a branch that keeps this one's formula up to the entry ``after``."""
+        formula = f"({self.formula}) if self.entry.index <= {after} else ({later.formula})"
+        return attrs.evolve(later, name=f"{self}_to_{after}_then_{later}", formula=formula)
 
     def has_wrong_branch_for(self, running):
         """Has it a branch that does not keep the behaviour of the ``running`` code?"""
@@ -98,10 +111,14 @@ def fee_in(total):
 @functools.cache
 def shop_of(code, *, is_database):
     """The class of this code.  Its module can be imported, and has a source, as that of a user's program."""
+    store, later = (IN_DATABASE, 3) if is_database else (IN_CLASS, 2)
+    orders = [
+        ORDER.format(command=command, formula=formula.format(later=later), store=store)
+        for command, formula in [(code.command, code.formula), *code.put_back]
+    ]
     source = (DATABASE if is_database else CLASS).format(
-        command=code.command,
+        orders="".join(orders),
         pad=code.pad,
-        formula=code.formula.format(later=3 if is_database else 2),
         version=2 if code.is_later else 1,
         migration='"alter table orders add column note text"' if code.is_later else "",
         attribute='note: str = ""' if code.is_later else "",

@@ -4,72 +4,12 @@ import attrs
 import pytest
 import trio
 
-import trio_raft
 from tests.deploys.members import RECORDING_SECONDS
 from tests.emergencies import messages
-from tests.emergencies.members import Members
-from tests.emergencies.operator import Operator
+from tests.emergencies.conftest import both_kinds, three_members
 from tests.emergencies.shops import CODES, EDITED, OLD
-from tests.emergencies.story import Story
 
 HARMLESS, BRANCH, WITHOUT_BRANCH = CODES[2], CODES[4], CODES[5]
-
-three_members = pytest.mark.parametrize("founders", [("n1", "n2", "n3")])
-both_kinds = pytest.mark.parametrize("is_database", [False, True], ids=["class", "database"])
-
-
-class Shop(Operator):
-    """A cluster, and the steps that its operator takes."""
-
-    async def order(self, number):
-        """Returns the index."""
-        shop = self.members.shop(self.members.codes["n1"])
-        return (await self.members.nodes["n1"].propose(shop.order(number)))[1]
-
-    async def serve(self, code, **settings):
-        """Restart with ``code``.  Returns the totals, or the error."""
-        await self.restart(self.members.names, code, **settings)
-        totals = await self.totals()
-        return totals[0] if totals else self.members.errors["n1"]
-
-    async def restart(self, names, code, **settings):
-        await self.members.close(*names)
-        for name in names:
-            await self.members.start(name, code, **settings)
-
-    def leader(self):
-        return next(name for name, node in self.members.nodes.items() if node.role == "leader")
-
-    async def order_in_a_gap(self, number):
-        """The order follows a snapshot, and is not recorded.  The entries after it are.  Returns the index."""
-        await self.members.nodes["n1"].snapshot()
-        index = await self.order(number)
-        await self.totals()
-        await self.members.kill(*self.members.names)
-        assert (await self.serve(OLD))[number] == 100 * number
-        await trio.sleep(RECORDING_SECONDS)
-        return index
-
-    async def lose_database(self):
-        await self.members.close("n1")
-        self.members.move_database_away("n1")
-
-    def recover(self, *flags, name="n1"):
-        assert self.found_cluster("recover", self.members.directory(name), *flags, "--accept-data-loss").has_worked
-
-
-@pytest.fixture
-def founders():
-    return ("n1",)
-
-
-@pytest.fixture
-async def shop(nursery, tmp_path, is_database, founders):
-    story = Story(tmp_path)
-    settings = {"is_database": is_database, "snapshots": trio_raft.Snapshots()}
-    shop = Shop(Members(nursery, story.new_path("shop"), story, founders=founders, **settings), story)
-    assert await shop.serve(OLD) == {}
-    return shop
 
 
 @both_kinds

@@ -1,0 +1,136 @@
+"""A replay begins before one or more deploys.  Each call must get the code that has logged it."""
+
+import attrs
+import pytest
+import trio
+
+from tests.deploys.members import RECORDING_SECONDS
+from tests.emergencies import messages
+from tests.emergencies.conftest import both_kinds, three_members
+from tests.emergencies.shops import EDITED, OLD, Code
+from trio_raft._server.machine import code_history
+
+THIRD = Code("third", "100 * number + 3", (3,))
+OTHER_PAD = attrs.evolve(EDITED, name="other_pad", pad="len(padding)")
+
+a_database = pytest.mark.parametrize("is_database", [True])
+
+
+async def deploy_and_order(shop, *codes):
+    """Each code takes one order.  Returns their indexes."""
+    indexes = []
+    for number, code in enumerate(codes, 1):
+        await trio.sleep(RECORDING_SECONDS)
+        await shop.serve(code)
+        indexes.append(await shop.order(number))
+    await shop.totals()
+    return indexes
+
+
+async def lose(shop, *patterns):
+    """Close all members, and delete their databases and these files."""
+    members = shop.members
+    await members.close(*members.names)
+    for name in members.names:
+        members.move_database_away(name)
+        for file in [file for pattern in patterns for file in members.directory(name).glob(pattern)]:
+            file.unlink()
+
+
+@a_database
+async def test_each_code_rebuilds_its_own_part_if_no_record_is_left(shop, autojump_clock):
+    await deploy_and_order(shop, OLD, EDITED, THIRD)
+    await lose(shop, "replay.notes")
+    for code in THIRD, EDITED:
+        assert messages.EARLIER_CODE.search(await shop.serve(code))
+    for code in OLD, OLD, EDITED:
+        assert messages.LATER_CODE.search(await shop.serve(code))
+    assert await shop.serve(THIRD) == {1: 100, 2: 205, 3: 303}
+
+
+@a_database
+async def test_a_rebuild_follows_a_rollback(shop, autojump_clock):
+    await deploy_and_order(shop, OLD, EDITED, OLD)
+    await lose(shop, "replay.notes")
+    for code in OLD, EDITED:
+        assert messages.LATER_CODE.search(await shop.serve(code))
+    assert await shop.serve(OLD) == {1: 100, 2: 205, 3: 300}
+
+
+@a_database
+async def test_a_rebuild_ends_well_if_a_kill_has_left_the_later_calls_unrecorded(shop, autojump_clock):
+    await deploy_and_order(shop, OLD, EDITED)
+    await shop.members.kill("n1")
+    await lose(shop)
+    assert messages.REBUILD.search(await shop.serve(EDITED))
+    await lose(shop)
+    assert messages.LATER_CODE.search(await shop.serve(OLD))
+    assert await shop.serve(EDITED) == {1: 100, 2: 205}
+
+
+@three_members
+@a_database
+async def test_members_that_all_rebuild_take_each_code_in_turn(shop, autojump_clock):
+    await deploy_and_order(shop, OLD, EDITED)
+    await lose(shop, "replay.notes")
+    for code in EDITED, OLD:
+        await shop.restart(shop.members.names, code)
+        assert await shop.totals() is None
+        remedies = [each.remedy for each in (await shop.members.nodes["n1"].status()).problems]
+        assert any("start each later code in turn" in each for each in remedies), remedies
+    assert await shop.serve(EDITED) == {1: 100, 2: 205}
+
+
+@a_database
+@pytest.mark.parametrize("most_codes", [code_history.MAX_CODES, 1])
+async def test_a_rebuild_guards_the_unrecorded_calls_before_two_edits(shop, autojump_clock, monkeypatch, most_codes):
+    """The second edit changes no result, so only the first code's call would differ."""
+    monkeypatch.setattr(code_history, "MAX_CODES", most_codes)
+    await shop.order_in_a_gap(1)
+    await shop.serve(EDITED)
+    await shop.members.nodes["n1"].propose(shop.members.shop(EDITED).pad(b""))
+    await shop.serve(OTHER_PAD)
+    await lose(shop)
+    assert messages.REBUILD.search(await shop.serve(OTHER_PAD))
+
+
+@both_kinds
+@pytest.mark.parametrize("kept", [1, 2, 3])
+async def test_going_back_in_time_past_deploys_takes_only_the_code_of_that_time(shop, autojump_clock, tmp_path, kept):
+    """Each code has a backup from before its order, and no record checks that order."""
+    codes = OLD, EDITED, THIRD
+    points = []
+    for number, code in enumerate(codes, 1):
+        await shop.serve(code)
+        await shop.members.nodes["n1"].snapshot()
+        backup = tmp_path / f"{number}.snapshot"
+        assert shop.tool("snapshot", "save", shop.members.directory("n1"), backup, "--accept-data-loss").has_worked
+        points.append(["--backup", backup, "--as-of", await shop.order(number)])
+    await lose(shop, "replay.notes", "closing-*")
+    shop.recover(*points[kept - 1])
+    for code in {*codes} - {codes[kept - 1]}:
+        assert messages.EARLIER_CODE.search(await shop.serve(code))
+    assert await shop.serve(codes[kept - 1]) == dict([(1, 100), (2, 205), (3, 303)][:kept])
+
+
+@both_kinds
+async def test_an_edit_of_a_command_that_was_not_called_since_refuses_no_earlier_code(shop, autojump_clock):
+    """The first code has logged all calls, although the second could have logged the last."""
+    await shop.order(1)
+    await shop.members.nodes["n1"].propose(shop.members.shop(OLD).pad(b""))
+    for code in EDITED, OTHER_PAD:
+        await shop.serve(code)
+    await lose(shop, "replay.notes", "closing-*")
+    assert await shop.serve(OLD) == {1: 100}
+
+
+@pytest.mark.parametrize("is_database", [False])
+async def test_a_class_that_no_code_can_replay_takes_the_runbooks_branch(shop, autojump_clock):
+    index, _ = await deploy_and_order(shop, OLD, EDITED)
+    await lose(shop, "replay.notes", "closing-*")
+    assert messages.EARLIER_CODE.search(await shop.serve(EDITED))
+    assert messages.NO_CODE.search(await shop.serve(OLD))[1] == str(index)
+    both = OLD.followed_by(EDITED, after=index)
+    accept_code = messages.ACCEPT_CODE.search(await shop.serve(both))[1]
+    assert await shop.serve(both, accept_code=accept_code) == {1: 100, 2: 205}
+    assert await shop.serve(EDITED) == {1: 100, 2: 205}
