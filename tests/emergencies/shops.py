@@ -68,6 +68,8 @@ class Code:
     """Has it the second version of the state?"""
     command: str = "order"
     pad: str = "pass"
+    methods: str = ""
+    """The source of further methods."""
     put_back: tuple[tuple[str, str], ...] = ()
     """The name and formula of each further command that takes an order."""
 
@@ -117,7 +119,7 @@ def shop_of(code, *, is_database):
         for command, formula in [(code.command, code.formula), *code.put_back]
     ]
     source = (DATABASE if is_database else CLASS).format(
-        orders="".join(orders),
+        orders="".join([*orders, code.methods]),
         pad=code.pad,
         version=2 if code.is_later else 1,
         migration='"alter table orders add column note text"' if code.is_later else "",

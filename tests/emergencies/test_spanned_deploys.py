@@ -13,6 +13,25 @@ from trio_raft._server.machine import code_history
 THIRD = Code("third", "100 * number + 3", (3,))
 OTHER_PAD = attrs.evolve(EDITED, name="other_pad", pad="len(padding)")
 
+HOOKS = {
+    "expire": """
+    def next_expiry(self):
+        return 0.0 if self.db.execute("select 1 from orders where total = 100 * id").fetchone() else None
+
+    def expire(self, time):
+        self.db.execute("update orders set total = total + {fee} where total = 100 * id")
+""",
+    "connection_opened": """
+    def connection_opened(self, db):
+        db.create_function("fee", 0, lambda: {fee}, deterministic=True)
+
+    @trio_raft.command
+    def order(self, number: int) -> tuple[int, int]:
+        self.db.execute("insert into orders (id, total) values (?, ? + fee())", [number, 100 * number])
+        return 0, self.entry.index
+""",
+}
+
 a_database = pytest.mark.parametrize("is_database", [True])
 
 
@@ -134,3 +153,20 @@ async def test_a_class_that_no_code_can_replay_takes_the_runbooks_branch(shop, a
     accept_code = messages.ACCEPT_CODE.search(await shop.serve(both))[1]
     assert await shop.serve(both, accept_code=accept_code) == {1: 100, 2: 205}
     assert await shop.serve(EDITED) == {1: 100, 2: 205}
+
+
+@a_database
+@pytest.mark.parametrize("hook", ["expire", "connection_opened"])
+async def test_a_rebuild_runs_no_edited_hook_at_old_entries(shop, autojump_clock, hook):
+    """The record has the statements of commands, but neither what ``expire`` writes nor what an SQL function gives."""
+    first, second = (attrs.evolve(OLD, name=f"{hook}_{fee}", methods=HOOKS[hook].format(fee=fee)) for fee in (1, 2))
+    await shop.serve(first)
+    await shop.members.nodes["n1"].snapshot()
+    await shop.order(1)
+    await trio.sleep(RECORDING_SECONDS)
+    assert await shop.serve(second) == {1: 101}
+    await shop.order(2)
+    await lose(shop)
+    assert messages.EARLIER_CODE.search(await shop.serve(second))
+    assert messages.LATER_CODE.search(await shop.serve(first))
+    assert await shop.serve(second) == {1: 101, 2: 202}

@@ -39,6 +39,10 @@ class OldCalls(NamedTuple):
     conflict: CodeConflict | None
     """None if the hashes of either code are unknown."""
 
+    def differ_in(self, names: frozenset[str]) -> bool:
+        """Do the two codes conflict in one of these commands or hooks?"""
+        return self.conflict is not None and not names.isdisjoint(self.conflict.names)
+
 
 class CodeHistory(NamedTuple):
     """The stretches of a log, oldest first, and the earlier codes that have run on this member."""
