@@ -173,7 +173,7 @@ class Repair:
         step = next_step(self._now)
         self._cause = difference or (NOT_DETERMINISTIC if step.differs_again else self._cause)
         if step.refusal:
-            raise ValueError(refusal_text(self._now, step, answers))
+            raise ValueError(refusal_text(self._now, step, answers, self._server.trust.likely_cause))
         return answers, step
 
     async def _measure(self, source: ServerId) -> bool:
