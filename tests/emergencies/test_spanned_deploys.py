@@ -8,6 +8,8 @@ from tests.deploys.members import RECORDING_SECONDS
 from tests.emergencies import messages
 from tests.emergencies.conftest import both_kinds, three_members
 from tests.emergencies.shops import EDITED, OLD, Code
+from trio_raft._runtime.opening import OPENING_SECONDS
+from trio_raft._server.applying.fetching import Fetcher
 from trio_raft._server.machine import code_history
 
 THIRD = Code("third", "100 * number + 3", (3,))
@@ -170,3 +172,58 @@ async def test_a_rebuild_runs_no_edited_hook_at_old_entries(shop, autojump_clock
     assert messages.EARLIER_CODE.search(await shop.serve(second))
     assert messages.LATER_CODE.search(await shop.serve(first))
     assert await shop.serve(second) == {1: 101, 2: 202}
+
+
+@a_database
+async def test_edits_of_uncalled_commands_displace_no_code_that_has_calls(shop, autojump_clock, monkeypatch):
+    monkeypatch.setattr(code_history, "MAX_CODES", 2)
+    await shop.order(1)
+    for number in range(4):
+        await shop.serve(code := attrs.evolve(EDITED, name=f"pad_{number}", pad=f"len(padding) + {number}"))
+    await lose(shop, "replay.notes")
+    assert "the code of order, pad has changed" in await shop.serve(code)
+
+
+@a_database
+async def test_a_code_without_calls_of_its_own_is_passed_over(shop, autojump_clock):
+    """The second code has never called ``pad``, so the third can run its order."""
+    last = attrs.evolve(THIRD, name="third_pad", pad=OTHER_PAD.pad)
+    await deploy_and_order(shop, OLD, EDITED)
+    await shop.serve(OTHER_PAD)
+    await shop.members.nodes["n1"].propose(shop.members.shop(OTHER_PAD).pad(b""))
+    await shop.serve(last)
+    await lose(shop, "replay.notes")
+    assert "each later code in turn, even after a refusal" in await shop.serve(OLD)
+    assert messages.EARLIER_CODE.search(await shop.serve(EDITED))
+    assert await shop.serve(OTHER_PAD) == {1: 100, 2: 205}
+
+
+@a_database
+async def test_a_node_logs_no_command_while_it_rebuilds_its_own_part(shop, autojump_clock, monkeypatch):
+    """The replay outlasts the opening.  The later code would have to refuse such a command."""
+    await deploy_and_order(shop, OLD, EDITED)
+    await lose(shop, "replay.notes")
+    next_batch = Fetcher.next_batch
+
+    async def slowly(*arguments):
+        await trio.sleep(2 * OPENING_SECONDS)
+        return await next_batch(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Fetcher, "next_batch", slowly)
+        await shop.members.start("n1", OLD)
+        with pytest.raises(trio.ClosedResourceError):
+            await shop.order(3)
+    assert await shop.serve(EDITED) == {1: 100, 2: 205}
+
+
+@both_kinds
+async def test_an_accepted_replay_gives_the_calls_to_the_new_code(shop, autojump_clock):
+    await shop.order(1)
+    await trio.sleep(RECORDING_SECONDS)
+    await lose(shop, "closing-*")
+    accept_replay = int(messages.ACCEPT_REPLAY.search(await shop.serve(EDITED))[1])
+    assert await shop.serve(EDITED, accept_replay=accept_replay) == {1: 105}
+    await lose(shop, "replay.notes", "closing-*")
+    assert messages.EARLIER_CODE.search(await shop.serve(OLD))
+    assert await shop.serve(EDITED) == {1: 105}

@@ -9,6 +9,7 @@ at entry 20, and ``refund`` at entry 40:
 
 A code may run its own stretch and those of codes that it does not conflict with.  For it, any other has *old calls*.
 Entries 18 to 20 are in the second code's stretch although the first has logged them, because both run them alike.
+So a code that has run may have no stretch at all.
 
 House rule: the last stretch has old calls for the present code, and all entries after it are that code's own.
 """
@@ -49,7 +50,7 @@ class CodeHistory(NamedTuple):
 
     stretches: tuple[Stretch, ...] = ()
     codes: Mapping[str, HashedCode] = {}
-    """By their fingerprints, oldest first.  A leader's stretch may name a code that is missing here."""
+    """By their fingerprints.  A leader's stretch may name a code that is missing here."""
 
     @classmethod
     def of(cls, plain: Any) -> "CodeHistory":
@@ -78,10 +79,12 @@ class CodeHistory(NamedTuple):
         return found
 
     def knowing(self, code: HashedCode) -> "CodeHistory":
-        """Add ``code`` to the earlier codes, unless it has no hashes."""
+        """Add ``code`` to the earlier codes, unless it has no hashes.  Those without a stretch are forgotten first."""
         if not code.methods:
             return self
-        others = [each for each in self.codes.items() if each[0] != code.fingerprint]
+        named = {each.fingerprint for each in self.stretches}
+        others = sorted(self.codes.items(), key=lambda each: each[0] in named)
+        others = [each for each in others if each[0] != code.fingerprint]
         return self._replace(codes=dict([*others, (code.fingerprint, code)][-MAX_CODES:]))
 
     def extended(self, stretches: Iterable[tuple[str, LogIndex]]) -> "CodeHistory":
@@ -102,6 +105,11 @@ class CodeHistory(NamedTuple):
     def trimmed(self, code: HashedCode) -> "CodeHistory":
         """Without the last stretches, as far as ``code`` may run them."""
         return self.up_to(max((each.last for each in self.old_calls(code)), default=0))
+
+    def replayed_by(self, code: HashedCode, *, after: LogIndex, through: LogIndex) -> "CodeHistory":
+        """Give the entries after ``after``, up to ``through``, to ``code``, whose results replace the earlier ones."""
+        before = [(fingerprint, min(end, after)) for fingerprint, end in self.stretches]
+        return self.up_to(0).extended([*before, (code.fingerprint, through), *self.stretches]).trimmed(code)
 
     def following(
         self, leaders: Iterable[tuple[str, LogIndex]], *, leaders_base: LogIndex, commit_index: LogIndex
