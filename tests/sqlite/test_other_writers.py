@@ -17,11 +17,17 @@ async def in_other_program(path, *statements):
     await trio.run_process([sys.executable, "-IS", "-c", program, path, *statements])
 
 
+async def open_first_account(node):
+    """Returns once the leader has no more entries of its own to append.  One of those would notice an edit first."""
+    await node.wait_applied(3)  # The record of its migrations follows the leader's no-op and the switch.
+    await node.propose(Bank.open("ada", 10))
+
+
 @pytest.mark.parametrize("statement", ["update accounts set balance = 99", "vacuum"])
 async def test_no_command_runs_on_edited_rows(one_node, path, statement):
     with pytest.raises(trio_raft.StorageError, match="another program has written to it"):
         async with one_node(Bank(path)) as node:
-            await node.propose(Bank.open("ada", 10))
+            await open_first_account(node)
             await in_other_program(path, statement)
             node.submit_nowait(Bank.open("bob", 0))
             await trio.sleep_forever()
@@ -31,10 +37,7 @@ async def test_no_command_runs_on_edited_rows(one_node, path, statement):
 
 async def test_an_edit_just_before_the_close_is_undone(one_node, path):
     async with one_node(Bank(path)) as node:
-        await node.propose(Bank.open("ada", 10))
-        for _ in range(3):  # Until the leader has appended its own entries.  One would notice the edit first.
-            await trio.sleep(trio_raft.Timeouts().heartbeat_interval)
-            await node.query(Bank.balances())
+        await open_first_account(node)
         await in_other_program(path, "update accounts set balance = 99")
     async with one_node(Bank(path)) as node:
         assert await node.query(Bank.balances()) == {"ada": 10}
