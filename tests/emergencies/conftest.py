@@ -60,9 +60,14 @@ def founders():
 
 
 @pytest.fixture
-async def shop(nursery, tmp_path, is_database, founders):
+def snapshots():
+    return trio_raft.Snapshots()
+
+
+@pytest.fixture
+async def shop(nursery, tmp_path, is_database, founders, snapshots):
     story = Story(tmp_path)
-    settings = {"is_database": is_database, "snapshots": trio_raft.Snapshots()}
+    settings = {"is_database": is_database, "snapshots": snapshots}
     shop = Shop(Members(nursery, story.new_path("shop"), story, founders=founders, **settings), story)
     assert await shop.serve(OLD) == {}
     return shop

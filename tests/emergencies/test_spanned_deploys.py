@@ -4,6 +4,7 @@ import attrs
 import pytest
 import trio
 
+import trio_raft
 from tests.deploys.members import RECORDING_SECONDS
 from tests.emergencies import messages
 from tests.emergencies.conftest import both_kinds, three_members
@@ -227,3 +228,46 @@ async def test_an_accepted_replay_gives_the_calls_to_the_new_code(shop, autojump
     await lose(shop, "replay.notes", "closing-*")
     assert messages.EARLIER_CODE.search(await shop.serve(OLD))
     assert await shop.serve(EDITED) == {1: 105}
+
+
+@both_kinds
+async def test_an_accepted_replay_that_fails_leaves_the_calls_to_the_earlier_code(shop, autojump_clock):
+    index = await shop.order(1)
+    await trio.sleep(RECORDING_SECONDS)
+    await lose(shop, "closing-*")
+    assert "MemoryError" in await shop.serve(Code("broken", "self.poison()", ()), accept_replay=index)
+    await lose(shop, "replay.notes", "closing-*")
+    assert await shop.serve(OLD) == {1: 100}
+
+
+@three_members
+@a_database
+@pytest.mark.parametrize("snapshots", [trio_raft.Snapshots(trailing_entries=8)])
+async def test_a_member_that_a_snapshot_has_taken_past_a_deploy_leads_as_any_other(shop, autojump_clock):
+    """n3 misses a deploy and its rollback, and is elected before it applies an entry."""
+    members = shop.members
+    await shop.order(1)
+    await shop.totals()
+    await members.close("n3")
+    for number, code in enumerate([OLD, EDITED, OLD], 2):
+        await trio.sleep(RECORDING_SECONDS)
+        await shop.restart(["n1", "n2"], code)
+        await trio.sleep(15)
+        await shop.order(number)
+    for _ in range(12):  # The log is cut only at the end of a file.
+        await members.nodes["n1"].propose(members.shop(OLD).pad(bytes(3000)))
+    await trio.sleep(RECORDING_SECONDS)
+    for node in members.nodes.values():
+        await node.snapshot()
+    await shop.restart(["n1", "n2"], OLD)  # A new leader tells n3 of the deploys before it sends a snapshot.
+    await trio.sleep(15)
+    leader = members.nodes[shop.leader()]
+    await leader.snapshot()
+    await members.start("n3", OLD)
+    await members.nodes["n3"].wait_applied(leader.last_applied)
+    while any(each.member == "n3" for each in (await leader.status()).problems):  # noqa: ASYNC110
+        await trio.sleep(0.1)
+    await leader.transfer_leadership("n3")
+    with trio.fail_after(10):
+        await shop.order(5)
+    assert await shop.totals() == [{1: 100, 2: 200, 3: 305, 4: 400, 5: 500}] * 3
