@@ -71,6 +71,14 @@ async def test_each_code_rebuilds_its_own_part_if_no_record_is_left(shop, autoju
 
 
 @a_database
+async def test_accept_replay_passes_no_later_call_that_nothing_checks(shop, autojump_clock):
+    _, index = await deploy_and_order(shop, OLD, EDITED)
+    await lose(shop, "replay.notes")
+    assert messages.LATER_CODE.search(await shop.serve(OLD, accept_replay=index))
+    assert await shop.serve(EDITED) == {1: 100, 2: 205}
+
+
+@a_database
 async def test_a_rebuild_follows_a_rollback(shop, autojump_clock):
     await deploy_and_order(shop, OLD, EDITED, OLD)
     await lose(shop, "replay.notes")
