@@ -279,3 +279,15 @@ async def test_a_member_that_a_snapshot_has_taken_past_a_deploy_leads_as_any_oth
     with trio.fail_after(10):
         await shop.order(5)
     assert await shop.totals() == [{1: 100, 2: 200, 3: 305, 4: 400, 5: 500}] * 3
+
+
+@both_kinds
+async def test_going_back_in_time_past_a_renaming_takes_only_the_code_of_that_time(shop, autojump_clock):
+    index = await shop.order(1)
+    await shop.order(2)
+    await shop.members.nodes["n1"].snapshot()
+    await shop.serve(attrs.evolve(OLD, name="renamed_order", command="place"))
+    await lose(shop, "replay.notes", "closing-*")
+    shop.recover("--as-of", index)
+    assert messages.EARLIER_CODE.search(await shop.serve(EDITED))
+    assert await shop.serve(OLD) == {1: 100}

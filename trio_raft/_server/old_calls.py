@@ -19,7 +19,6 @@ from trio_raft._server.machine.code_change import (
     ACCEPT_ADVICE,
     EXPIRY_HOOKS,
     WRITING_HOOKS,
-    CodeConflict,
     HashedCode,
     listed,
 )
@@ -75,7 +74,7 @@ class OldCallGuard:
         accepted = min(LogIndex(server.config.accept_replay), server.state.log.last_index)
         if server.is_alone and code.methods and accepted > self._applied:
             history = self.history.replayed_by(code, after=self._applied, through=accepted)
-            self._once_replayed = await self._up_to_last_old_call(history)
+            self._once_replayed = await self._up_to_last_difference(history)
 
     async def take_accepted_calls(self) -> bool:
         """Wait until an accepted replay has passed, and count its calls as this code's.  False if there is none."""
@@ -104,29 +103,33 @@ class OldCallGuard:
         history = history.knowing(last)
         # A new branch keeps the behaviour of the last code, so it is no way back to the code before an edit.
         has_gone_back = history.trimmed(code) != history
-        conflict = code.conflict_with(last, is_strict=has_gone_back)
+        names = code.unlike(last, is_strict=has_gone_back)
         end = self._server.state.log.last_index
-        if conflict and (call := await self._last_call(conflict, after=history.old_through, through=end)):
+        if call := await last_call(self._server, self._stored, names, after=history.end, through=end):
             return history.extended([(last.fingerprint, call)])
-        return await self._up_to_last_old_call(history)
+        return await self._up_to_last_difference(history)
 
-    async def _up_to_last_old_call(self, history: CodeHistory) -> CodeHistory:
+    async def _up_to_last_difference(self, history: CodeHistory) -> CodeHistory:
         """Drop the last stretches, as far as the log shows that they call nothing in which this code differs."""
         log = self._server.state.log
-        for old in reversed(history.old_calls(self._code)):
-            history = history.up_to(old.last)
-            if old.conflict is None or not log.base_index < old.last <= log.last_index:
-                return history
-            if call := await self._last_call(old.conflict, after=old.first - 1, through=old.last):
-                return history.up_to(old.first - 1).extended([(history.stretches[-1].fingerprint, call)])
-        return history.up_to(0)
-
-    async def _last_call(self, conflict: CodeConflict, *, after: int, through: LogIndex) -> LogIndex:
-        return await last_call(self._server, self._stored, conflict.names, after=after, through=through)
+        while history.stretches:
+            names = history.unlike_last(self._code)
+            if names is None or (names and not log.base_index < history.end <= log.last_index):
+                break
+            before = history.up_to(history.end - 1)
+            if call := await last_call(self._server, self._stored, names, after=before.end, through=history.end):
+                return before.extended([(history.stretches[-1].fingerprint, call)])
+            history = before
+        return history
 
     def _set_history(self, history: CodeHistory) -> None:
         self.history = history
         self._old_calls = history.old_calls(self._code)
+
+    @property
+    def old_through(self) -> LogIndex:
+        """The last old call; 0 if there is none."""
+        return self._old_calls[-1].last if self._old_calls else LogIndex(0)
 
     def had_other_code_at(self, index: int) -> bool:
         """Has a code that conflicts with this one logged this entry?  Any thread may ask."""
@@ -141,7 +144,7 @@ class OldCallGuard:
     @property
     def has_refused(self) -> bool:
         """Must this member leave old calls unapplied, now or after ``own_through``?"""
-        is_waiting = self._server.trust.has_refused and self._server.state.last_applied < self.history.old_through
+        is_waiting = self._server.trust.has_refused and self._server.state.last_applied < self.old_through
         return is_waiting or self.will_refuse
 
     @property
@@ -206,7 +209,7 @@ class OldCallGuard:
             f"the code of {listed(names) or 'a command'} has changed, and would run a call that {other} code has "
             f"logged, in entry {old_calls[0].last}. That could change what was acknowledged"
         )
-        last = self.history.old_through
+        last = self.old_through
         accept = f"It needs a state from after entry {last}"
         if len(conflicts) == len(old_calls):
             accept = ACCEPT_ADVICE.format(",".join(sorted({each.token for each in conflicts})))

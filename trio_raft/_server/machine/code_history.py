@@ -1,7 +1,7 @@
 """This module keeps which code has logged which part of a member's log, and the note that stores it.
 
-Each edit of a command that has been called ends a *stretch* of the log, at the last such call.  Say ``sell`` is edited
-at entry 20, and ``refund`` at entry 40:
+Each edit or removal of a command that has been called ends a *stretch* of the log, at the last such call.  Say ``sell``
+is edited at entry 20, and ``refund`` at entry 40:
 
     entries      1 ... 17          18 ... 33          34 ...
     code         the first         the second         the present one
@@ -11,7 +11,7 @@ A code may run its own stretch and those of codes that it does not conflict with
 Entries 18 to 20 are in the second code's stretch although the first has logged them, because both run them alike.
 So a code that has run may have no stretch at all.
 
-House rule: the last stretch has old calls for the present code, and all entries after it are that code's own.
+House rule: the present code runs all entries after the last stretch as they were run at first.
 """
 
 from collections.abc import Iterable, Mapping
@@ -60,7 +60,7 @@ class CodeHistory(NamedTuple):
         return cls(tuple(Stretch(*each) for each in stretches), known)
 
     @property
-    def old_through(self) -> LogIndex:
+    def end(self) -> LogIndex:
         """The end of the last stretch; 0 if there is none."""
         return self.stretches[-1].through if self.stretches else LogIndex(0)
 
@@ -91,7 +91,7 @@ class CodeHistory(NamedTuple):
         """Append those of ``stretches`` that reach further.  If there are too many, the oldest become one."""
         history = self
         for fingerprint, through in stretches:
-            if through > history.old_through:
+            if through > history.end:
                 history = history._replace(stretches=(*history.stretches, Stretch(fingerprint, through)))
         if len(history.stretches) <= MAX_CODES:
             return history
@@ -102,9 +102,18 @@ class CodeHistory(NamedTuple):
         """Without the stretches that end after ``index``."""
         return self._replace(stretches=tuple(each for each in self.stretches if each.through <= index))
 
+    def unlike_last(self, code: HashedCode) -> set[str] | None:
+        """The last stretch's commands and hooks that ``code`` lacks, or runs otherwise; None if that is unknown."""
+        fingerprint = self.stretches[-1].fingerprint
+        other = self.codes.get(fingerprint, code if fingerprint == code.fingerprint else None)
+        return code.unlike(other, is_strict=True) if other and code.methods else None
+
     def trimmed(self, code: HashedCode) -> "CodeHistory":
-        """Without the last stretches, as far as ``code`` may run them."""
-        return self.up_to(max((each.last for each in self.old_calls(code)), default=0))
+        """Without the last stretches, as far as ``code`` has all their commands and hooks, and runs them alike."""
+        history = self
+        while history.stretches and history.unlike_last(code) == set():
+            history = history.up_to(history.end - 1)
+        return history
 
     def replayed_by(self, code: HashedCode, *, after: LogIndex, through: LogIndex) -> "CodeHistory":
         """Give the entries after ``after``, up to ``through``, to ``code``, whose results replace the earlier ones."""
