@@ -12,6 +12,7 @@ from tests.support.formats import held_at
 from tests.support.samples import opened
 from trio_raft import MembershipRefused, recovery
 from trio_raft.__main__ import main
+from trio_raft._calls.versions import LATEST_FORMAT
 from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.handshake import Handshake
 from trio_raft.testing import ClusterSettings, run, running_cluster
@@ -178,7 +179,7 @@ async def test_the_switch_waits_for_a_founder_even_while_it_is_down(raft_cluster
         await cluster.kill("n3")
         assert await formats_soon(cluster) == {4}
         await restart_as(cluster, old, "n3", is_old=False)
-        assert await formats_soon(cluster) == {5}
+        assert await formats_soon(cluster) == {LATEST_FORMAT}
 
 
 @PROGRAMS
@@ -191,7 +192,7 @@ async def test_the_simulator_replays_each_command_in_its_format(raft_cluster, ol
         await restart_as(cluster, old, "n1", is_old=not switches)
         await cluster.client().propose(program.write("b"))
         snapshot = await cluster.nodes["n1"].snapshot()
-        assert snapshot.meta.machine_format == (5 if switches else 4)
+        assert snapshot.meta.machine_format == (LATEST_FORMAT if switches else 4)
 
 
 async def test_the_switch_waits_for_a_learner(raft_cluster, old):
@@ -201,7 +202,7 @@ async def test_the_switch_waits_for_a_learner(raft_cluster, old):
         await restart_as(cluster, old, "n3", is_old=False)
         assert await formats_soon(cluster) == {4}
         await restart_as(cluster, old, "n4", is_old=False)
-        assert await formats_soon(cluster) == {5}
+        assert await formats_soon(cluster) == {LATEST_FORMAT}
 
 
 @pytest.mark.parametrize("keeps_commit_index", [True, False])
@@ -228,8 +229,8 @@ async def test_a_lone_node_switches_before_its_first_command(raft_cluster, old, 
         cluster.members["n1"].drops_commit_index = not keeps_commit_index
         await restart_as(cluster, old, "n1", is_old=False)
         await cluster.client().propose(Wallet.write("b"))
-        assert [server.versions.format for server in cluster.servers()] == [5]
-        assert "n1 has applied the switch to format 5" in caplog.messages
+        assert [server.versions.format for server in cluster.servers()] == [LATEST_FORMAT]
+        assert f"n1 has applied the switch to format {LATEST_FORMAT}" in caplog.messages
 
 
 async def test_an_old_node_cannot_be_added_after_the_switch(raft_cluster, old):

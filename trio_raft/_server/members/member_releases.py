@@ -10,12 +10,12 @@ from collections.abc import Iterable
 
 from trio_raft._server.members.member_facts import MemberFacts
 from trio_raft._types.messages import ServerId
-from trio_raft._types.releases import UNNAMED_RELEASE
+from trio_raft._types.releases import RELEASE, UNNAMED_RELEASE
 
 
 class MemberReleases(MemberFacts[int]):
     """Remembers the release of each other member."""
 
-    def older_than(self, release: int, members: Iterable[ServerId]) -> list[ServerId]:
-        """Those of ``members`` that are not known to run ``release`` or a later one."""
-        return [member for member in members if self.told.get(member, UNNAMED_RELEASE) < release]
+    def oldest(self, members: Iterable[ServerId]) -> int:
+        """The oldest release that one of ``members`` may run; without members, this release."""
+        return min((self.told.get(member, UNNAMED_RELEASE) for member in members), default=RELEASE)
