@@ -20,7 +20,7 @@ from tests.corpus.members import Members
 from tests.corpus.on_nodes import RECORDING_SECONDS, RUN_SECONDS
 from tests.golden.busy_programs import make_archive
 from tests.golden.programs import Basket, OddBasket, OddShelf, Shelf
-from trio_raft import NoLeader, Snapshots, __version__, testing
+from trio_raft import NoLeader, Snapshots, testing
 from trio_raft._rules.trust import Trust, permissions
 
 NAMES = ("n1", "n2", "n3")
@@ -86,8 +86,7 @@ async def check_scene(name, scene, root, facts):
     """Each member has its trust before it meets the others, and keeps it afterwards.  No state has changed."""
     async with open_cluster(name, root / scene) as cluster:
         assert cluster.trusts() == SCENES[scene], cluster.trusts()
-        if not __version__.startswith("0.18."):  # That release, which reads these too, answers in a tie.
-            assert [each._server.trust.is_tied for each in cluster.nodes.values()] == [scene == "tie"] * 3
+        assert [each._server.trust.is_tied for each in cluster.nodes.values()] == [scene == "tie"] * 3
         found = await cluster.compare()
         assert found == facts[scene], (found, facts[scene])
         await trio.sleep(RECORDING_SECONDS)

@@ -1,4 +1,4 @@
-"""Real processes roll from 0.18.0 to format 5.  That release then stops, and prints no secret."""
+"""Real processes roll from 0.19.0 to format 6.  That release then stops, and prints no secret."""
 
 import sys
 
@@ -39,9 +39,9 @@ async def test_each_old_entry_keeps_its_outcome(cluster, python_of, program):
         assert parts[-1]["outcomes"] == parts[0]["outcomes"]
 
     await cluster.restart("n3", NEW)
-    await wait_format(cluster, 5)
+    await wait_format(cluster, 6)
     parts.append(await cluster.call("n3", "facts"))
-    assert parts[-1]["outcomes"] != parts[0]["outcomes"]
+    assert parts[-1]["outcomes"] == parts[0]["outcomes"]
     await rebuild(cluster, "n2")
     await cluster.wait_writes()
     with trio.fail_after(60):  # The steps so far may have been too quick for the writes that the checks ask for.
@@ -59,7 +59,7 @@ async def test_each_old_entry_keeps_its_outcome(cluster, python_of, program):
     await cluster.close("n2")
     await cluster.kill("n3")
     printed = [await cluster.failure_of(name, OLD) for name in FOUNDERS]
-    assert all("needs trio_raft 0.19" in each or "IncompatibleVersion" in each for each in printed), printed
+    assert all("needs trio_raft 0.20" in each or "IncompatibleVersion" in each for each in printed), printed
     [file] = cluster.root.glob("n1/*.snapshot")
     for arguments in offline_commands(str(cluster.root / "n1"), str(file), cluster.root):
         command = [sys.executable, "-m", "trio_raft", *arguments]
