@@ -10,7 +10,6 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.users import needs_another_user
-from trio_raft._transport import local_users
 from trio_raft._transport.local_users import is_other_user
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the user")
@@ -59,17 +58,15 @@ def test_a_caller_may_be_bound_to_the_loopback_device(hosts, user):
         assert is_other_user(accepted) is (user is not None)
 
 
-def test_a_machine_may_lack_ipv4(monkeypatch):
-    class OnlyIPv6(socket.socket):
-        def bind(self, address):
-            if self.family == socket.AF_INET:
-                raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
-            super().bind(address)
+@pytest.mark.parametrize("user", [None, pytest.param(OTHER, marks=needs_another_user)])
+def test_a_firewall_changes_no_answer(monkeypatch, user):
+    class Blocked(socket.socket):
+        def connect(self, _address):
+            raise ConnectionRefusedError
 
-    local_users._system_tells.cache_clear()
-    with connection("::1", "::1") as (accepted, _):
-        monkeypatch.setattr(socket, "socket", OnlyIPv6)
-        assert not is_other_user(accepted)
+    with connection(user=user) as (accepted, _):
+        monkeypatch.setattr(socket, "socket", Blocked)
+        assert is_other_user(accepted) is (user is not None)
 
 
 def test_a_caller_that_was_routed_to_loopback_is_another_user():
@@ -110,7 +107,7 @@ def test_a_caller_that_has_hung_up_has_no_user(resets):
 
 @pytest.fixture
 def fail_look_ups(monkeypatch):
-    """Makes opening the kernel's socket fail with an error number, in a process that has not looked up a user yet."""
+    """Makes opening the kernel's socket fail with an error number."""
     real = socket.socket
 
     def fail(number):
@@ -121,16 +118,15 @@ def fail_look_ups(monkeypatch):
 
         monkeypatch.setattr(socket, "socket", opening)
 
-    local_users._system_tells.cache_clear()
-    yield fail
-    local_users._system_tells.cache_clear()
+    return fail
 
 
-def test_a_lack_of_descriptors_admits_nobody_then_or_later(fail_look_ups):
+@pytest.mark.parametrize("number", [errno.EMFILE, errno.ENOMEM, errno.EAGAIN])
+def test_a_shortage_admits_nobody_then_or_later(fail_look_ups, number):
     with connection() as (accepted, client):
         for _ in range(2):  # Before the first look-up, and after it.
-            fail_look_ups(errno.EMFILE)
-            with pytest.raises(OSError, match="Too many open files"):
+            fail_look_ups(number)
+            with pytest.raises(OSError, match=os.strerror(number)):
                 is_other_user(accepted)
             fail_look_ups(0)
             assert not is_other_user(accepted)
