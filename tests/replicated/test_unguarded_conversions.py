@@ -15,7 +15,12 @@ GUARD = "self.state_version < 2 <= entry.version"
 def till(body, version=3):
     return f"""
 import logging, trio_raft
+import warnings
 CENTS = 2
+def announce(text):
+    logging.getLogger("till").log(logging.DEBUG, text)
+def scale(amounts):
+    amounts[0] *= 100
 class Base(trio_raft.Replicated):
     amounts: list[int] = [5]
     @trio_raft.command
@@ -31,6 +36,29 @@ class Base(trio_raft.Replicated):
             {CONVERT}
     def crosses(self, version):
         return self.state_version < version <= self.entry.version
+    def require_positive(self):
+        total = 0
+        seen = set()
+        for amount in self.amounts:
+            total += amount
+            seen.add(amount)
+        self.require(all(each > 0 for each in seen) and total >= self.first())
+    @staticmethod
+    def require(holds):
+        if not holds:
+            raise ValueError
+    def drop_last(self):
+        assert self.amounts.pop()
+    def convert_alias(self):
+        amounts = self.amounts
+        amounts += [1]
+    def check_and_convert(self):
+        self.require_positive()
+        return self.convert()
+    def delegate(self):
+        return self.amounts.__imul__(2)
+    def info(self, text):
+        self.amounts.append(len(text))
 class App(Base):
     state_version = {version}
     def switch_version(self, entry):
@@ -44,6 +72,14 @@ class App(Base):
         f"{CONVERT}  # here",
         "self.convert()  # here",
         "return self.convert()  # here",
+        "self.delegate()  # here",
+        "self.drop_last()  # here",
+        "self.convert_alias()  # here",
+        "self.check_and_convert()  # here",
+        "self.info('switched')  # here",
+        "scale(self.amounts)  # here",
+        "self.journal.log('switched')  # here",
+        "self.db.execute('update amounts set cents = 100 * cents')  # here",
         "self.convert_always(entry)  # here",
         f"version = entry.version\nif version >= 2:\n  {CONVERT}  # here",
         f"if self.entry.version >= 2:\n  {CONVERT}  # here",
@@ -84,6 +120,9 @@ def test_the_refusal_names_the_line(load, body):
         f"if not self.amounts:\n  raise ValueError\nfor _ in [1]:\n  if {GUARD}:\n    {CONVERT}",
         "super().switch_version(entry)\nself.convert(entry)",
         "self.convert_once()",
+        "self.convert_once()\nself.require_positive()\nself.require(self.amounts)",
+        "self.convert_once()\nannounce('switched')\nlogging.log(0, 'switched')",
+        "self.convert_once()\nif not self.amounts:\n  logging.exception('')\n  warnings.warn('')",
         f"if self.crosses(2):\n  {CONVERT}",
         f"def crosses(version):\n  return self.state_version < version <= entry.version\nif crosses(2):\n  {CONVERT}",
         f"if (old := self.state_version) > 9:\n  pass\nif old < 2:\n  {CONVERT}",
