@@ -2,6 +2,7 @@
 
 import functools
 import types
+from contextlib import nullcontext
 from typing import NoReturn
 
 import pytest
@@ -9,6 +10,7 @@ import trio
 
 import trio_raft
 from tests.simulation.simulated import Counter
+from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import NodeFailed, check_machine
 
 PRELUDE = """
@@ -37,11 +39,8 @@ class App(trio_raft.Replicated):
         ("@traced\n    async def check(self, command): ...", "plain def check"),
         ("def check(self, command): yield", "plain def check"),
         ("def check(self): ...", r"check\(self, command\)"),
-        ("def check(self, command) -> bool: ...", "raising Rejected"),
-        ("def check(self, command): return False", "raising Rejected"),
-        ("def check(self, command): return command.amount > 0", "raising Rejected"),
-        ("@traced\n    def check(self, command): return False", "raising Rejected"),
-        ("@timed\n    @traced\n    def check(self, command) -> bool: ...", "raising Rejected"),
+        ("def check(self, command) -> str | None: ...", "raising Rejected"),
+        ("@timed\n    @traced\n    def check(self, command) -> list[str]: ...", "raising Rejected"),
         ("@timed\n    def check(self, command): yield", "plain def check"),
         ("def switch_version(self, committed): ...", r"switch_version\(self, entry\)"),
         ("async def switch_version(self, entry): ...", "plain def switch_version"),
@@ -89,6 +88,29 @@ async def test_a_check_may_declare_that_it_always_refuses(raft_cluster):
     async with raft_cluster(Frozen, size=1) as cluster:
         with pytest.raises(trio_raft.Rejected, match="read-only"):
             await cluster.client().propose(1)
+
+
+@pytest.mark.parametrize("is_beside_store", [False, True])
+@pytest.mark.parametrize(
+    "method",
+    [
+        "def check(self, command): return abs(command.amount).__eq__(command.amount)",
+        "def check(self, command) -> bool: return command.amount >= 0",
+        "def check(self, command) -> 'bool | None': return False if command.amount < 0 else None",
+        "def check(self, command) -> Any: return command.amount >= 0 and command.amount",
+        "@traced\n    def check(self, command): return not command.amount < 0",
+        "def check(self, command) -> Exception | None: return trio_raft.Rejected() if command.amount < 0 else None",
+    ],
+)
+async def test_only_false_or_an_exception_refuses_a_command(load, raft_cluster, method, is_beside_store):
+    app = load("from typing import Any" + PRELUDE + method)
+    async with raft_cluster((lambda: StoreMachine(app())) if is_beside_store else app, size=1) as cluster:
+        node = await cluster.wait_leader()
+        async with use_store(node) if is_beside_store else nullcontext(node) as caller:
+            await caller.propose(app.add(0))
+            await caller.propose(app.add(1))
+            with pytest.raises(trio_raft.Rejected):
+                await caller.propose(app.add(-1))
 
 
 def traced(method):
@@ -145,7 +167,7 @@ class Raising:
 async def test_a_decorator_may_turn_a_verdict_into_rejected(raft_cluster, decorate):
     class Own(Counter):
         @decorate
-        def check(self, command) -> bool:
+        def check(self, command) -> bool | str:
             return command > 0
 
     await check_refuses_only_negative(raft_cluster, Own)

@@ -15,7 +15,7 @@ from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._client.outage import Outage
 from trio_raft._runtime.environment import TrioClock, unix_time
 from trio_raft._runtime.topics import applying, listeners
-from trio_raft._server.machine.hooks import expire_of
+from trio_raft._server.machine.hooks import expire_of, run_check
 from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._types.entry import LogIndex, Term
@@ -111,7 +111,7 @@ class Server:
     def apply(self, command: Any) -> Any:
         """Check and apply a command.  Raises Rejected, StateMachineError, and whatever ``check`` raises."""
         machine = self._machine_for(command)
-        machine.check(command)
+        run_check(machine, command)
         self._index += 1
         result = None
         try:
