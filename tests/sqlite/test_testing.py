@@ -53,11 +53,15 @@ class Notes(trio_raft.ReplicatedSQLite):
 
 
 class Stamped(Notes):
+    allows_host_values = True
+
     def stored(self, text):
         return f"{text} {time.time()}"
 
 
 class Drawn(Notes):
+    allows_host_values = True
+
     def stored(self, text):
         return f"{text} {random.random()}"
 
