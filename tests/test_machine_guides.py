@@ -279,4 +279,4 @@ def test_tests_of_the_manual_pass(tmp_path):
     (tmp_path / "test_counter.py").write_text(source)
     use_one_hash_seed(tmp_path)
     code, output = run_pytest(tmp_path)
-    assert (code, "6 passed" in output, "warning" in output) == (0, True, False), output
+    assert (code, "7 passed" in output, "warning" in output) == (0, True, False), output

@@ -197,12 +197,12 @@ def _run_in_memory(program: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, o
 
 @pytest.mark.slow
 def test_kit_example_passes(tmp_path: Path) -> None:
-    """The tutorial's test passes, saved and run as it says."""
+    """The tutorial's tests pass, saved and run as it says."""
     [shown] = blocks("tutorial", "Test under faults")
     (tmp_path / "counter.py").write_text(counter_of_three())
     (tmp_path / "test_counter.py").write_text(shown)
     code, output = run_pytest(tmp_path, "test_counter.py")
-    assert "1 passed" in output, output
+    assert "2 passed" in output, output
     assert "warning" not in output, output
     assert code == 0
 

@@ -1,9 +1,5 @@
 """Describes *stops*: exceptions and hung calls that would stop a node or fail a hook, with their source lines."""
 
-import linecache
-import os
-import sys
-import traceback
 from collections.abc import Iterable
 from types import FrameType
 
@@ -11,16 +7,13 @@ import attrs
 
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.machine import Replicated
-from trio_raft._errors import MethodFailed, error_text, leaves, one_line
+from trio_raft._errors import MethodFailed, error_text, one_line
 from trio_raft._guest import HasGuest
 from trio_raft.testing._machine_check.timelines import Step, Timeline
-from trio_raft.testing._world.surroundings import OWN_LIBRARIES
+from trio_raft.testing._world.source_lines import place_in, place_of
 
 SHOWN = 300
 """The most characters of an exception's text that a report shows."""
-
-MAX_CAUSES = 5
-"""The most exceptions of a chain that are searched for a source line of the user's program."""
 
 APPLY = "apply()"
 SWITCH = "switch_version()"
@@ -97,7 +90,7 @@ def stop_for_error(call: MachineCall, error: BaseException, machine: object) -> 
 
 def stop_for_hang(call: MachineCall, frames: Iterable[tuple[FrameType, int]], seconds: float) -> Stop:
     problem = f"{call.method}{call.when} did not return within {seconds:g} s"
-    return Stop(attrs.evolve(call), problem, _place(frames), HANGS)
+    return Stop(attrs.evolve(call), problem, place_in(frames), HANGS)
 
 
 def shown(error: BaseException) -> str:
@@ -126,38 +119,3 @@ def _advice(call: MachineCall, error: BaseException, machine: object) -> str:
     if is_over_budget(error):
         return OVER_BUDGET
     return HOST_FAULT if isinstance(machine, Replicated) else STOPS_CLUSTER
-
-
-def place_of(error: BaseException | None) -> str:
-    """The source lines of the user's program that raised ``error``; empty if none is found.
-
-    Chained exceptions are searched too, because a database wraps the exception of its method in another one.
-    """
-    for _ in range(MAX_CAUSES):
-        if error is None:
-            break
-        if place := _place(traceback.walk_tb(error.__traceback__)):
-            return place
-        error = error.__cause__ or error.__context__ or leaves(error)[0]
-    return ""
-
-
-def _place(frames: Iterable[tuple[FrameType, int]]) -> str:
-    """Format the user's outermost and innermost source lines in ``frames``; the latter may be in a library."""
-    own = [each for each in frames if is_of_program(each[0])]
-    return "\n".join(dict.fromkeys(_line(frame, number) for frame, number in own[:1] + own[-1:]))
-
-
-def _line(frame: FrameType, number: int) -> str:
-    code = frame.f_code
-    source = one_line(linecache.getline(code.co_filename, number).strip(), longest=100)
-    return f"  {os.path.basename(code.co_filename)}:{number}, in {code.co_name}: {source}".removesuffix(": ")
-
-
-def is_of_program(frame: FrameType) -> bool:
-    package = package_of(frame)
-    return package not in sys.stdlib_module_names and package not in OWN_LIBRARIES
-
-
-def package_of(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__")).partition(".")[0]
