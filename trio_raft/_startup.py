@@ -19,6 +19,9 @@ def _is_command() -> bool:
 is_deferred = _is_command()
 """Whether ``import trio_raft`` puts off its imports until a public name is used.  Only the command line does so."""
 
+is_simulator_deferred = False
+"""Whether ``trio_raft.testing`` puts off the import of the simulator.  Only subprocesses of ``check_machine`` do so."""
+
 
 def load_package() -> None:
     """Run the imports that ``trio_raft`` has deferred.  A CLI command that needs them calls this after parsing."""

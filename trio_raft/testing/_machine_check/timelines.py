@@ -23,7 +23,7 @@ from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._server.machine.host import host_of
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.testing._checks.equality import AnyMachine
-from trio_raft.testing._checks.state_comparison import defines_switch
+from trio_raft.testing._checks.restoring import defines_switch
 
 
 class Step(NamedTuple):
