@@ -1,0 +1,140 @@
+"""Scripts that leave a tool's transaction, do upkeep, or hold their own undoing under an unknown heading."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+import trio
+
+from tests.sqlite.machines import Sql, with_migrations
+from tests.sqlite.test_scripts import TABLES, migrated
+from trio_raft._calls.versions import FIFTH_FORMAT
+from trio_raft._sqlite.migrations.migrations import MigrationFailed
+
+FAMILY = """
+pragma foreign_keys = on;
+create table p (id integer primary key);
+create table c (p references p on delete cascade);
+insert into p values (1); insert into c values (1);
+"""
+REBUILD = "create table n (id integer primary key, name); insert into n select id, 'a' from p; drop table p;"
+REBUILD += "alter table n rename to p;"
+OF_SQLX = [
+    f"commit; pragma foreign_keys = off; begin; {REBUILD}",
+    f"""insert into c values (1);
+    COMMIT TRANSACTION; PRAGMA foreign_keys=OFF; BEGIN TRANSACTION; {REBUILD}
+    PRAGMA foreign_key_check; COMMIT; PRAGMA foreign_keys=ON; BEGIN TRANSACTION; -- For sqlx.""",
+    "create index i on c (p); PRAGMA optimize;",
+    "pragma analysis_limit = 400; pragma main.optimize(0x10002)",
+    "end; VACUUM; pragma wal_checkpoint(TRUNCATE); pragma incremental_vacuum; begin",
+]
+CONTENTS = ["select sql from sqlite_master where tbl_name in ('p', 'c') order by name", "select * from p, c"]
+
+
+@pytest.mark.parametrize("script", OF_SQLX)
+def test_a_script_of_sqlx_does_what_it_does_there(script):
+    machine = migrated(FAMILY, script)
+    with closing(sqlite3.connect(":memory:")) as plain:
+        plain.executescript(f"{FAMILY} begin; {script}\n; commit")
+        for sql in CONTENTS:
+            assert machine.rows(sql) == plain.execute(sql).fetchall() != []
+    with pytest.raises(sqlite3.IntegrityError, match="FOREIGN KEY"):
+        machine.run("insert into c values (404)")
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "create table u (n); commit;",
+        "commit; commit; begin;",
+        "begin; commit; commit; begin;",
+        "commit; begin; begin;",
+        "pragma optimize\ncreate table u (n);",
+        "vacuum into 'copy.db';",
+    ],
+)
+def test_a_mistake_beside_them_still_fails(script):
+    with pytest.raises(MigrationFailed, match="line 1"):
+        migrated(script).rows(TABLES)
+
+
+@pytest.mark.parametrize(
+    ("up", "down"),
+    [
+        ("-- upgrade --", "-- downgrade --"),
+        ("-- Up Migration", "-- Down Migration\n-- Drop it; its rows are lost."),
+        ("-- !Ups", "-- !Downs\n-- drop index i;"),
+        ("-- rambler up", "-- rambler down"),
+        ("-- +mig Up", "-- +mig Down"),
+        ("-- ==== UP ====", "-- ==== DOWN (rollback) ===="),
+        ("/* up */", "/* down */"),
+        ("-- Up: add a table", "-- Down: remove it"),
+        ("-- // add a table", "-- //@UNDO"),
+        ("", "---- create above / drop below ----"),
+        ("", "-- Down"),
+        ("", "-- ROLLBACK SQL:"),
+        ("", "-- revert\nbegin; commit;"),
+    ],
+)
+@pytest.mark.parametrize("end", [";\n", ""])
+def test_a_down_section_under_another_heading_is_refused_and_each_cure_works(up, down, end):
+    script = f"{up}\ncreate table u (n);\n{down}\ndrop table u{end}"
+    with pytest.raises(MigrationFailed, match=r"seems to begin a down section.*line 3") as refusal:
+        migrated(script).rows(TABLES)
+    replacement, beginning, keep = str(refusal.value).split('"')[1::2]
+    assert migrated(script.replace(down, replacement)).rows(TABLES) == [("u",)]
+    assert migrated(f"{beginning}\n{script}").rows(TABLES) == []
+    assert migrated(script, keep).rows(TABLES) == []
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "-- downgrade --\ndrop table if exists u;\n-- upgrade --\ncreate table u (n);",
+        "-- upgrade --\n\n-- downgrade --\ncreate table u (n);",
+    ],
+)
+def test_a_down_section_before_any_change_is_refused(script):
+    with pytest.raises(MigrationFailed, match="down section"):
+        migrated(script).rows(TABLES)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "-- upgrade --\ncreate table u (n);\n-- downgrade --\n-- drop table u;\n",
+        "-- Upgrade:\n--   adds u\n-- Downgrade:\n--   drops u\ncreate table u (n);",
+        "-- Rollback\ncreate table u (n);",
+        "create table v (n);\n-- Rollback:\n--   drop table v;\n\nalter table v rename to u;",
+        "create table v (n);\n-- Downgrade: not supported\n-- Round down\n-- rollback;\nalter table v rename to u;",
+        "create table v (n); -- undo\nalter table v rename to u;",
+        "create table u (\n  -- upgrade\n  a,\n  -- downgrade\n  b default '\n-- undo\n');",
+    ],
+)
+def test_an_ordinary_comment_is_no_heading(script):
+    assert migrated(script).rows(TABLES) == [("u",)]
+
+
+async def problems_of(cluster):
+    await trio.sleep(5)
+    return {each.code: each.text for each in (await (await cluster.wait_leader()).status()).problems}
+
+
+@pytest.mark.slow
+async def test_an_old_down_section_replays_and_new_scripts_wait_for_the_sixth_format(raft_cluster, monkeypatch):
+    both = f"{FAMILY} create table u (n);\n-- downgrade --\ndrop table u;"
+    with monkeypatch.context() as older:
+        older.setattr("trio_raft._server.raft.core.server.LATEST_FORMAT", FIFTH_FORMAT)
+        async with raft_cluster(with_migrations(both)) as cluster:
+            assert await (await cluster.wait_leader()).query(Sql.rows(TABLES)) == [("c",), ("p",)]
+            await cluster.deploy(with_migrations(both, "create table u (n);\n-- undo\ndrop table u;"))
+            assert "down section" in (await problems_of(cluster))["migration_failed"]
+            await cluster.deploy(with_migrations(both, OF_SQLX[0]))
+            assert "Upgrade all members first" in (await problems_of(cluster))["migration_failed"]
+            older.undo()
+            await cluster.deploy(with_migrations(both, OF_SQLX[0]))
+            assert await (await cluster.wait_leader()).migrate() == 3
+            await cluster.restart("n3", disk="wiped")
+            await trio.sleep(5)
+            assert await cluster.nodes["n3"].query(Sql.rows(TABLES)) == [("c",), ("p",)]
+            assert await cluster.nodes["n3"].query(Sql.rows("select * from p, c")) == [(1, "a", 1)]

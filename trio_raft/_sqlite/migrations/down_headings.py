@@ -1,0 +1,107 @@
+"""This module refuses a script that seems to go on with its own undoing, under a heading that is no known marker.
+
+A *heading* is a comment in a line of its own between two statements, which says only "down", "rollback" or the like.
+It may be an ordinary comment all the same, so the section is not left out: the script must say what it means.  A script
+that has a marker of an up or down section (``script_statements.py``) has done so.
+
+House rule: the refusal is a rule of the sixth format, and of each trial.  So a script that a cluster ran before still
+runs in each replay of its log.  A later release may refuse more only in the trial.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from trio_raft._sqlite.connections.script_text import QUOTE_OR_COMMENT, normalized
+from trio_raft._sqlite.migrations.script_statements import (
+    Unreadable,
+    as_written,
+    first_word_in,
+    has_section_markers,
+    is_preamble,
+)
+
+KEEP = "-- keep down sections"
+"""Lets all earlier scripts run whole in a new database, too.  Once they have run in another, they cannot be edited."""
+
+_UP = r"up|ups|upgrade|forwards?|do|apply|deploy"
+_DOWN = r"down|downs|downgrade|backwards?|undo|rollback|roll back|revert|reverse|create above drop below"
+_FILLER = r"migrations?|migrate|migrator|rambler|sql|script|section|statements|step|begin|start|name"
+_UP_WORDS = re.compile(rf"(({_FILLER}) )*(({_UP}) )+(({_FILLER}) )*")
+_DOWN_WORDS = re.compile(rf"(({_FILLER}) )*(({_DOWN}) )+(({_FILLER}) )*")
+_NAME_OF_TOOL = re.compile(r"[+@][a-z-]+(?=[ :]+[a-z])")
+_MENTIONS_DOWN = re.compile(r"down|backward|undo|roll ?back|rever[st]|drop below", re.IGNORECASE)
+_END_OF_SQL = re.compile(r"; *(\*/|$)", re.MULTILINE)
+_MAX_HEADING_CHARS = 200
+
+
+class _Comment(NamedTuple):
+    """A comment in a line of its own, before a statement."""
+
+    text: str
+    line: int
+    follows_change: bool
+    """Does a statement come before it, apart from pragmas and ``begin``?"""
+    has_examples: bool
+    """Is there SQL in a later comment before the statement?  Then a heading may be about that SQL."""
+
+    def says(self, words: re.Pattern[str], *, with_title: bool) -> bool:
+        """Has it only these words?  ``with_title``: anything may follow a colon, as in ``Down: drop the table``."""
+        text = _NAME_OF_TOOL.sub("", self.text[:_MAX_HEADING_CHARS].lower())
+        forms = [text, text.partition(":")[0]] if with_title else [text]
+        return any(words.fullmatch("".join(f"{word} " for word in re.findall(r"[^\W\d_]+", each))) for each in forms)
+
+
+def require_no_down_heading(script: str, later: Sequence[str]) -> None:
+    """Raise Unreadable if the script has the heading of a down section, and no later script keeps it."""
+    text = normalized(script)
+    if not _MENTIONS_DOWN.search(text) or has_section_markers(text):
+        return
+    if (line := _line_of_down_heading(text)) and not any(KEEP in each for each in later):
+        raise Unreadable(
+            'this comment seems to begin a down section, which would run. Replace it with "-- migrate:down". If all '
+            'statements must run, begin the script with "-- migrate:up". If a cluster has already run the script, '
+            f'leave it, and append the migration "{KEEP}"',
+            line,
+        )
+
+
+def _line_of_down_heading(text: str) -> int | None:
+    comments = list(_comments_in(text))
+    ups = [each for each in comments if each.says(_UP_WORDS, with_title=True)]
+    has_later_up = any(each.follows_change for each in ups)
+    opening = [each for each in comments if not each.follows_change]
+    if any(each.follows_change and each.text.lower().split() == ["--", "up"] for each in ups):
+        # In mid-script, a bare ``-- up`` is an ordinary comment, as on votes.  So is its ``-- down``.
+        comments = [each for each in comments if not each.follows_change or each.text.lower().split() != ["--", "down"]]
+    for comment in comments:
+        if not comment.says(_DOWN_WORDS, with_title=bool(ups) and comment.follows_change):
+            continue
+        if comment.follows_change:
+            is_heading = bool(ups) or not comment.has_examples
+        else:  # It only describes the script, unless the down section comes first, or the up section is empty.
+            is_heading = has_later_up or (bool(ups) and comment == opening[-1])
+        if is_heading:
+            return comment.line
+    return None
+
+
+def _comments_in(text: str) -> Iterator[_Comment]:
+    """Yield the comments with words that stand in lines of their own before a statement, and are no SQL."""
+    lines = text.split("\n")
+    follows_change = False
+    for sql, line in as_written(text).statements:
+        lead = sql[: first_word_in(sql)]
+        if lead == sql:  # Only comments are left.
+            return
+        last_example = max((each.start() for each in _END_OF_SQL.finditer(lead)), default=-1)
+        own_line = line - lead.count("\n")
+        counted = 0
+        for token in QUOTE_OR_COMMENT.finditer(lead):
+            own_line += lead.count("\n", counted, token.start())
+            counted = token.start()
+            comment = token.group()
+            is_alone = lines[own_line - 1].lstrip().startswith(comment.partition("\n")[0])
+            if is_alone and re.search(r"\w", comment) and not _END_OF_SQL.search(comment):
+                yield _Comment(comment, own_line, follows_change, has_examples=last_example > token.start())
+        follows_change = follows_change or not is_preamble(sql)
