@@ -1,0 +1,39 @@
+"""This module collects the source that the checks at a database's start read.
+
+That is what the code hashes have reached (``_classes/code_hashes/``), and all methods of the class.  The hashes miss a
+method that ``getattr`` finds, and there are none for a class that ``type`` has made.
+
+House rule: no module is parsed here, because a syntax tree takes 200 times its source's memory.
+"""
+
+import ast
+from types import FunctionType
+from typing import Any
+
+from trio_raft._classes.methods import Method
+from trio_raft._server.machine.code_change import Reached
+from trio_raft._values.syntax_trees import definition_of
+
+
+def code_of_class(cls: Any) -> list[Reached]:
+    """The methods of a database class and of its own bases, and then the statements that they reach.
+
+    A method may be there twice.  Each counts as reached by a command, except queries, ``expire`` and ``__init__``.
+    """
+    declaration = cls.__raft_declaration__
+    commands = {each.method.name for each in declaration.commands.values()}
+    apart = {"expire", "__init__", *declaration.methods} - commands
+    classes = [each for each in cls.__mro__[:-1] if each.__module__.partition(".")[0] != "trio_raft"]
+    functions = [_function_in(member) for each in classes for member in vars(each).values()]
+    found = [definition_of(each) for each in functions if isinstance(each, FunctionType)]
+    methods = [each for each in found if isinstance(each, ast.FunctionDef)]
+    own = [Reached(each, is_member=True, by_command=each.name not in apart) for each in methods]
+    return [*own, *declaration.code_hashes.reached()]
+
+
+def _function_in(member: Any) -> object:
+    if isinstance(member, Method):
+        return member.function
+    if isinstance(member, property):
+        return member.fget
+    return getattr(member, "__func__", member) if type(member) in (classmethod, staticmethod) else member
