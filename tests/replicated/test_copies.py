@@ -12,8 +12,8 @@ from tests.support.status import problem, problems, until_status
 from trio_raft import command
 from trio_raft._classes.copier import ClassCopier
 from trio_raft._cli.cluster.output import verification_lines
-from trio_raft._server import guard
 from trio_raft._server.machine import hashing
+from trio_raft._server.snapshots import closing
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings
 
@@ -206,7 +206,7 @@ async def test_an_orderly_close_outlasts_close_timeout_for_its_snapshot(raft_clu
 
 
 async def test_a_copy_that_never_ends_holds_a_close_only_for_a_bounded_time(raft_cluster, slow, caplog, monkeypatch):
-    monkeypatch.setattr(guard, "MAX_COPY_SECONDS", 3.0)
+    monkeypatch.setattr(closing, "MAX_COPY_SECONDS", 3.0)
     async with raft_cluster(Shelf, size=1) as cluster:
         await begin(cluster)
         slow.next_takes(1000, *cluster.machines.values())
