@@ -6,6 +6,7 @@ A result changes no state, so its reader may be older than its writer.  Commands
     a new field or attribute           ignores it
     a union in place of one class      takes the value if it has that class
     a new class, enum member or flag   raises if the value has it
+    a class or union in place of Any   raises (``outlines.py``)
     one field fewer                    uses its own default, or raises
 
 House rule: only what this version does not declare is left out.  A declared field is never guessed.
@@ -19,9 +20,35 @@ import cattrs
 
 from trio_raft._errors import leaves
 from trio_raft._values.classes import can_hold, declared_fields, field_names, restorer
-from trio_raft._values.plain import Shape, UnknownClass
+from trio_raft._values.plain import Budget, Shape, UnknownClass
 from trio_raft._values.records import MODEL_STATE, OTHER_ATTRIBUTES, add_defaults
 from trio_raft._values.untyped import ClassNotLoaded, attribute_shape
+
+
+class Outlined:
+    """The base of a record whose field ``outline`` (``outlines.py``) is encoded only if it is not empty.
+
+    The record then has the bytes that it has in release 0.19.0, which ignores the field.
+    """
+
+    __slots__ = ()
+
+
+def without_empty_outline(shape: Shape) -> Shape:
+    """Wrap the ``shape`` of an ``Outlined`` class."""
+
+    def encode(value: Any, budget: Budget) -> Any:
+        plain = shape.encode(value, budget)
+        if not value.outline:
+            del plain["outline"]
+        return plain
+
+    def structure(plain: Any, _: Any) -> Any:
+        if plain.__class__ is dict:
+            plain.setdefault("outline", "")
+        return shape.structure(plain, None)
+
+    return attrs.evolve(shape, encode=encode, structure=structure)
 
 
 def without_new_fields(kind: type, shape: Shape, *, known: Collection[str], required: Collection[str]) -> Shape:

@@ -1,0 +1,120 @@
+"""An *outline* says where a result is encoded otherwise than under ``Any``, so that no caller misreads it there.
+
+A caller who declares ``Any`` cannot tell the JSON list ``["Order", {"id": 1}]`` from the member of a union, nor a text
+from a ``Decimal``.  So a result comes with the *paths* at which its writer's type is no JSON, and the caller refuses it
+if one of them leads into a part that its own type declares as ``Any``.  A path has these steps:
+
+    ``[]``, ``[2]``    each item of a collection, or one of a tuple.  A union's value is item 1, behind its tag
+    ``*``              each value of a dict
+    ``Order.total``    a field of a record or a TypedDict
+
+House rule: a caller never refuses the outline of its own type.
+"""
+
+import types
+from collections import deque
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Literal
+
+from trio_raft._values import classes
+from trio_raft._values.hints import Hint, Resolver
+from trio_raft._values.plain import PRIMITIVES
+from trio_raft._values.sql_rows import is_row_class
+
+MAX_PARTS = 500
+"""How many parts of a type are looked at, the outermost first."""
+
+MAX_PATHS = 32
+"""The most paths in an outline, the shortest first.  Each result carries them."""
+
+Path = tuple[str, ...]
+
+
+class Outline:
+    """The outline of one declared type, which must have a shape."""
+
+    def __init__(self, kind: Any) -> None:
+        self._untyped: set[Path] = set()
+        """The paths at which the type is ``Any``."""
+        self._typed: set[Path] = set()
+        """The paths at which the type is no JSON."""
+        self._walk(Hint(kind))
+        # A longer path leads through all that its beginning does.
+        paths = self._typed - {path[:end] for path in self._typed for end in range(len(path))}
+        shortest = sorted(paths, key=lambda path: (len(path), path))[:MAX_PATHS]
+        self.text = " ".join("/" + "/".join(path) for path in shortest)
+        """The form in which a result carries the outline; empty for a type that is all JSON."""
+
+    def would_misread(self, text: str) -> bool:
+        """Would a caller with this type misread a result whose writer's outline is ``text``?"""
+        if text == self.text or not self._untyped:
+            return False
+        paths = {tuple(filter(None, each.split("/"))) for each in text.split()} - self._typed
+        return any(_leads_into(path, untyped) for path in paths for untyped in self._untyped)
+
+    def _walk(self, root: Hint) -> None:
+        parts = deque[tuple[Hint, Path, tuple[Any, ...]]]([(root, (), ())])
+        for _ in range(MAX_PARTS):
+            if not parts:
+                return
+            hint, path, outer = parts.popleft()
+            with suppress(TypeError):  # A field that no constructor takes may have any annotation.
+                for member in self._members(hint, path):
+                    if member not in outer:
+                        parts += [(part, (*path, step), (*outer, member)) for step, part in _parts_of(member)]
+
+    def _members(self, hint: Hint, path: Path) -> list[Hint]:
+        """Note what the type at ``path`` is, and return its alternatives that may have parts."""
+        members = Resolver().members(hint)
+        if any(each.kind in (Any, object) for each in members):
+            self._untyped.add(path)
+            return []
+        others = [each for each in members if not _is_primitive(each)]
+        if others and (len(members) > 1 or (not path and _has_fields(others[0]))):
+            self._typed.add((*path, "[1]"))
+        if not all(map(_is_as_under_any, others)):
+            self._typed.add(path)
+        return others
+
+
+def _is_primitive(hint: Hint) -> bool:
+    return hint.origin is Literal or hint.origin in PRIMITIVES
+
+
+def _has_fields(hint: Hint) -> bool:
+    return classes.is_record(hint.origin) or classes.is_typed_dict(hint.origin)
+
+
+def _is_as_under_any(hint: Hint) -> bool:
+    """Is a value of this type, apart from its items, encoded as it would be under ``Any``?"""
+    if hint.origin in (dict, Mapping):
+        return all(_is_primitive(each) or each.kind in (Any, object) for each in Resolver().members(hint.arguments[0]))
+    return hint.origin is list or classes.is_typed_dict(hint.origin) or is_row_class(hint.origin)
+
+
+def _parts_of(hint: Hint) -> Iterator[tuple[str, Hint]]:
+    """Yield the type of each item or field, with the step that leads to it."""
+    kind, arguments = hint.origin, hint.arguments
+    if classes.is_typed_dict(kind):
+        yield from ((f"{kind.__name__}.{name}", key) for name, key in hint.typed_keys().items())
+    elif classes.is_record(kind):
+        fields = classes.declared_fields(kind)
+        yield from ((f"{kind.__name__}.{each.name}", hint.field(each.name, each.kind)) for each in fields)
+    elif kind in (dict, Mapping):
+        yield "*", arguments[1]
+    elif kind is tuple and not any(isinstance(each.kind, types.EllipsisType) for each in arguments):
+        yield from ((f"[{number}]", each) for number, each in enumerate(arguments))
+    elif kind in (tuple, list, set, frozenset):
+        yield "[]", arguments[0]
+
+
+def _leads_into(path: Path, part: Path) -> bool:
+    return len(path) >= len(part) and all(map(_may_meet, path, part))
+
+
+def _may_meet(one: str, other: str) -> bool:
+    """May two steps lead to the same value?"""
+    if one.startswith("[") != other.startswith("["):
+        return False
+    return one == other or one in ("[]", "*") or other in ("[]", "*")
