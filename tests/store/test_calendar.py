@@ -221,14 +221,13 @@ async def test_waiting_for_log_time_to_meet_the_clocks_writes_nothing(raft_clust
         assert "restart" not in problem.remedy
 
 
-async def test_status_warns_against_a_restart_while_log_time_is_behind(raft_cluster):
+async def test_status_permits_a_reboot_while_log_time_is_behind(raft_cluster):
     async with cluster_and_store(raft_cluster) as (cluster, _):
         set_dates(cluster, 2 * HOUR)
         await trio.sleep(40)
         leader = await cluster.wait_leader()
         [problem] = [each for each in (await leader.status()).problems if each.code == "clock_skew"]
-        assert "do not reboot the machine of a lone node, or of all members together" in problem.remedy
-        assert "keys with a ttl would end early" in problem.remedy
+        assert "reboot" not in problem.remedy
         assert "no action" not in problem.remedy
         assert problem.text.endswith("The difference shrinks by 3 s a minute")
 
