@@ -121,6 +121,10 @@ def test_limits_largest_write_fits_a_segment() -> None:
     assert caught.value.key == "limits.segment_bytes"
 
 
+def test_accept_code_may_come_from_an_unset_variable() -> None:
+    assert make_config(accept_code=None) == make_config()
+
+
 def test_limits_small_ones_fit_together() -> None:
     """Small limits for tests and small machines are accepted, where their relations hold."""
     limits = Limits(

@@ -27,14 +27,18 @@ class CheckingReader:
     StorageError.
     """
 
-    def __init__(self, path: Path, blocks: Iterator[bytes], *, size: int | None) -> None:
-        """Parse the snapshot's header, which must lie in the first of ``blocks``.  ``size`` is None for a stream."""
+    def __init__(self, path: Path, blocks: Iterator[bytes], *, size: int | None, hashed: bool = True) -> None:
+        """Parse the snapshot's header, which must lie in the first of ``blocks``.
+
+        ``size`` is None for a stream.  Without ``hashed``, only checksums are checked, and ``whole`` may not be called.
+        """
         self.path = path
         self.size = size
-        self._parser = SnapshotParser(keep_state=True)
+        self._parser = SnapshotParser(keep_state=True, hashed=hashed)
         first = next(blocks, b"")
         self._refuse_other_file(first)
         self.meta = self._parse_header(first)
+        self.is_erased = self._parser.is_erased
         self._blocks = chain([first], blocks)
 
     def blocks(self, what: str, progress: ReportProgress) -> Iterator[bytes]:
@@ -65,7 +69,8 @@ class CheckingReader:
             yield block, pieces
             if self.size is not None:
                 progress(what, self._parser.size, self.size)
-        self.whole()
+        with snapshot_errors(self.path):
+            self._parser.check_end()
 
     def _parse_header(self, first: bytes) -> SnapshotMeta:
         with self._explaining(first):
@@ -104,7 +109,7 @@ class CheckingReader:
 
 
 @contextmanager
-def read_snapshot(files: Files, path: Path) -> Iterator[CheckingReader]:
+def read_snapshot(files: Files, path: Path, *, hashed: bool = True) -> Iterator[CheckingReader]:
     """Open a snapshot in a regular file.  It stays readable if a node removes it.  Raises as ``CheckingReader``.
 
     The file may also be the notes of a node's close.  Damage to those raises LogCorrupt, and a fence RecoveryRefused.
@@ -119,7 +124,7 @@ def read_snapshot(files: Files, path: Path) -> Iterator[CheckingReader]:
             _, meta, pieces = closing_parts(notes)
             yield CheckingReader(path, map(bytes, SnapshotEncoder(meta).encode(pieces)), size=None)
         else:
-            yield CheckingReader(path, file.blocks(), size=file.size())
+            yield CheckingReader(path, file.blocks(), size=file.size(), hashed=hashed)
 
 
 @contextmanager

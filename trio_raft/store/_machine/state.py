@@ -23,7 +23,7 @@ from trio_raft.store._format.records import revision_after, revision_of
 from trio_raft.store._format.run_history import history_in
 from trio_raft.store._format.schedules import schedule_in
 from trio_raft.store._machine.failure_quota import Space
-from trio_raft.store._machine.history import KeyChange, KeyHistory
+from trio_raft.store._machine.history import KeyChange, KeyHistory, has_erased
 from trio_raft.store._machine.jobs import JOB_BYTES, Jobs, JobState
 from trio_raft.store._machine.keys import OWNER_BYTES, Keys
 from trio_raft.store._machine.leases import TAKE, LeaseKind, Leases, LeaseState
@@ -49,6 +49,12 @@ CHUNK_BYTES = 1 << 20
 
 OWN = "own machine"
 """Names the snapshot section of the program's own state machine.  It comes first: a ``state_version``, then bytes."""
+
+ERASED_SECTION = "erased values, which need trio_raft 0.20"
+"""Names the last snapshot section while the history has changes without their values (``backups.py``).
+
+It only stops earlier releases, which show the name of an unknown section.  Their watches could not read such a change.
+"""
 
 NOT_A_STORE = (
     "this is not the data of a store. The directory of another machine cannot become one: open it with open_node, and "
@@ -200,13 +206,14 @@ class StoreState:
 
     def snapshot(self) -> Iterator[bytes]:
         captured = self.capture()
+        last = _erased_section(captured["history"])
         if self.format == 1:
-            return _packed(_in_format_1(captured))
+            return _packed(chain(_in_format_1(captured), last))
         if self.refused is not None:
             captured["refused"] = [self.refused]
         if self.format >= 3:
             captured["time"] = [self.leases.time]  # Only queries need it, until the next entry.
-        return _packed(_sections(captured))
+        return _packed(chain(_sections(captured), last))
 
     def restore(self, version: int, chunks: Iterable[Any]) -> None:
         """Load a snapshot of the format ``version`` into this state, which must be new."""
@@ -222,7 +229,7 @@ class StoreState:
                 self.schedules.restore(map(schedule_in, items))
             elif kind == "blocks":
                 self.namespaces.blocked = frozenset(items)
-            else:
+            elif kind != ERASED_SECTION:
                 for item in items:
                     self._restore_item(kind, name, item)
         self.leases.note_all_dues()
@@ -320,6 +327,11 @@ def _sections(captured: dict[str, Any]) -> Iterator[_Section]:
             yield _Section(kind, "", items.items())
         else:
             yield _Section(kind, "", items)
+
+
+def _erased_section(history: Iterable[KeyChange]) -> Iterator[_Section]:
+    if has_erased(history):
+        yield _Section(ERASED_SECTION, "", [True])
 
 
 def _in_format_1(captured: dict[str, Any]) -> Iterator[_Section]:
