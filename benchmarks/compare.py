@@ -11,8 +11,9 @@ Columns:
   others_percent             the part of the machine that other programs used meanwhile
   figure, lowest, highest    for clients: per_second divided by its_per_second within one round, or KiB; the median
                              and the extremes. For store, fleet, schedules, workers, replicated, sqlite, subscribers,
-                             embedded, costs and gateway-watchers: the column ours divided by the column its. For
-                             gateway: trio_raft's per_second divided by etcd's, or in a baseline's row by the baseline's
+                             reads, embedded, costs and gateway-watchers: the column ours divided by the column its.
+                             For gateway: trio_raft's per_second divided by etcd's, or in a baseline's row by the
+                             baseline's
   member_cpu_us              processor time per request of the member that the callers are connected to
 
 Compare only figures of one run on a quiet machine.
@@ -223,15 +224,15 @@ def read_arguments() -> argparse.Namespace:
         type=counts,
         metavar="C,C,...",
         help="numbers of callers (default: 64 for the store and nodes, 16 for gateway and gateway-watchers, "
-        "1000 for crowd, 1,64 for sqlite and subscribers, 1,16,64,256,1024 for the embedded writes of overview); for "
+        "1000 for crowd, 1,64 for sqlite, reads and subscribers, 1,16,64,256,1024 for the embedded writes of overview); for "
         "workers the concurrency (default: 1,8,64)",
     )
     parser.add_argument(
         "--rounds",
         type=count,
         metavar="N",
-        help="number of rounds (default: 4, overview, fleet, schedules, workers, replicated, sqlite and costs 3, "
-        "clients and crowd 5, failover 10, embedded 11, certificates 21, subscribers, bursts, store-size and "
+        help="number of rounds (default: 4, overview, fleet, schedules, workers, replicated, sqlite, reads and "
+        "costs 3, clients and crowd 5, failover 10, embedded 11, certificates 21, subscribers, bursts, store-size and "
         "store-jobs 1)",
     )
     parser.add_argument(
@@ -239,7 +240,7 @@ def read_arguments() -> argparse.Namespace:
         type=positive,
         metavar="S",
         help="time of each measurement (default: 2, clients, crowd, fleet, schedules, workers, replicated, sqlite, "
-        "subscribers, bursts, costs, store-size and store-jobs 1, certificates 0.4, embedded 0.3)",
+        "subscribers, bursts, costs, store-size and store-jobs 1, certificates 0.4, embedded and reads 0.3)",
     )
     parser.add_argument("--minutes", type=positive, default=60.0, metavar="M", help="store-steady only (default: 60)")
     parser.add_argument(

@@ -166,7 +166,7 @@ def test_every_measurement_has_a_run():
     assert set(MEASURES) == {
         *("clients", "nodes", "failover-silent", "store-size", "store-jobs", "store-steady", "store"),
         *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet", "certificates", "crowd"),
-        *("schedules", "replicated", "sqlite", "embedded", "costs", "subscribers", "bursts"),
+        *("schedules", "replicated", "sqlite", "embedded", "costs", "subscribers", "bursts", "reads"),
     }
 
 
@@ -210,6 +210,17 @@ async def test_sqlite(table):
     assert [row["what"] for row in rows[:5]] == rates
     assert all(row["ours"] > 0 for row in rows)
     assert [row["what"] for row in rows if row.get("met")] == [sqlite.SLOWEST]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(("machine", "style"), [("sqlite", "trio"), ("sqlite", "plain"), ("class", "asyncio")])
+async def test_reads(table, machine, style):
+    rows = await table("reads", f"--loads={machine},{style}", "--callers=2")
+    kinds = ["node", "client"] if style == "trio" else ["node"]
+    ways = {f"{style} {kind}, {role}" for kind in kinds for role in ("leader", "follower")}
+    assert {row["through"] for row in rows} == ways
+    assert len(rows) == 3 * len(ways)
+    assert all(row["ours"] > 0 for row in rows)
 
 
 @pytest.mark.soak
