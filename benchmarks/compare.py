@@ -224,8 +224,8 @@ def read_arguments() -> argparse.Namespace:
         type=counts,
         metavar="C,C,...",
         help="numbers of callers (default: 64 for the store and nodes, 16 for gateway and gateway-watchers, "
-        "1000 for crowd, 1,64 for sqlite, reads and subscribers, 1,16,64,256,1024 for the embedded writes of overview); for "
-        "workers the concurrency (default: 1,8,64)",
+        "1000 for crowd, 1,64 for sqlite, reads and subscribers, 1,16,64,256,1024 for the embedded writes of "
+        "overview); for workers the concurrency (default: 1,8,64)",
     )
     parser.add_argument(
         "--rounds",

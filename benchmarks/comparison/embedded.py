@@ -147,8 +147,8 @@ def _point_reads(setup: Setup, callers: int, consistency: str, *, quick: bool, l
 
 def _reads() -> list[Ratio]:
     return [
-        *_point_reads(SQLITE, 64, "linearizable", quick=False, least=0.25),
-        *_point_reads(SQLITE, 64, "linearizable", quick=True, least=0.5),
+        *_point_reads(SQLITE, 64, "linearizable", quick=False, least=1),
+        *_point_reads(SQLITE, 64, "linearizable", quick=True, least=1),
         *_point_reads(SQLITE, 1, "lease", quick=True, least=1.5),
         *_point_reads(SQLITE, 64, "lease", quick=True, least=1),
         *_point_reads(PLAIN_SQLITE, 1, "lease", quick=False, least=2),

@@ -52,8 +52,16 @@ ROWS = 4096
 CONNECTIONS = (1, 2, 4, 16, 64)
 """Sizes of dqlite's pool. The table compares with the best one."""
 CONSISTENCIES = ("linearizable", "lease")
-INSERT_GOALS = {1: 1, 64: 8}
-"""By the number of callers."""
+UNDECLARED: dict[object, str] = {f"{each}, quick": each for each in CONSISTENCIES}
+"""For each kind of quick read, the same read without the declaration."""
+GOALS: dict[tuple[str, int, object], float] = {
+    ("insert", 1, None): 1,
+    ("insert", 64, None): 8,
+    ("read", 1, "linearizable"): 0.3,
+    ("read", 1, "lease"): 0.7,
+    ("read", 64, "linearizable"): 1,
+}
+"""Relative to dqlite: by the call, the number of callers, and the kind of read."""
 
 QUERY_TURNS = 5
 """The long query lasts about so many turns."""
@@ -183,8 +191,11 @@ def _rates(rows: Sequence[Row]) -> list[Row]:
         for kind in dict.fromkeys(row.get("kind") for row in ours) or [None]:
             rates = _rates_with(kind, ours)
             row: Row = {"what": _rate_in_words(do, callers, kind), "beside": beside, **side_by_side(rates, best)}
-            has_goal = do == "insert" and callers in INSERT_GOALS
-            table.append(at_least(INSERT_GOALS[callers], row) if has_goal else row)
+            goal = GOALS.get((do, callers, kind))
+            table.append(row if goal is None else at_least(goal, row))
+            if (undeclared := UNDECLARED.get(kind)) is not None:
+                figures = side_by_side(rates, _rates_with(undeclared, ours))
+                table.append(at_least(1, row | {"beside": "undeclared"} | figures))
             if before := _rates_with(kind, earlier):
                 table.append(at_least(LEAST_OF_BASELINE, row | {"beside": BASELINE} | side_by_side(rates, before)))
         table += _busy_failures(theirs, callers)

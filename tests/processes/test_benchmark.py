@@ -203,13 +203,13 @@ async def test_replicated_size(table, state):
 
 @pytest.mark.soak
 async def test_sqlite(table):
-    """Without dqlite, only the slowest insert has a verdict."""
+    """Without dqlite, only the quick reads and the slowest insert have a verdict."""
     rows = await table("sqlite", "--loads=inserts,reads,long-query", "--callers=4")
     kinds = ["linearizable", "linearizable, quick", "lease", "lease, quick"]
     rates = ["inserts/s, 4 callers", *(f"reads/s, 4 callers, {kind}" for kind in kinds)]
-    assert [row["what"] for row in rows[:5]] == rates
+    assert [row["what"] for row in rows if not row.get("beside")][:5] == rates
     assert all(row["ours"] > 0 for row in rows)
-    assert [row["what"] for row in rows if row.get("met")] == [sqlite.SLOWEST]
+    assert [row["what"] for row in rows if row.get("met")] == [rates[2], rates[4], sqlite.SLOWEST]
 
 
 @pytest.mark.soak
