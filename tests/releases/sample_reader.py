@@ -5,12 +5,13 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
+import pytest
 import trio
 
 import trio_raft
 from tests.golden import doubting_programs, habit_programs, program_checks, store_checks
 from tests.support.samples import unpack
-from trio_raft import testing
+from trio_raft import recovery, testing
 
 CHECKS = {
     # The archive's folder: (the check, its cases).
@@ -28,7 +29,12 @@ def main(archive):
     for case in cases:
         with tempfile.TemporaryDirectory(prefix=case, dir=archive.parent) as directory:
             root = Path(directory)
-            check(name, case, root, unpack(name, root, archive.parent))
+            facts = unpack(name, root, archive.parent)
+            if (archive.parent.name, case) == ("stores", "backup") and trio_raft.__version__.startswith("0.19."):
+                with pytest.raises(trio_raft.IncompatibleVersion):  # It knows no erased values.
+                    recovery.restore_snapshot(root / "backup", to=root / "new", node_id="n1", cluster_id="new")
+            else:
+                check(name, case, root, facts)
     sys.stdout.write(trio_raft.__file__)
 
 

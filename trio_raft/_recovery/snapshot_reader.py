@@ -109,7 +109,7 @@ class CheckingReader:
 
 
 @contextmanager
-def read_snapshot(files: Files, path: Path, *, hashed: bool = True) -> Iterator[CheckingReader]:
+def read_snapshot(files: Files, path: Path) -> Iterator[CheckingReader]:
     """Open a snapshot in a regular file.  It stays readable if a node removes it.  Raises as ``CheckingReader``.
 
     The file may also be the notes of a node's close.  Damage to those raises LogCorrupt, and a fence RecoveryRefused.
@@ -124,7 +124,7 @@ def read_snapshot(files: Files, path: Path, *, hashed: bool = True) -> Iterator[
             _, meta, pieces = closing_parts(notes)
             yield CheckingReader(path, map(bytes, SnapshotEncoder(meta).encode(pieces)), size=None)
         else:
-            yield CheckingReader(path, file.blocks(), size=file.size(), hashed=hashed)
+            yield CheckingReader(path, file.blocks(), size=file.size())
 
 
 @contextmanager
