@@ -7,7 +7,7 @@ import attrs
 
 from tests.storage.snapshot_support import take
 from tests.storage.support import commands, keep_up, save
-from trio_raft._storage.files import OsFiles
+from trio_raft._storage.files import STAGING_NAME, OsFiles
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft._types.entry import EntryKind, LogIndex, Term
@@ -134,3 +134,8 @@ def reopen(directory: Path, identity: StoreIdentity) -> Reopened:
     found = store.open(identity, memory_bytes=1 << 30, snapshot=newest.position if newest else None)
     store.close()
     return Reopened(found, newest, state)
+
+
+def is_only_reserved(target: Path | str) -> bool:
+    """Does this directory hold only what a failed command leaves there, so that no node starts on it?"""
+    return [*Path(target).rglob("*")] == [Path(target, STAGING_NAME)]

@@ -9,8 +9,8 @@ import pytest
 from tests.tools.support import add_snapshot, simple_directory
 from trio_raft import ReplicatedSQLite
 from trio_raft.__main__ import main
-from trio_raft._recovery.atomic import new_directory
 from trio_raft._recovery.owners import giving_to_owner
+from trio_raft._recovery.targets import filling
 from trio_raft._storage.files import OsFiles
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
@@ -53,8 +53,14 @@ def test_files_belong_to_the_owner_of_the_directory(data, command, owner):
     assert owners(*data.rglob("*")) == {owner}
 
 
+@pytest.mark.usefixtures("shared_parser")
+def test_the_owner_can_repeat_what_has_failed_as_root(data):
+    assert main(["snapshot", "restore", "missing", "--to", "data", "--node-id", "n1", "--cluster-id", "new"]) != 0
+    assert owners(*data.rglob("*")) == {USER}
+
+
 def test_files_are_given_at_any_depth(data):
-    with new_directory(OsFiles(), data) as staging:
+    with filling(OsFiles(), data) as staging:
         (staging / "a/b").mkdir(parents=True)
         (staging / "a/b/file").touch()
     assert owners(data / "a", data / "a/b", data / "a/b/file") == {USER}
@@ -75,7 +81,7 @@ def test_older_files_and_the_targets_of_links_stay_with_root(data):
 
 def test_a_link_may_lead_to_the_data_directory(data):
     (data.parent / "link").symlink_to(data)
-    with new_directory(OsFiles(), data.parent / "link") as staging:
+    with filling(OsFiles(), data.parent / "link") as staging:
         (staging / "file").touch()
     assert owners(data / "file") == {USER}
 

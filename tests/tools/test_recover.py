@@ -2,6 +2,7 @@
 survivors byte for byte before and after.
 """
 
+import itertools
 import json
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from tests.tools.support import (
     add_snapshot,
     contents,
     flip,
+    is_only_reserved,
     make_directory,
     owner,
     position,
@@ -41,11 +43,10 @@ from trio_raft._errors import (
     StorageFull,
 )
 from trio_raft._recovery import rebuild
-from trio_raft._recovery.atomic import partial_path
 from trio_raft._recovery.rebuild import Target, recover_to, restore_to
 from trio_raft._settings.config import Config
 from trio_raft._storage import log_format
-from trio_raft._storage.files import SECTOR_BYTES
+from trio_raft._storage.files import SECTOR_BYTES, STAGING_NAME
 from trio_raft._storage.log_format import BATCH_HEADER_BYTES
 from trio_raft._storage.log_segments import segment_path
 from trio_raft._storage.log_store import FileLogStore
@@ -101,8 +102,9 @@ class Place:
         self.check_nothing_made()
 
     def check_nothing_made(self) -> None:
-        """Only the survivors exist."""
-        assert [path for path in self.root.iterdir() if path.is_dir() and path not in self.old] == []
+        """Beside the survivors there is only the target, which is reserved and has no data (O7)."""
+        assert [path for path in self.root.iterdir() if path.is_dir() and path not in self.old] == [self.to]
+        assert is_only_reserved(self.to)
 
     def reopen(self, created: recovery.NewCluster) -> Reopened:
         """What the new node recovers."""
@@ -462,17 +464,13 @@ def test_recover_refuses_a_snapshot_that_is_missing(place: Place) -> None:
 
 
 def test_recover_refuses_a_place_that_is_taken(place: Place) -> None:
-    """A directory with content is not changed, and neither is a remainder of an interrupted command."""
+    """A directory keeps its content.  No node starts on it, since that content is no node's data (O7)."""
     simple_directory(place.root / "old1")
     (place.to / "other").mkdir(parents=True)
     with pytest.raises(RecoveryRefused, match="exists already"):
         place.recover()
     (place.to / "other").rmdir()
-    place.to.rmdir()
-    partial_path(place.to).mkdir()
-    with pytest.raises(RecoveryRefused, match="interrupted command"):
-        place.recover()
-    assert list(partial_path(place.to).iterdir()) == []
+    place.check_nothing_made()
 
 
 def test_recover_refuses_a_place_inside_a_survivor(place: Place) -> None:
@@ -510,12 +508,13 @@ def test_recover_refuses_what_makes_no_sense(place: Place) -> None:
 
 
 def test_recover_killed_at_any_point(place: Place) -> None:
-    """If the process is killed at any point, the new directory is complete or does not exist, and the survivors are
-    unchanged.
+    """After a kill at any point, the target is complete, or is reserved and takes the same command again (O7).
+
+    Only a kill before the reservation leaves it empty.  The survivors are unchanged.
     """
     directory = directory_with_snapshot(place.root / "old1")
     before = place.image()
-    made: list[bool] = []
+    states: list[str] = []
     for number in range(200):
         files = FailingFiles()
         files.killed_before(number)
@@ -523,35 +522,34 @@ def test_recover_killed_at_any_point(place: Place) -> None:
         try:
             recover_to([directory], target, accept_data_loss=True, files=files)
         except Killed:
-            made.append(target.directory.exists())
+            names = {path.name for path in target.directory.glob("*")}
+            states.append("reserved" if STAGING_NAME in names else "complete" if names else "empty")
         else:
             break
-        if made[-1]:
-            report = recovery.inspect_log(target.directory, verify=True)
-            assert (report.last, report.members_confirmed) == (position(10, 3), True)
-            assert (target.directory / "audit.jsonl").exists()
-    assert sorted(made) == made
-    assert set(made) == {False, True}
+        if states[-1] != "complete":
+            recover_to([directory], target, accept_data_loss=True, files=FILES)
+        report = recovery.inspect_log(target.directory, verify=True)
+        assert (report.last, report.members_confirmed) == (position(10, 3), True)
+        assert (target.directory / "audit.jsonl").exists()
+    assert [state for state, _ in itertools.groupby(states)] == ["empty", "reserved", "complete"]
+    assert states.count("empty") <= 4
     assert place.image() == before
 
 
-def test_recover_makes_everything_durable_before_the_name(place: Place) -> None:
-    """At the end the files, the directory, its new name and that name's directory are made durable (S7)."""
+def test_recover_makes_everything_durable_before_a_node_may_start(place: Place) -> None:
+    """The files and their names are durable before the reservation goes (S7)."""
     directory = directory_with_snapshot(place.root / "old1")
     files = FailingFiles()
     recover_to([directory], place.target(), accept_data_loss=True, files=files)
-    assert files.operations[-5:] == [
-        "write audit.jsonl",
-        "sync audit.jsonl",
-        "sync_directory new.partial",
-        "rename new",
-        f"sync_directory {place.root.name}",
-    ]
+    end = files.operations.index(f"remove_directory {STAGING_NAME}")
+    assert files.operations.index("sync audit.jsonl") < files.operations.index("rename audit.jsonl") < end
+    assert files.operations[end - 1] == files.operations[end + 1] == "sync_directory new"
 
 
 def test_recover_on_a_full_disk(place: Place) -> None:
-    """On a full disk, at any write, the error names a file, and nothing is left behind."""
+    """On a full disk, at any write, the error names a file, and no data is left behind."""
     directory = directory_with_snapshot(place.root / "old1")
+    place.check_refused(RecoveryRefused, "is the id of the old cluster", cluster_id="old")
     before = place.image()
     named: list[Path] = []
     for number in range(200):
@@ -565,12 +563,12 @@ def test_recover_on_a_full_disk(place: Place) -> None:
         else:
             break
     assert len(named) > 10
-    assert {path.parent for path in named} == {place.root, partial_path(place.to)}
+    assert {path.parent for path in named} == {place.to, place.to / STAGING_NAME}
     assert place.image() == before
 
 
 def test_recover_interrupted_leaves_nothing(place: Place) -> None:
-    """Ctrl-C during the copy removes everything that was created."""
+    """Ctrl-C during the copy removes all data that was written."""
     directory = directory_with_snapshot(place.root / "old1")
 
     def interrupt(what: str, _done: int, _whole: int) -> None:
@@ -661,7 +659,7 @@ def test_recover_checks_its_own_copy(tmp_path: Path, monkeypatch: pytest.MonkeyP
     place = Place(tmp_path)
     with pytest.raises(AssertionError, match="the new directory has"):
         place.recover()
-    assert not place.to.exists()
+    place.check_nothing_made()
 
 
 def test_begin_cluster_without_an_id(tmp_path: Path) -> None:

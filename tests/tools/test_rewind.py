@@ -15,13 +15,13 @@ from tests.replicated.conftest import config, short_first_start
 from tests.replicated.deploys import DEARER, OLD, three_members
 from tests.storage.support import commands
 from tests.tools.faults import FailingFiles
-from tests.tools.support import add_snapshot, contents, flip, make_directory, start_of
+from tests.tools.support import add_snapshot, contents, flip, is_only_reserved, make_directory, start_of
 from tests.tools.test_reject import POISON, Numbers, Plain, Stored, Table, numbers_of, opened, reject, stopped
 from trio_raft import ConfigurationError, LogCompacted, RecoveryRefused, StateMachineError, StorageError, recovery
 from trio_raft.__main__ import main
 from trio_raft._recovery.rebuild import Target, recover_to
 from trio_raft._server import startup
-from trio_raft._storage.files import OsFiles
+from trio_raft._storage.files import STAGING_NAME, OsFiles
 from trio_raft._storage.log_segments import segment_numbers, segment_path
 from trio_raft._types.entry import EntryKind, log_time, make_entry
 from trio_raft.abc import Append, Compact, SaveVote
@@ -309,7 +309,7 @@ def test_a_point_out_of_reach_is_refused_with_the_reach(old, as_of):
         RecoveryRefused, match=r"exactly entry 2 .* from entry 12 \(2026-03-02T09:30:12.001Z\) to .* 20"
     ):
         recover(old, as_of)
-    assert list(old.parent.iterdir()) == [old]
+    assert is_only_reserved(old.with_name("new"))
 
 
 def test_the_printed_times_can_be_used(old):
@@ -354,12 +354,12 @@ def test_a_full_disk_leaves_nothing(old):
     recover_to([old], target, accept_data_loss=True, as_of=14, files=files)
     shutil.rmtree(target.directory)
     last_write = max(number for number, name in enumerate(files.operations) if name.startswith("write"))
-    for number in range(last_write, 0, -5):
+    for number in range(last_write, files.operations.index(f"make_directory {STAGING_NAME}"), -5):
         files = FailingFiles()
         files.full_before(number)
         with pytest.raises((trio_raft.StorageFull, StorageError)):
             recover_to([old], target, accept_data_loss=True, as_of=14, files=files)
-        assert list(old.parent.iterdir()) == [old]
+        assert is_only_reserved(old.with_name("new"))
     assert contents(old) == before
 
 
@@ -382,5 +382,5 @@ def test_the_commands_find_the_entry_and_say_how_far_they_reach(old, capsys):
     assert "--as-of" in run("recover", old, "--backup", "file", status=2)
     target = ["--to", old.with_name("new"), "--node-id", "n1", "--cluster-id", "new"]
     assert "not accepted" in run("recover", old, "--as-of", 14, *target, status=1)
-    assert list(old.parent.iterdir()) == [old]
+    assert is_only_reserved(old.with_name("new"))
     assert "last entry   14 of term 1" in run("recover", old, "--as-of", 14, *target, "--accept-data-loss")

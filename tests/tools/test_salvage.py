@@ -18,6 +18,7 @@ from tests.tools.support import (
     change,
     contents,
     flip,
+    is_only_reserved,
     make_directory,
     owner,
     position,
@@ -319,7 +320,7 @@ def test_command(lone, tmp_path, capsys):
     proposal = capsys.readouterr().out
     assert loss in proposal
     assert "--accept-data-loss --salvage" in proposal
-    assert not (tmp_path / "new").exists()
+    assert is_only_reserved(tmp_path / "new")
     assert main(["recover", "--salvage", str(lone), *target]) == 0
     assert f"It is damaged: {loss}" in capsys.readouterr().out
     audited = json.loads((tmp_path / "new" / "audit.jsonl").read_text())["survivor"]

@@ -7,7 +7,7 @@ import pytest
 
 from trio_raft import StorageError
 from trio_raft.__main__ import main
-from trio_raft._recovery.atomic import new_directory
+from trio_raft._recovery.targets import filling
 from trio_raft._storage.files import STAGING_NAME, OsFiles
 from trio_raft.recovery import inspect_log
 
@@ -31,17 +31,18 @@ def test_recover_into_a_volume(volume):
     assert not (volume / STAGING_NAME).exists()
 
 
-def test_failure_leaves_the_volume_empty(volume):
+def test_failure_leaves_no_data_in_the_volume(volume):
     """Files that were moved up already are removed again."""
 
     class Failing(OsFiles):
         def rename(self, path, target):
             super().rename(path, target)
-            raise OSError("the disk fails")
+            if target.name == "file":
+                raise OSError("the disk fails")
 
-    with pytest.raises(StorageError), new_directory(Failing(), volume) as staging:
+    with pytest.raises(StorageError), filling(Failing(), volume) as staging:
         (staging / "file").touch()
-    assert [each.name for each in volume.iterdir()] == ["lost+found"]
+    assert sorted(each.name for each in volume.rglob("*")) == ["lost+found", STAGING_NAME]
 
 
 def test_half_filled_volume_is_not_opened(volume, capsys):

@@ -1,6 +1,6 @@
 """The audit log of a recovered data directory: ``audit.jsonl``, one line of JSON for each recovery.
 
-House rule: the line is durable before the directory gets its final name.
+House rule: the line is durable before a node can start on the directory.
 """
 
 import json

@@ -50,8 +50,12 @@ def lock_directory(files: Files, open_files: OpenFiles, directory: Path, *, need
             files.make_directory(directory)
             open_files.add_directory(files.lock_directory(directory))
             if STAGING_NAME in files.list_directory(directory):
-                problem = f"a recovery into {directory} was interrupted. Empty the directory, and repeat the command"
-                raise ConfigurationError("data_directory", problem)
+                raise ConfigurationError(
+                    "data_directory",
+                    f"a snapshot restore, recover or import into {directory} has failed or was interrupted, so the "
+                    f"data is missing. Repeat that command until it succeeds. Only if other members serve the data "
+                    f"that you want, move this directory away instead",
+                )
             open_files.add(files.lock(directory / LOCK_NAME))
     except LockHeld as error:
         unfinished = "a write of the previous node in this process has not returned"

@@ -9,6 +9,7 @@ from trio_raft._cli.offline.output import settings_lines, steps_to_add_members
 from trio_raft._errors import ConfigurationError
 from trio_raft._recovery.databases import NOT_IN_FILE, export_to, import_to
 from trio_raft._recovery.rebuild import Target
+from trio_raft._recovery.targets import reserving
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft._sqlite.tools.vacuuming import vacuum
 from trio_raft._storage.files import ExportFiles
@@ -16,7 +17,8 @@ from trio_raft._storage.files import ExportFiles
 
 def import_file(options: argparse.Namespace) -> int:
     """Run ``trio-raft import``: create a new cluster of one node from an SQLite file."""
-    kind = _database_class(options.machine)
+    with reserving(FILES, options.to):  # The user's module may fail to load (O7).
+        kind = _database_class(options.machine)
     target = Target(
         directory=options.to, node_id=options.node_id, cluster_id=options.cluster_id, address=options.address
     )
