@@ -104,6 +104,7 @@ def steps_on(hosts, *, short):
     yield from starts.further_steps(n1)
     yield from clusters.store_steps(hosts)
     yield from clusters.recovery_steps(hosts)
+    yield from clusters.growth_steps(hosts)
     yield from clusters.database_steps(hosts)
     yield from clusters.counter_steps(hosts)
 
