@@ -59,6 +59,7 @@ def start(tmp_path, monkeypatch):
         ["import shop_helpers\nshop_helpers.save(self.db)", "", "", "def save(x): x.commit()"],
         ["Log(self.db).run()", "class Log:\n    def __init__(self, x): self.x = x\n    def run(self): self.x.commit()"],
         ["Log(self.db).x.commit()", "@dataclasses.dataclass\nclass Log:\n    x: sqlite3.Connection"],
+        ["ENDS[item](self.db)", "ENDS = {'keep': lambda db: db.commit()}"],
         ["handle = self.db\nhandle.commit()"],
         ["self.handle.commit()", "", "@property\ndef handle(self): return self.db"],
         ["with self.opened() as x: x.commit()", "", "@contextlib.contextmanager\ndef opened(self): yield self.db"],
