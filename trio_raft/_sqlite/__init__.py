@@ -8,6 +8,7 @@ must do the same everywhere.
 * ``database.py``: opens and closes one member's file.
 * ``writer.py``: runs commands as savepoints in a shared transaction.
 * ``explicit_commits.py``: keeps what a failed command has committed.  ``commit_choice.py`` asks a class to choose that.
+* ``reached_code.py``: the source that the checks at a start read.  ``connection_names.py`` finds the connections in it.
 * ``results.py``: checks that a result fits its annotation.  ``result_codec.py`` encodes it.
 * ``switching.py``: a switch of the version, its trial, and the check of new scripts at a start.
 * ``probes.py``: keeps ``next_expiry`` and ``status_figures`` from making members differ.
