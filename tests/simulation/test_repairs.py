@@ -37,7 +37,7 @@ class OutvotedLeaderRun(AccidentRun):
 
 
 @pytest.mark.parametrize(
-    ("name", "half", "likely_seed", "failure"),
+    ("name", "part", "likely_seed", "failure"),
     [
         ("majority-always-wins", OutvotedLeaderRun, 47, "has replaced a better state"),
         ("outvoted-leader-first", AccidentRun, 25, "are lost"),
@@ -46,10 +46,10 @@ class OutvotedLeaderRun(AccidentRun):
     ],
 )
 @pytest.mark.fixed_seeds  # Without its likely seed, a search can take minutes.
-def test_the_repairs_catch_each_mutant(name, half, likely_seed, failure):
+def test_the_repairs_catch_each_mutant(name, part, likely_seed, failure):
     """A change of the protocol may move the mistake to another seed."""
     with repairs.REPAIR_MUTANTS[name].applied():
-        check_some_seed_fails(partial(repairs.run_seed, halves=[half]), (likely_seed, *range(100)), match=failure)
+        check_some_seed_fails(partial(repairs.run_seed, parts=[part]), (likely_seed, *range(100)), match=failure)
 
 
 async def make_tie(cluster):

@@ -27,7 +27,8 @@ def check(member, saved, condition=ApplyCondition.ABLE):
     trust = member.trust
     may = rules.permissions(saved.value, condition)
     assert (trust.value, trust.since, trust.condition) == (saved.value, saved.since, condition)
-    assert member.notes.saved == saved
+    assert member.notes.saved._replace(tied_at=0) == saved
+    assert bool(trust.news.tied_at) is rules.is_in_tie(saved.value)
     assert member.may == trust.may == may
     with nullcontext() if may.serve else pytest.raises(MemberFenced):
         trust.require_serving()

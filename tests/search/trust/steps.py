@@ -78,7 +78,7 @@ def _is_unfenced(member, condition):
 def _is_kept(member):
     """As after ``unfence``, but a tie is not over before a majority has that state."""
     kept = _is_unfenced(member, ApplyCondition.ABLE)
-    restarted = started_with(SavedTrust(kept.trust, since=1, awaits_majority=member.past.knows_tie))
+    restarted = started_with(SavedTrust(kept.trust, since=1, tied_at=5 if member.past.knows_tie else 0))
     if kept.past.is_chosen and rules.permissions(kept.trust).answer:  # ``check_member`` judges the table.
         require_answers(restarted.may.answer, knows_tie=member.past.knows_tie)
     return kept
