@@ -7,6 +7,7 @@ import trio
 
 from tests.simulation import repairs
 from tests.simulation.repair_accidents import AccidentRun
+from tests.simulation.repair_elections import ElectionRun
 from tests.simulation.repair_faults import FaultRun, shop_class
 from tests.support.catching import check_some_seed_fails
 from tests.support.extent import extent
@@ -21,7 +22,13 @@ OTHER_STATE = "the chosen state has|have kept"
 @pytest.mark.parametrize("seed", extent((2, 4, 5, 6, 10, 14, 16, 19, 25), range(40)))
 def test_an_operator_who_obeys_the_messages_and_a_disturbed_repair_both_reach_equal_states(seed):
     """No acknowledged command is lost (V7).  The seeds of the gate have each cause of an accident."""
-    assert repairs.run_seed(seed)["repairs that succeeded"] > 0
+    assert repairs.run_seed(seed, parts=[AccidentRun, FaultRun])["repairs that succeeded"] > 0
+
+
+@pytest.mark.parametrize("seed", extent((2, 4), range(20)))
+def test_a_tie_outlasts_elections_but_not_its_end(seed):
+    """Some members are down while the tie begins, or while it ends (V6)."""
+    assert repairs.run_seed(seed, parts=[ElectionRun])["repairs that succeeded"] > 0
 
 
 class OutvotedLeaderRun(AccidentRun):
@@ -42,6 +49,8 @@ class OutvotedLeaderRun(AccidentRun):
         ("majority-always-wins", OutvotedLeaderRun, 47, "has replaced a better state"),
         ("outvoted-leader-first", AccidentRun, 25, "are lost"),
         ("repair-ends-early", FaultRun, 6, OTHER_STATE),
+        ("votes-hide-ties", ElectionRun, 0, "has acknowledged a sale in a tie"),
+        ("ended-ties-count", ElectionRun, 2, "has stopped a cluster whose tie has ended"),
         pytest.param("kept-state-unwatched", FaultRun, 76, OTHER_STATE, marks=pytest.mark.soak),
     ],
 )

@@ -176,6 +176,61 @@ def test_stored_trust():
         assert SavedTrust.of([old_note]) == old_trust
 
 
+def restarted(member):
+    trust = MemberTrust(member)
+    trust.begin(member.notes.saved, member.notes, member)
+    return trust
+
+
+@pytest.mark.parametrize("value", [TRUSTED, WRONG, REPLACED])
+@pytest.mark.parametrize("fenced_leader", [WRONG, REPLACED])
+async def test_news_of_a_tie_outlasts_a_fenced_leader_and_a_restart_and_is_passed_on(value, fenced_leader):
+    """Only a leader that may answer shows that the tie is over (V6)."""
+    member = Member(value, since=5)
+    member.trust.note_leader(DISPUTED, 20)
+    member.trust.note_leader(fenced_leader)
+    await member.trust.save()
+    for trust in member.trust, restarted(member):
+        assert (trust.may.answer, trust.news.tied_at, trust.told) == (False, 20, "disputed")
+        trust.note_leader(TRUSTED)
+        assert (trust.may.answer, trust.news.tied_at) == (value is TRUSTED, 0)
+
+
+@pytest.mark.parametrize(
+    ("votes", "answers"),
+    [
+        ([(0, 0)], True),
+        ([(20, 0), (0, 19)], False),
+        ([(20, 0), (0, 20)], True),
+        ([(20, 0), (0, 25), (30, 0)], False),
+        ([(rules.UNDATED, 0), (0, 25)], False),
+    ],
+)
+def test_a_new_leader_stops_for_a_tie_unless_a_voter_has_seen_its_end(votes, answers):
+    trust = Member().trust
+    trust.note_elected([rules.TieNews(*each) for each in votes])
+    assert (trust.may.answer, trust.told) == (answers, "" if answers else "disputed")
+
+
+async def test_a_member_that_has_only_heard_of_a_tie_remembers_its_end_through_a_restart():
+    member = Member()
+    member.trust.note_leader(DISPUTED, 20)
+    member.trust.note_leader(TRUSTED)
+    await member.trust.conclude(Finding.MAJORITY, 25)
+    assert restarted(member).news == (0, 25)
+
+
+async def test_a_sleeper_that_takes_a_snapshot_makes_its_old_tie_no_newer():
+    member = Member()
+    await member.trust.conclude(Finding.TIE, 20)
+    await member.trust.before_taking(TRUSTED, 500, has_state=True)
+    assert (member.trust.value, restarted(member).news.tied_at) == (COPY, 20)
+
+
+def test_a_tie_in_the_notes_of_0_19_0_has_no_index():
+    assert SavedTrust.of([(1, "trusted", (0, 0)), (0, False, False)]).tied_at == rules.UNDATED
+
+
 def test_trust_in_messages():
     assert [trust_named(Member(value).trust.told) for value in Trust] == list(Trust)
     assert Member().trust.told == ""

@@ -20,7 +20,7 @@ properties judge by nothing else.  These words have a precise meaning:
 The model leaves out:
 
 * reports that are out of date when a member concludes from them, and digests of other schemes or releases;
-* learners and changes of membership;
+* learners and changes of membership, and what votes tell of a tie (``tests/simulation/repair_elections.py``);
 * a copy whose original is lost: it is replaced without being kept, or a lasting tie would fill the disk;
 * what a kept file contains: after a refused replay, that is the replay's result;
 * the tasks of ``_server/``, timers and the disk.
