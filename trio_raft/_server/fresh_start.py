@@ -1,4 +1,6 @@
-"""This module suggests a fresh data directory when a start is refused because the code does not fit the stored data.
+"""This module names the last resort when a start is refused because the code does not fit the stored data.
+
+That is a fresh data directory.  But if a recovery has copied the log, it is a recovery that begins at a later backup.
 
 House rule: only a cluster's sole member gets this advice.  Any other would receive the same data again, and the quorum
 may need it.
@@ -10,27 +12,50 @@ from contextlib import contextmanager
 from trio_raft._errors import ConfigurationError, RaftError, is_unfit
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._types.configuration import Configuration, decode_configuration
-from trio_raft._types.entry import BadRecord
+from trio_raft._types.entry import BadRecord, Term
+from trio_raft._types.lineage import Lineage
 from trio_raft._types.messages import ServerId
 from trio_raft.abc import Recovered, StoredSnapshot
 
+_RECOVER_AGAIN = (
+    "If recover --as-of has just made this directory, and the code of that time is refused, the log spans a deploy. "
+    "Then recover again, with --backup and a backup from after that deploy"
+)
+
 
 @contextmanager
-def offering_fresh_start(host: MachineHost, *, is_lone: bool) -> Iterator[None]:
+def offering_fresh_start(host: MachineHost, *, is_lone: bool, is_recovered: bool) -> Iterator[None]:
     try:
         yield
     except RaftError as error:
         if is_lone and is_unfit(error):
-            offer_fresh_start(error, host)
+            offer_fresh_start(error, host, is_recovered=is_recovered)
         raise
 
 
-def offer_fresh_start(error: RaftError, host: MachineHost) -> None:
+def offer_fresh_start(error: RaftError, host: MachineHost, *, is_recovered: bool) -> None:
+    """Add the last resort to the text of ``error``.  ``is_recovered``: has a recovery copied the entries at fault?"""
     file = "" if host.storage is None else ", and a fresh file for the database"
     advice = f"Only if the data may be thrown away, start with a fresh data directory{file}"
+    if is_recovered:
+        advice = _RECOVER_AGAIN
     error.args = (f"{str(error).removesuffix('.')}. {advice}",)
     if isinstance(error, ConfigurationError):
         error.problem += f". {advice}"
+
+
+def is_before_recovery(term: Term, lineage: Lineage | None) -> bool:
+    """Is an entry of ``term`` one that a recovery has copied from an earlier cluster?"""
+    return lineage is not None and term < lineage.generation
+
+
+def replays_recovered_entries(snapshot: StoredSnapshot | None, log: Recovered) -> bool:
+    """Does the replay after ``snapshot`` begin with an entry that a recovery has copied?"""
+    first = (log.base if snapshot is None else snapshot.position).index + 1
+    terms = [term for index, term in log.term_runs if index <= first <= log.last_index]
+    if not terms or log.bootstrap is None:
+        return False
+    return is_before_recovery(terms[-1], Lineage.of(log.bootstrap.incarnations))
 
 
 def is_only_member(node_id: ServerId, snapshot: StoredSnapshot | None, log: Recovered) -> bool:
