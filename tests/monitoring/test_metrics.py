@@ -22,6 +22,7 @@ from trio_raft._storage.files import OsFiles
 from trio_raft.monitoring import _access
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.store.raw import RawStore
+from trio_raft.testing import ClusterSettings
 
 PACKAGE = resources.files("trio_raft.monitoring")
 ALERT_TESTS = Path(__file__).with_name("alerts_test.yml")
@@ -93,6 +94,38 @@ async def test_metrics_follow_the_cluster(raft_cluster):
         with pytest.raises(trio_raft.RaftError):
             await leader.propose("lost")
         assert (value("has_leader"), value("failed_proposals_total")) == (0, 1)
+
+
+class Meter(trio_raft.Replicated):
+    @trio_raft.command
+    def charge(self, is_bug: bool) -> None:
+        raise KeyError("price") if is_bug else trio_raft.Rejected("no credit")
+
+
+class MeterInDatabase(trio_raft.ReplicatedSQLite):
+    migrations = ["create table prices (price)"]
+
+    @trio_raft.command
+    def charge(self, is_bug: bool) -> None:
+        self.db.execute("select cost from prices" if is_bug else "select price from prices")
+        raise trio_raft.Rejected("no credit")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("meter", [Meter, MeterInDatabase])
+async def test_commands_that_crash_are_counted_but_no_rejections_and_no_replays(raft_cluster, meter):
+    async with raft_cluster(meter, ClusterSettings(snapshots=trio_raft.Snapshots(), heals=False)) as cluster:
+        leader = await cluster.wait_leader()
+        async with leader.session() as session:
+            for caller, is_bug in (leader, True), (session, True), (leader, False), (session, False):
+                with pytest.raises(trio_raft.MethodFailed if is_bug else trio_raft.Rejected):
+                    await caller.propose(meter.charge(is_bug))
+        await trio.sleep(3)
+        await cluster.kill("n3")
+        await cluster.start("n3")
+        await trio.sleep(3)
+        counts = [value_of(registry_of(node), "method_failures_total", node) for node in cluster.nodes.values()]
+        assert counts == [2, 2, 0]
 
 
 @pytest.mark.slow

@@ -12,5 +12,6 @@ class Counts:
     leader_changes: int = 0
     failed_proposals: int = 0
     """The number of failed proposals, excluding those that ``EndedCalls.failed`` counts."""
+    method_failures: int = 0
     commit: Histogram = attrs.field(factory=Histogram)
     apply: Histogram = attrs.field(factory=Histogram)
