@@ -63,7 +63,8 @@ async def value(
 
 
 @app.exception_handler(trio_raft.NoLeader)
-async def unavailable(_: Request, error: trio_raft.NoLeader) -> JSONResponse:
+@app.exception_handler(trio_raft.NotDeployed)
+async def unavailable(_: Request, error: trio_raft.RaftError) -> JSONResponse:
     """The request may be repeated."""
     return JSONResponse({"detail": str(error)}, status_code=503)
 

@@ -173,6 +173,38 @@ async def test_remove_a_follower(autojump_clock: object) -> None:
         assert leader.role == "leader"
 
 
+@pytest.mark.parametrize("role", ["leader", "follower"])
+async def test_remove_member_returns_whether_there_was_such_a_member(autojump_clock: object, role: str) -> None:
+    """A misspelt id gives False.  So does a repeated removal, also after a restart, and neither is an error."""
+    async with running_scenario() as cluster:
+        leader = await cluster.elected()
+        follower, leaving = (each for each in cluster.running() if each is not leader)
+        node = leader if role == "leader" else follower
+        assert await node.remove_member("n03") is False
+        assert len(node.members) == 3
+        await cluster.kill(leaving.node_id)
+        assert await node.remove_member(leaving.node_id) is True
+        assert [await each.remove_member(leaving.node_id) for each in (leader, follower)] == [False, False]
+        await cluster.restart(node.node_id)
+        assert await cluster.nodes[node.node_id].remove_member(leaving.node_id) is False
+
+
+async def test_remove_member_returns_true_if_the_next_leader_finds_the_work_done(autojump_clock: object) -> None:
+    async with running_scenario(size=5) as cluster:
+        leader = await cluster.elected()
+        node, leaving, *_ = (each for each in cluster.running() if each is not leader)
+        await cluster.kill(leaving.node_id)
+
+        async def kill_leader() -> None:
+            while leaving.node_id in leader._server.committed_configuration.members:
+                await leader._server.change_lot.park()
+            await cluster.kill(leader.node_id)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(kill_leader)
+            assert await node.remove_member(leaving.node_id) is True
+
+
 async def test_removed_server_does_not_ask_to_be_added(autojump_clock: object) -> None:
     """Until its removal is on its disk, a server still runs, but does not warn that it waits to be a member (M6)."""
     async with running_scenario(3) as cluster:

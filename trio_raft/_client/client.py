@@ -141,8 +141,9 @@ class Client(Generic[MachineT_co]):
         After these errors the command was not applied, except by another call with the same key:
 
         * NoLeader: no member could serve the call for ``timeouts.replication_stall_timeout``; the text says why.
-        * TypeError, ValueError: the command cannot be encoded, is too large, or the cluster does not know it.  But if
-          the text says that the command was applied, it was, and only its result cannot be shown.
+        * TypeError, ValueError: the command cannot be encoded, or is too large.  But if the text says that the command
+          was applied, it was, and only its result cannot be shown.
+        * NotDeployed, also a ValueError: some member's code lacks the command.  Try again after the deploy.
         * HandshakeRefused: the members now belong to another cluster with the same id, or run on an old copy of
           their data; open a new client.  Or they run as another user, without certificates.
         * ValueError: the key belongs to another cluster.

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 import trio_raft
-from trio_raft import Client
+from trio_raft import Client, NotDeployed
 from trio_raft._guest import Answers, GuestCalls
 from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.refusals import is_unknown_class
@@ -29,9 +29,10 @@ def _name_missing_machine() -> Iterator[None]:
         yield
     except ValueError as error:
         if any(is_unknown_class(error, kind) for kind in (OwnMachineCommand, OwnMachineQuery)):
-            raise ValueError(
+            reason = error.reason if isinstance(error, NotDeployed) else str(error)
+            raise NotDeployed(
                 "a member runs the store without your machine, as trio-raft serve does. Start every member with "
-                f"open_store(config, machine=...) ({str(error).partition(';')[0]:.200})"
+                f"open_store(config, machine=...) ({reason.partition(';')[0]:.200})"
             ) from None
         raise
 
