@@ -1,11 +1,15 @@
-"""A full-text index holds its writes in memory.  If they do not fit, only the method that has made them fails."""
+"""A full-text index holds its writes in memory.  If they do not fit, only the method that has made them fails.
+
+It also keeps the words of deleted rows, which must not reach a snapshot.
+"""
 
 import sqlite3
 
 import pytest
 
-from tests.sqlite.machines import Sql, together
+from tests.sqlite.machines import Sql, together, with_migrations
 from tests.sqlite.test_operator_sql import sql
+from trio_raft._sqlite.file import room
 from trio_raft._sqlite.operator_sql.operator_requests import SqlFailed
 
 TABLES = ["fts5 (text, content = '')", "fts4 (text, content='')"]
@@ -77,3 +81,47 @@ async def test_an_unfinished_cursor_passes_the_trial(one_node, path):
         await node.propose(add(1))
     async with one_node(Careless(path)) as node:
         assert await node.migrate() == 3
+
+
+INSERT = "insert into words (rowid, text) values (1, 'swordfish'); insert into words (rowid, text) values (2, 'tea');"
+DELETE = "delete from words where rowid = 1"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("without_syncs")
+@pytest.mark.parametrize("is_one_command", [False, pytest.param(True, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    ("table", "delete"),
+    [
+        ("fts3 (text)", DELETE),
+        ("fts4 (text, prefix=9)", DELETE),
+        ("fts5 (text, prefix = 9)", DELETE),
+        ("fts5 (text)", "update words set text = 'herring' where rowid = 1"),
+        ("fts5 (text, content = '')", "insert into words (words, rowid, text) values ('delete', 1, 'swordfish')"),
+    ],
+)
+async def test_a_snapshot_has_no_words_of_deleted_rows(one_node, config, path, table, delete, is_one_command):
+    machine = with_migrations(f"create virtual table words using {table}")
+    async with one_node(machine(path)) as node:
+        for script in [INSERT + delete] if is_one_command else [INSERT, delete]:
+            await node.propose(Sql.script(script))
+        await node.snapshot()
+        digests = (await node.verify()).digests
+    stored = b"".join(each.read_bytes() for each in config.data_directory.rglob("*.snap*") if each.is_file())
+    assert b"tea" in stored
+    assert b"wordfish" not in stored
+    path.unlink()
+    async with one_node(machine(path)) as node:
+        assert await node.query(FOUND) == [(2,)]
+        assert digests == (await node.verify()).digests
+        await node.propose(Sql.run("insert into words (words) values ('integrity-check')"))
+
+
+async def test_an_index_that_cannot_be_merged_still_gets_its_snapshot(one_node, path, monkeypatch, caplog):
+    machine = with_migrations("create virtual table words using fts5 (text, content = '')")
+    async with one_node(machine(path)) as node:
+        await together(node, Sql.run(FILL), add(1))
+        monkeypatch.setattr(room, "SPARE_BYTES", 0)
+        monkeypatch.setattr(room, "free_bytes", lambda _path: 300_000)
+        await node.snapshot()
+    assert "may hold words of rows that were deleted from words" in caplog.text
