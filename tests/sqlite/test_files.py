@@ -258,8 +258,9 @@ async def test_the_write_ahead_log_shrinks_after_a_long_read(one_node, path, mon
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["update t set data = 2", "update t set n = 7", "create index extra on t (data)"])
-async def test_the_digest_changes_with_the_rows_and_not_with_the_file(one_node, path, change):
+async def test_the_digest_changes_with_the_rows_and_not_with_the_file(one_node, config, path, change):
     async def digest():
+        (config.data_directory / "seal.notes").unlink()  # Or the node would undo the edit.
         async with one_node(Blobs(path)) as node:
             return (await node.verify()).digests["n1"]
 

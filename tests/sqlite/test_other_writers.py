@@ -1,13 +1,18 @@
-"""A node stops if another program writes to its database, but lets it read."""
+"""A node stops if another program writes to its database, but lets it read.  A start undoes such a write."""
 
 import resource
+import shutil
+import sqlite3
 import sys
+from contextlib import closing
 
 import pytest
 import trio
 
 import trio_raft
-from tests.sqlite.machines import Bank
+from tests.sqlite.machines import Bank, plain_rows
+from trio_raft._sqlite.tools.vacuuming import vacuum
+from trio_raft._storage.files import no_progress
 
 
 async def in_other_program(path, *statements):
@@ -41,6 +46,49 @@ async def test_an_edit_just_before_the_close_is_undone(one_node, path):
         await in_other_program(path, "update accounts set balance = 99")
     async with one_node(Bank(path)) as node:
         assert await node.query(Bank.balances()) == {"ada": 10}
+
+
+EDIT = "update accounts set balance = 99"
+
+
+@pytest.mark.parametrize("script", [EDIT, f"pragma journal_mode = wal; {EDIT}", "drop table accounts", "vacuum"])
+async def test_an_edit_of_a_stopped_node_s_file_is_undone(one_node, path, script, caplog):
+    async with one_node(Bank(path)) as node:
+        await open_first_account(node)
+    with closing(sqlite3.connect(path)) as db:
+        db.executescript(script)
+    reader = Bank(path)  # An instance without a node must not hide the edit.
+    reader.db.execute("select 1")
+    reader.node_closed()
+    async with one_node(Bank(path)) as node:
+        assert await node.query(Bank.balances()) == {"ada": 10}
+    assert "by another program while this node was stopped" in caplog.text
+
+
+async def test_a_stopped_node_s_file_may_be_read_touched_moved_and_shrunk(one_node, path, caplog):
+    def move():
+        shutil.copyfile(path, f"{path}.copy")
+        shutil.move(f"{path}.copy", path)
+
+    def read_without_node():
+        reader = Bank(path)
+        assert reader.balances()
+        reader.node_closed()
+
+    def begin_and_roll_back():
+        with closing(sqlite3.connect(path)) as db:
+            db.executescript(f"begin; {EDIT}; rollback")
+
+    steps = [path.touch, move, read_without_node, begin_and_roll_back]
+    steps += [lambda: plain_rows(path, "select * from accounts"), lambda: vacuum(path, Bank, no_progress)]
+    for number, step in enumerate(steps):
+        async with one_node(Bank(path)) as node:
+            await node.propose(Bank.open(str(number), 0))
+        step()
+    async with one_node(Bank(path)) as node:
+        assert len(await node.query(Bank.balances())) == len(steps)
+        assert plain_rows(path, "pragma journal_mode") == [("wal",)]
+    assert "builds it again" not in caplog.text
 
 
 async def test_another_program_may_read_and_checkpoint(one_node, path):

@@ -42,6 +42,7 @@ def vacuum(path: Path, kind: type[ReplicatedSQLite], progress: ReportProgress) -
             with snapshots.temporary(path, snapshots.COMPACTED) as compacted:
                 offline.compact(db, compacted, progress)
                 _replace_pages(db, compacted, progress)
+            db.run("pragma main.journal_mode = wal")  # Or the node would take this for an edit (``file/seal.py``).
         return Sizes(before, path.stat().st_size)
 
 
