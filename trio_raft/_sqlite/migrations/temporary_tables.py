@@ -6,6 +6,7 @@ Otherwise they would hide the database's own tables, but only on the members tha
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from trio_raft._sqlite.connections.refused_sql import OWN_PREFIX
 from trio_raft._sqlite.connections.scripts import quoted
 from trio_raft._sqlite.connections.write_connection import WriteConnection
 
@@ -21,7 +22,7 @@ def ending_temporary_tables(db: WriteConnection) -> Iterator[None]:
     """
     of_program = db.run(_OBJECTS)  # From ``connection_opened``.
     yield
-    made = [each for each in db.run(_OBJECTS) if each not in of_program]
+    made = [each for each in db.run(_OBJECTS) if each not in of_program and not each[1].startswith(OWN_PREFIX)]
     for kind, name in made:
         if name != "sqlite_sequence":
             db.run(f"drop {kind} if exists temp.{quoted(name)}")
