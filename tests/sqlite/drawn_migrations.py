@@ -10,6 +10,7 @@ import sys
 from contextlib import contextmanager
 
 import trio_raft
+from trio_raft._sqlite.migrations.handovers import Handover
 from trio_raft._sqlite.migrations.migrations import MigrationFailed
 from trio_raft._sqlite.switching import HookViolatesKey
 from trio_raft.abc import Committed
@@ -203,7 +204,7 @@ def verdict(kind, before="", *, is_tried=sqlite3.sqlite_version_info < (3, 38)):
             if is_tried:
                 host.rehearse(entry, checks_all_keys=False)
             host.switch_version(entry)
-        except (MigrationFailed, HookViolatesKey, sqlite3.Error) as error:
+        except (MigrationFailed, HookViolatesKey, Handover, sqlite3.Error) as error:
             cause = next((each for each in ("violates", "mismatch") if each in str(error)), "other")
             return f"{type(error).__name__}: {cause}"
         return "has an orphan" if db.has_foreign_keys and db.run("pragma foreign_key_check") else "passes"
