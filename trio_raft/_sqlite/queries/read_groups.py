@@ -5,7 +5,7 @@ it does not wait for the round trips of earlier groups.  One task then waits for
 
     if a group's request                  its reads
     is answered, and its index applied    are queued to run
-    ends with the leadership              raise ``LeaderChanged``, so each caller looks for the next leader by itself
+    ends with the leadership              raise ``ReadIndexLost``, so each caller looks for the next leader by itself
     fails                                 get that error, as do those of all later groups
 
 House rule: a read joins a group only while the group's request is unsent (Q4).
@@ -26,7 +26,7 @@ from trio_raft._sqlite.queries.queued_read import QueuedRead, set_errors
 _Group = BegunReads | AskedReads
 
 
-class LeaderChanged(Exception):
+class ReadIndexLost(Exception):
     """The outcome of a read that has not run, because the leadership ended before it had a read index."""
 
 
@@ -93,7 +93,7 @@ class ReadGroups:
             if is_current:
                 self._release(group)
             else:
-                _refuse(self._take(group), LeaderChanged())
+                _refuse(self._take(group), ReadIndexLost())
 
     def _begin_group(self) -> _Group | None:
         server = self._server
