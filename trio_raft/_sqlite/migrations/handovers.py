@@ -109,40 +109,51 @@ class HandoverCheck:
     def _is_handed_over(self, key: ForeignKey, step: int, shown: list[str]) -> bool:
         """Is a parent that was saved in ``step``, with the columns ``shown``, now another one with old children?"""
         names = _names_of(key)
-        arrivals = f"select 1 from {_OF_PARENT} and kind in ('chosen', 'replaced', 'restated') and step >= ?3 limit 1"
-        if not self._db.run(arrivals, [*names[:2], step]):
+        written = f"from {_OF_CHILD} and kind = 'set' and step >= ?5"
+        others = self._other_parents(key, step, shown)
+        if others is None or self._db.run(f"select 1 {written} and key = '{ALL}'", [*names, step]):
             return False
+        query = f"""
+            with others as ({others}), found (value, children) as (
+                select {key_of("child", key.child_columns)}, count(*)
+                from main.{quoted(key.child)} as child cross join main.{quoted(key.parent)} as parent on {_refers(key)}
+                where exists (select 1 from others) and {key_of("parent", key.parent_columns)} in others group by 1
+            )
+            select 1 from found where children > (select total(count) {written} and key = value) limit 1
+        """
+        return bool(self._db.run(query, [*names, step]))
+
+    def _other_parents(self, key: ForeignKey, step: int, shown: list[str]) -> str | None:
+        """The query for the keys that have another parent than in ``step``; None if no row has got a key since."""
+        chosen, replaced, restated = (self._has(kind, key, step) for kind in ("chosen", "replaced", "restated"))
+        if chosen == replaced == restated == "false":
+            return None
+        would_act = key.on_delete != "NO ACTION" and restated != "true"
         is_comparable = set(shown) <= set(self._log.tables().columns[key.parent])
         content = content_of("parent", shown) if is_comparable else "null"
         parents = f"main.{quoted(key.parent)} as parent"
-
-        def has(kind: str, keys: str = f"old.key, '{ALL}'") -> str:
-            return f"exists (select 1 from {_OF_PARENT} and kind = '{kind}' and key in ({keys}) and step >= ?5)"
-
-        others = f"""
+        return f"""
             select old.key from {parents} cross join {LOG} as old
             on (old.name, old.columns, old.kind, old.step) = (?1, ?2, 'parent', ?5)
                 and old.key = {key_of("parent", key.parent_columns)}
             where case
-                when {has("chosen")} then {not shown} or old.content is not {content}
-                when old.content is {content} or not ({has("replaced")} or {has("restated")}) then false
-                when {key.on_delete != "NO ACTION"} and {has("replaced")} and not {has("restated", repr(ALL))} then true
-                else old.content in (select {content} from {parents} group by 1 having count(*) = 1)
+                when old.content is {content} then {not shown} and {chosen}
+                when {chosen} or ({would_act} and {replaced}) then true
+                when {replaced} or {restated}
+                then old.content in (select {content} from {parents} group by 1 having count(*) = 1)
             end
         """
-        written = f"from {_OF_CHILD} and kind = 'set' and step >= ?5"
-        query = f"""
-            with found (value, children) as (
-                select {key_of("child", key.child_columns)}, count(*)
-                from main.{quoted(key.child)} as child cross join {parents} on {_refers(key)}
-                where {key_of("parent", key.parent_columns)} in ({others}) group by 1
-            )
-            select 1 from found
-            where children > (select total(count) {written} and key = value)
-                and not exists (select 1 {written} and key = '{ALL}')
-            limit 1
+
+    def _has(self, kind: str, key: ForeignKey, step: int) -> str:
+        """The SQL that asks if the log has this kind of row for ``old.key``, from ``step`` on.
+
+        It is a constant if the answer is the same for all keys, which makes the trial of a rebuild much faster.
         """
-        return bool(self._db.run(query, [*names, step]))
+        rows = f"select 1 from {_OF_PARENT} and kind = '{kind}' and step >= {step}"
+        names = _names_of(key)[:2]
+        if self._db.run(f"{rows} and key = '{ALL}'", names):
+            return "true"
+        return f"exists ({rows} and key = old.key)" if self._db.run(f"{rows} limit 1", names) else "false"
 
     def _forget_present_parents(self, key: ForeignKey) -> None:
         """Keep only the saved parents whose key is vacant.  A later step may edit the others, and saves them again."""
