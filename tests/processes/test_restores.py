@@ -43,11 +43,7 @@ class Site:
 
     def rebuild(self, *command):
         self.shell.succeed(*command, "--to", "n1", "--node-id", "n1", "--cluster-id", "store-2")
-        self.start(NAMES, "--cluster-id", "store-2", "--join", ",".join(self.shell.addresses))
-
-    def grow(self):
-        for name in NAMES[1:]:
-            self.shell.succeed("member", "add", name, self.shell.address(name), "-d", "n1")
+        self.start(NAMES, "--cluster-id", "store-2", "--members", ",".join(self.members))
 
 
 @pytest.mark.parametrize(
@@ -87,7 +83,7 @@ def test_application_resumes(tmp_path, command, tls):
                 old_token, sent = tokens[-1], len(mails)
                 await asyncio.to_thread(site.rebuild, *command)
                 await until(lambda: dict(flags) == {"kept": 1} and tokens[-1] > old_token and "saved" in mails[sent:])
-                await asyncio.to_thread(site.grow)
+                await asyncio.to_thread(shell.wait_status, "n1", 0)
                 site.servers["n1"].terminate()
                 await asyncio.to_thread(site.servers["n1"].wait)
                 await store.put("flags/new", 3)
