@@ -65,7 +65,9 @@ class MembershipChecks(LifeChecks):
         observed, identity = self._life.servers.get(member), (member, after.incarnations[member])
         if observed is not None:
             observed.refresh()
-        durable = observed.durable_states[-1] if observed is not None and observed.durable_states else None
+        # The leader cannot know if the member has just lost the disk that acknowledged the entry.
+        states = reversed(observed.durable_states if observed is not None else [])
+        durable = next((each for each in states if each.incarnation == identity[1]), None)
         if durable is None or identity not in durable.slots[-1].named:
             self._life.fail(
                 "A new member catches up before it counts (M4, M6)",
