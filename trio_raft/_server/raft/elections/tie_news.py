@@ -11,7 +11,6 @@ from trio_raft._errors import ProtocolError
 from trio_raft._rules.trust import UNDATED, TieNews, Trust
 from trio_raft._server.raft.core.peers import connected
 from trio_raft._server.raft.core.server import Server
-from trio_raft._server.trust.member_trust import trust_named
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import Purpose, RequestVoteReply, ServerId, StatusReply, StatusRequest
@@ -32,11 +31,10 @@ async def news_of_voter(server: Server, voter: ServerId, vote: RequestVoteReply)
 
 
 def _news_in(report: StatusReply) -> TieNews:
-    trust = trust_named(report.trust)
     changed_at = LogIndex(report.doubted_at)
-    if trust is Trust.DISPUTED:
+    if report.trust == Trust.DISPUTED.value:
         return TieNews(tied_at=changed_at, settled_at=LogIndex(0))
     return TieNews(
         tied_at=UNDATED if report.is_tied else LogIndex(0),
-        settled_at=changed_at if trust is Trust.TRUSTED else LogIndex(0),
+        settled_at=changed_at if report.trust == Trust.TRUSTED.value else LogIndex(0),
     )
