@@ -46,7 +46,7 @@ class OutvotedLeaderRun(AccidentRun):
 @pytest.mark.parametrize(
     ("name", "part", "likely_seed", "failure"),
     [
-        ("majority-always-wins", OutvotedLeaderRun, 47, "has replaced a better state"),
+        ("majority-always-wins", OutvotedLeaderRun, 2, "has replaced a better state"),
         ("outvoted-leader-first", AccidentRun, 25, "are lost"),
         ("repair-ends-early", FaultRun, 6, OTHER_STATE),
         ("votes-hide-ties", ElectionRun, 0, "has acknowledged a sale in a tie"),
