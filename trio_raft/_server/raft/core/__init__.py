@@ -11,6 +11,6 @@ Reading order:
 * ``election_timer`` says when to campaign, and ``candidacy`` remembers how the last round went.
 * ``standing`` says whether this server may take part in its cluster.
 * ``snapshot_state``, ``snapshot_timing`` and ``snapshot_io`` know the snapshots, and compact the log.
-* ``peers`` and ``addresses`` connect to the other members.
+* ``peers`` and ``addresses`` connect to the other members, and ``dialling`` to addresses that the user gave.
 * ``change_lot`` lets tasks wait until the server has changed.
 """

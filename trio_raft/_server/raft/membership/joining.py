@@ -22,7 +22,7 @@ from trio_raft._errors import (
     ProtocolError,
 )
 from trio_raft._rules.state import Role
-from trio_raft._server.members.rivals import dial_to_join
+from trio_raft._server.raft.core.dialling import dial_to_join
 from trio_raft._server.raft.core.peers import connected
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.raft.membership.admission import admit
