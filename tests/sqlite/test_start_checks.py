@@ -61,6 +61,10 @@ def start(tmp_path, monkeypatch):
         ["Log(self.db).x.commit()", "@dataclasses.dataclass\nclass Log:\n    x: sqlite3.Connection"],
         ["ENDS[item](self.db)", "ENDS = {'keep': lambda db: db.commit()}"],
         ["handle = self.db\nhandle.commit()"],
+        ["ENDS[item](self.db)", "def save(x): x.commit()\nENDS = {'keep': save}"],
+        ["end(self.db)", "from shop_helpers import save as end", "", "def save(x): x.commit()"],
+        ["Log(self.db).run()", "@dataclasses.dataclass\nclass Log:\n    x: object\n    def run(self): self.x.commit()"],
+        ["Cart().commit()\nsave(self.db)", f"{CART}\ndef save(x): x.commit()"],
         ["self.handle.commit()", "", "@property\ndef handle(self): return self.db"],
         ["with self.opened() as x: x.commit()", "", "@contextlib.contextmanager\ndef opened(self): yield self.db"],
         ["getattr(self, item)()", "", "@staticmethod\ndef save(conn): conn.commit()"],
@@ -75,7 +79,10 @@ def test_a_commit_that_a_command_reaches_needs_a_choice(start, parts):
 @pytest.mark.parametrize(
     "parts",
     [
-        ["cart = Cart()\ncart.execute()\ncart.commit()", CART],
+        ["cart = Cart()\ncart.execute(item)\ncart.commit()", CART],
+        ["end(Cart())", "from shop_helpers import Cart\ndef end(x): x.commit()", "", CART],
+        ["end(item)", "import types\ndef end(x):\n    cart = types.SimpleNamespace(commit=x.strip)\n    cart.commit()"],
+        ["self.db.execute('create table u (n)')\nprint('unknown references (see above)')"],
         ["item.commit()\nself.load(self.db).commit()", CART, "def load(self, db): return Cart()"],
         ["end(Cart())\nread(self.db)", f"{CART}\ndef end(x): x.commit()\ndef read(x): x.execute('select 1')"],
         ["pass", "def export(db): db.commit()"],
@@ -85,6 +92,7 @@ def test_a_commit_that_a_command_reaches_needs_a_choice(start, parts):
         ["pass", f"def export(db): db.execute('{KEY}')"],
         [f"'''{KEY}'''\nself.db.execute('create table u ([references])')\nprint('it references no user')"],
         ["print('cannot create table: it references users (or roles)')"],
+        ["print(f'Create table {item} failed: it references no user')"],
     ],
 )
 def test_other_code_needs_no_choice(start, parts):
@@ -99,6 +107,9 @@ def test_other_code_needs_no_choice(start, parts):
         ["self.db.execute('create table ' + item + ' (u references users)')"],
         ["""self.db.execute(f'alter table "{item}" add column u references users')"""],
         ["self.db.execute(f'create table u ({\",\".join(COLUMNS)})')", "COLUMNS = ['u references users (id)']"],
+        ["self.db.execute(f'create table {item} {COLUMNS}')", "COLUMNS = '(n, u integer references users)'"],
+        ["sql = 'create table '\nsql += item\nsql += '(u, foreign key (u) references users)'"],
+        ["self.db.execute('begin; create table $name (u references users)'.replace('$name', item))"],
         ["self.db.execute(self.SQL)", "", f"SQL = '{KEY}'"],
         ["self.db.execute(shop_helpers.SQL)", "import shop_helpers", "", f"SQL = '{KEY}'"],
         ["pass", f"SQL = '{KEY}'", "def switch_version(self, entry): self.db.execute(SQL)"],
