@@ -24,12 +24,14 @@ from trio_raft._sqlite.migrations.script_statements import (
 KEEP = "-- keep down sections"
 """Lets all earlier scripts run whole in a new database, too.  Once they have run in another, they cannot be edited."""
 
-_UP = r"up|ups|upgrade|forwards?|do|apply|deploy"
-_DOWN = r"down|downs|downgrade|backwards?|undo|rollback|roll back|revert|reverse|create above drop below"
-_FILLER = r"migrations?|migrate|migrator|rambler|sql|script|section|statements|step|begin|start|name"
+_UP = r"ups?|upgrades?|forwards?|do|apply|deploy"
+_DOWN = r"downs?|downgrades?|backwards?|undo|rollback|roll back|revert|reverse|create above drop below"
+_TOOL = r"migrate|migrator|rambler|goose|dbmate"
+_FILLER = rf"{_TOOL}|migrations?|sql|schema|script|section|changes|statements|step|begin|start|name"
 _UP_WORDS = re.compile(rf"(({_FILLER}) )*(({_UP}) )+(({_FILLER}) )*")
 _DOWN_WORDS = re.compile(rf"(({_FILLER}) )*(({_DOWN}) )+(({_FILLER}) )*")
 _NAME_OF_TOOL = re.compile(r"[+@][a-z-]+(?=[ :]+[a-z])")
+_TITLE = re.compile(r"(?<=[a-z])( *[:(]| +- ).*", re.DOTALL)
 _MENTIONS_DOWN = re.compile(r"down|backward|undo|roll ?back|rever[st]|drop below", re.IGNORECASE)
 _END_OF_SQL = re.compile(r"; *(\*/|$)", re.MULTILINE)
 _MAX_HEADING_CHARS = 200
@@ -46,9 +48,9 @@ class _Comment(NamedTuple):
     """Is there SQL in a later comment before the statement?  Then a heading may be about that SQL."""
 
     def says(self, words: re.Pattern[str], *, with_title: bool) -> bool:
-        """Has it only these words?  ``with_title``: anything may follow a colon, as in ``Down: drop the table``."""
+        """Has it only these words?  ``with_title``: a title may follow, as in ``Down: drop the table``."""
         text = _NAME_OF_TOOL.sub("", self.text[:_MAX_HEADING_CHARS].lower())
-        forms = [text, text.partition(":")[0]] if with_title else [text]
+        forms = [text, _TITLE.sub("", text)] if with_title else [text]
         return any(words.fullmatch("".join(f"{word} " for word in re.findall(r"[^\W\d_]+", each))) for each in forms)
 
 
