@@ -66,6 +66,7 @@ def test_a_missing_constraint_is_named(capsys, application, source, declared, fo
             "a, b, foreign key (b, a) references p (code, id) on update no action deferrable initially deferred",
         ),
         ("a not null", "a check (a notnull)"),
+        ("a check (not a < 0)", "a check (NOT (0 > a))"),
         ("a check (a >= 0)", 'a, /* Why, (not)? */ CONSTRAINT "positive" CHECK ((0<=`A`))'),
         ("a check (a between 1 and 9)", "a check (a <= 9) check (1 <= (t.a))"),
         ("a check (a in ('x', 'y') or a is null)", """a check (("a" isnull) OR (a IN ("y",'x')))"""),
@@ -82,8 +83,11 @@ def test_the_wording_may_differ(application, source, one, other, is_swapped):
 
 
 def test_the_file_may_have_more_and_a_later_migration_may_add_the_rest(application, source):
-    make(source, schema("a bigint not null references p check (a > 0), b, c unique"))
-    application.App = with_migrations(schema("a, b"), "create unique index i on t (b)")
+    make(
+        source, schema("a int not null references p, b check (length(b)), length unique; create unique index j on t(a)")
+    )
+    declared = schema("a, b check (length(b)); create index j on t (a)")
+    application.App = with_migrations(declared, "create unique index i on t (b)")
     assert import_file(source) == 0
 
 
@@ -92,7 +96,8 @@ def test_the_file_may_have_more_and_a_later_migration_may_add_the_rest(applicati
     [
         ([], True),
         (["insert into p (id) values (404)"], True),
-        (["alter table t add b"], True),
+        (["update t set a = a"], True),
+        (["alter table t add b; create index i on t(b); insert into p (id) values (404)"], True),
         (["delete from t where a not in (select id from p)"], False),
         (["pragma foreign_keys = off"], False),
     ],

@@ -11,6 +11,7 @@ House rule: if in doubt, two expressions differ.
 
 import re
 from collections.abc import Collection, Hashable, Sequence
+from itertools import zip_longest
 from typing import TypeAlias
 
 from trio_raft._sqlite.connections.scripts import quoted, unquoted
@@ -71,12 +72,12 @@ def split(terms: Sequence[Term], separator: str) -> list[tuple[Term, ...]]:
 def with_plain_names(terms: Sequence[Term], columns: Collection[str]) -> tuple[Term, ...]:
     """Spell each of a table's ``columns`` in one way, without the table's name, and each text in single quotes."""
     plain: list[Term] = []
-    for term in terms:
+    for term, following in zip_longest(terms, terms[1:]):
         if plain[-1:] == ["."] and name_in(term) in columns:
             del plain[-2:]
         if not isinstance(term, str):
             plain.append(with_plain_names(term, columns))
-        elif term[0] != "'" and name_in(term) in columns:
+        elif term[0] != "'" and name_in(term) in columns and not isinstance(following, tuple):  # Or it is a function.
             plain.append(quoted(name_in(term)))
         elif term[0] == '"':  # SQLite takes an unknown name in double quotes for a text.
             plain.append("'" + unquoted(term).replace("'", "''") + "'")
@@ -108,6 +109,8 @@ def meaning_of(terms: Sequence[Term]) -> Hashable:
     if len(choices := split(whole, "or")) > 1:
         return "or", frozenset(map(meaning_of, choices))
     match _loose_operators_in(whole), whole:
+        case _, ["not", *negated]:
+            return "not", meaning_of(negated)
         case [operator], _ if operator in _COMPARISONS and "case" not in whole and "collate" not in whole:
             place = whole.index(operator)
             return _comparison(meaning_of(whole[:place]), operator, meaning_of(whole[place + 1 :]))
