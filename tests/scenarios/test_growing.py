@@ -6,6 +6,7 @@ import trio
 import trio_raft
 from tests.support.scenario import SavedJournal, running_scenario
 from trio_raft.events import BootstrapWaiting
+from trio_raft.monitoring._readiness import readiness
 
 
 async def run_alone(cluster):
@@ -28,6 +29,7 @@ async def test_status_log_and_error_name_the_awaited_nodes(autojump_clock):
         assert status.health == "unavailable"
         assert found["first_start", "n1"] == "it ran alone, or was restored"
         assert "refused" in found["member_awaited", "n3"]
+        assert (await readiness(cluster.nodes["n1"], status))[0]  # Kubernetes starts the others only then.
         assert "waits for n2, n3 to join it" in str(cluster.seen("n1", BootstrapWaiting)[-1])
         await cluster.start("n3")
         await cluster.until(lambda: cluster.configuration.voters == cluster.ids)
