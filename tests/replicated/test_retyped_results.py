@@ -80,6 +80,9 @@ def misreadable():
     yield list[Any] | None, list[Order | Refund] | None, [Order(1)]
     yield dict[str, Any], dict[str, Order | None], {"a": Order(1)}
     yield tuple[int, Any], tuple[int, Order | Refund], (1, Order(1))
+    yield tuple[int, Any] | None, tuple[int, Decimal] | None, (1, Decimal(1))
+    yield tuple[str, Any], tuple[str, Any] | None, ("a", 1)
+    yield tuple, tuple | None, (1,)
     yield list[dict[str, Any]], list[new := event(int)], [new(DAY, 1, 1)]
     yield event(Any), (new := event(Order | Refund)), new(DAY, 1, Order(1))
     yield list[event(dict[str, Any])], list[new := event(dict[str, Decimal])], [new(DAY, 1, {"a": Decimal(1)})]
@@ -103,6 +106,9 @@ def readable():
     yield tuple[datetime.date, Any], tuple[datetime.date, list[int]], (DAY, [1]), None
     old, new = event(dict[str, Any]), event(dict[str, str], ("more", Order | Refund))
     yield old, new, new(DAY, tagged, {"a": "b"}, Order(1)), old(DAY, tagged, {"a": "b"})
+    yield tuple[int, Any], tuple[int, Any] | None, (1, tagged), None
+    old, new = event(int), event(int, ("more", Decimal))
+    yield old | dict[str, Any], new | dict[str, Any], new(DAY, 1, 1, Decimal(1)), old(DAY, 1, 1)
     old, new = event(int, ("more", Any, field(default=None))), event(int)
     yield old, new, new(DAY, tagged, 1), old(DAY, tagged, 1)
 

@@ -4,7 +4,8 @@ A caller who declares ``Any`` cannot tell the JSON list ``["Order", {"id": 1}]``
 from a ``Decimal``.  So a result comes with the *paths* at which its writer's type is no JSON, and the caller refuses it
 if one of them leads into a part that its own type declares as ``Any``.  A path has these steps:
 
-    ``[]``, ``[2]``    each item of a collection, or one of a tuple.  A union's value is item 1, behind its tag
+    ``[]``, ``[2]``    each item of a collection, or one of a tuple
+    ``[|]``            a union's value, which is item 1 behind its tag
     ``*``              each value of a dict
     ``Order.total``    a field of a record or a TypedDict
 
@@ -30,6 +31,8 @@ MAX_PATHS = 32
 
 Path = tuple[str, ...]
 
+_TAGGED = "[|]"
+
 
 class Outline:
     """The outline of one declared type, which must have a shape."""
@@ -39,6 +42,10 @@ class Outline:
         """The paths at which the type is ``Any``."""
         self._typed: set[Path] = set()
         """The paths at which the type is no JSON."""
+        self._untagging: set[Path] = set()
+        """The paths of a union that a tuple of this type would unwrap, because its first item cannot be the tag."""
+        self._records: set[Path] = set()
+        """The path of each record or TypedDict, followed by its name."""
         self._walk(Hint(kind))
         # A longer path leads through all that its beginning does.
         paths = self._typed - {path[:end] for path in self._typed for end in range(len(path))}
@@ -50,8 +57,18 @@ class Outline:
         """Would a caller with this type misread a result whose writer's outline is ``text``?"""
         if text == self.text or not self._untyped:
             return False
-        paths = {tuple(filter(None, each.split("/"))) for each in text.split()} - self._typed
-        return any(_leads_into(path, untyped) for path in paths for untyped in self._untyped)
+        paths = {tuple(filter(None, each.split("/"))) for each in text.split()} - self._typed - self._untagging
+        return any(self._leads_into(path, untyped) for path in paths for untyped in self._untyped)
+
+    def _leads_into(self, path: Path, part: Path) -> bool:
+        return len(path) >= len(part) and all(self._may_meet(path[:at], path[at], own) for at, own in enumerate(part))
+
+    def _may_meet(self, before: Path, step: str, own: str) -> bool:
+        """May a writer's step and one of this type lead to the same value, from the path ``before``?"""
+        if step.startswith("[") or own.startswith("["):
+            return step[0] == own[0] and (step.replace("|", "1") == own or "[]" in (step, own))
+        is_known_record = (*before, step.partition(".")[0]) in self._records
+        return step in (own, "*") or (own == "*" and not is_known_record)
 
     def _walk(self, root: Hint) -> None:
         parts = deque[tuple[Hint, Path, tuple[Any, ...]]]([(root, (), ())])
@@ -59,7 +76,7 @@ class Outline:
             if not parts:
                 return
             hint, path, outer = parts.popleft()
-            with suppress(TypeError):  # A field that no constructor takes may have any annotation.
+            with suppress(TypeError, IndexError):  # A field that no constructor takes may have any annotation.
                 for member in self._members(hint, path):
                     if member not in outer:
                         parts += [(part, (*path, step), (*outer, member)) for step, part in _parts_of(member)]
@@ -72,7 +89,10 @@ class Outline:
             return []
         others = [each for each in members if not _is_primitive(each)]
         if others and (len(members) > 1 or (not path and _has_fields(others[0]))):
-            self._typed.add((*path, "[1]"))
+            self._typed.add((*path, _TAGGED))
+        elif others and others[0].origin is tuple and not _may_hold_tag(others[0]):
+            self._untagging.add((*path, _TAGGED))
+        self._records.update((*path, each.origin.__name__) for each in others if _has_fields(each))
         if not all(map(_is_as_under_any, others)):
             self._typed.add(path)
         return others
@@ -84,6 +104,12 @@ def _is_primitive(hint: Hint) -> bool:
 
 def _has_fields(hint: Hint) -> bool:
     return classes.is_record(hint.origin) or classes.is_typed_dict(hint.origin)
+
+
+def _may_hold_tag(hint: Hint) -> bool:
+    """May a tuple of this type be mistaken for a union's tag and value?"""
+    items = hint.arguments
+    return len(items) in (1, 2) and any(each.origin in (str, Any, object) for each in Resolver().members(items[0]))
 
 
 def _is_as_under_any(hint: Hint) -> bool:
@@ -107,14 +133,3 @@ def _parts_of(hint: Hint) -> Iterator[tuple[str, Hint]]:
         yield from ((f"[{number}]", each) for number, each in enumerate(arguments))
     elif kind in (tuple, list, set, frozenset):
         yield "[]", arguments[0]
-
-
-def _leads_into(path: Path, part: Path) -> bool:
-    return len(path) >= len(part) and all(map(_may_meet, path, part))
-
-
-def _may_meet(one: str, other: str) -> bool:
-    """May two steps lead to the same value?"""
-    if one.startswith("[") != other.startswith("["):
-        return False
-    return one == other or one in ("[]", "*") or other in ("[]", "*")
