@@ -21,6 +21,18 @@ def announce(text):
     logging.getLogger("till").log(logging.DEBUG, text)
 def scale(amounts):
     amounts[0] *= 100
+class Item:
+    def validate(self):
+        assert self.price
+    def upgrade(self):
+        raise NotImplementedError
+def discounted():
+    class Discounted(Item):
+        def upgrade(self):
+            self.price *= 100
+            return True
+    return [Discounted]
+KINDS = discounted()
 class Base(trio_raft.Replicated):
     amounts: list[int] = [5]
     @trio_raft.command
@@ -47,6 +59,8 @@ class Base(trio_raft.Replicated):
     def require(holds):
         if not holds:
             raise ValueError
+    def count_upgrades(self):
+        logging.info(sum(item.upgrade() for item in self.amounts))
     def drop_last(self):
         assert self.amounts.pop()
     def convert_alias(self):
@@ -74,6 +88,8 @@ class App(Base):
         "return self.convert()  # here",
         "self.delegate()  # here",
         "self.drop_last()  # here",
+        "self.count_upgrades()  # here",
+        "for item in self.amounts:\n  item.upgrade()  # here",
         "self.convert_alias()  # here",
         "self.check_and_convert()  # here",
         "self.info('switched')  # here",
@@ -120,6 +136,8 @@ def test_the_refusal_names_the_line(load, body):
         f"if not self.amounts:\n  raise ValueError\nfor _ in [1]:\n  if {GUARD}:\n    {CONVERT}",
         "super().switch_version(entry)\nself.convert(entry)",
         "self.convert_once()",
+        "self.convert_once()\nfor item in self.amounts[1:]:\n  item.validate()\nBase.require_positive(self)",
+        "self.convert_once()\nlogging.getLogger().log(level=0, msg='switched')",
         "self.convert_once()\nself.require_positive()\nself.require(self.amounts)",
         "self.convert_once()\nannounce('switched')\nlogging.log(0, 'switched')",
         "self.convert_once()\nif not self.amounts:\n  logging.exception('')\n  warnings.warn('')",

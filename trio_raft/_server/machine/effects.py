@@ -1,13 +1,14 @@
 """This module tells from its source whether a statement may change the state, for ``conversions.py``.
 
-A call that stands alone is there for its effect.  So it counts as a change, unless it logs, or calls a method of the
-class or a function whose source shows no change.  A call whose result is used counts only inside such a function, and
-only if it is known to change something, as ``pop`` does.
+A call that stands alone is there for its effect.  So it counts as a change, unless it logs, or calls a function whose
+source shows no change.  A call whose result is used counts only inside such a function, and only if it is known to
+change something, as ``pop`` does.  The method of another object is looked up by its name, in the module's classes.
 """
 
 import ast
 import inspect
 import re
+from collections import Counter, OrderedDict, deque
 from collections.abc import Iterator
 from typing import Any
 
@@ -16,9 +17,11 @@ from trio_raft._values.syntax_trees import definition_of
 MAX_CALL_DEPTH = 5
 """How many functions inside each other are read.  A deeper one counts as a change."""
 
-_LOGGING = {"print", "trace", "debug", "info", "success", "warn", "warning", "error", "exception", "critical", "fatal"}
+_LEVELS = {"trace", "debug", "info", "success", "warn", "warning", "error", "exception", "critical", "fatal"}
+_LOGGING = {*_LEVELS, "print", "pprint", "syslog", "msg"}
 _STREAMS = "sys.stdout.", "sys.stderr."
 _CHANGING = {"pop", "popitem", "popleft", "setdefault", "update", "append", "extend", "add", "remove", "clear", "sort"}
+_OF_COLLECTIONS = {name for kind in (dict, list, set, deque, Counter, OrderedDict) for name in dir(kind)}
 _EXECUTING = {"execute", "executemany", "executescript"}
 _SELECT = re.compile(r"""f?['"]+(\s|\\n)*select\b""", re.IGNORECASE)
 _IDLE = ast.Pass, ast.Import, ast.ImportFrom, ast.Assert, ast.Raise, ast.Continue, ast.Break
@@ -70,18 +73,33 @@ class Effects:
         """May the call change the state?  It ``stands_alone`` if nothing uses its result."""
         path = ast.unparse(call.func)
         owner, _, name = path.rpartition(".")
-        is_logging = name in _LOGGING or (name == "log" and len(call.args) > 1) or path.startswith(_STREAMS)
+        is_log = name == "log" and (len(call.args) + len(call.keywords) > 1 or owner in self._globals)
+        is_logging = is_log or name in _LOGGING or path.startswith(_STREAMS)
         if (is_logging and owner != "self") or owner in self._scratch or path in ("all", "any"):
             return False
         function = getattr(self._cls, name, None) if owner == "self" else self._globals.get(path)
         if inspect.isfunction(function) or inspect.ismethod(function):
             is_the_programs = owner == "self" or function.__module__ == self._globals.get("__name__")
             if is_the_programs or stands_alone:
-                inner = Effects(self._cls, [*self._stack, function], is_result_used=not stands_alone)
-                return function not in self._stack and inner.has_any_effect()
+                return self._has_effect_in(self._cls, function, stands_alone=stands_alone)
         if name in _EXECUTING:
             return not any(_SELECT.match(ast.unparse(each)) for each in call.args[:1])
+        is_of_object = owner not in ("", "self") and not inspect.ismodule(self._globals.get(owner))
+        if is_of_object and name not in _OF_COLLECTIONS and (methods := self._methods_named(name)):
+            return any(self._has_effect_in(cls, method, stands_alone=stands_alone) for cls, method in methods)
         return not is_logging and (stands_alone or name in _CHANGING)
+
+    def _methods_named(self, name: str) -> list[tuple[type, Any]]:
+        """The methods with this name in the classes that the module defines or imports, and in their subclasses."""
+        classes = [each for each in self._globals.values() if inspect.isclass(each) and hasattr(each, name)]
+        for cls in classes:
+            classes.extend(type.__subclasses__(cls))  # The loop visits those too.
+        methods = [(cls, inspect.getattr_static(cls, name, None)) for cls in classes]
+        return [(cls, method) for cls, method in methods if inspect.isfunction(method)]
+
+    def _has_effect_in(self, cls: type, function: Any, *, stands_alone: bool) -> bool:
+        inner = Effects(cls, [*self._stack, function], is_result_used=not stands_alone)
+        return function not in self._stack and inner.has_any_effect()
 
     def has_any_effect(self) -> bool:
         """May the whole function change the state?  True if it cannot be read."""
