@@ -144,3 +144,17 @@ async def test_entries_that_replaced_an_uncommitted_tail_belong_to_the_new_code(
     await members.close(*members.names)
     shop.recover("--as-of", index, name=leader)
     assert await shop.serve(EDITED) == {1: 100, 2: 205}
+
+
+@pytest.mark.parametrize(("is_database", "way_back"), [(True, OLD), (False, BRANCH)], ids=str)
+async def test_a_branch_leads_back_only_to_the_code_that_it_keeps(shop, autojump_clock, way_back):
+    """The recovery undoes the version switch, so a code of the earlier version may start, and looks like a rollback."""
+    index = await shop.order_in_a_gap(1)
+    await shop.order(2)
+    await shop.serve(BRANCH)
+    await shop.members.close("n1")
+    shop.recover("--as-of", index)
+    for _ in range(2):
+        assert "the earlier code" in await shop.serve(EDITED)
+        shop.members.move_database_away("n1")
+    assert await shop.serve(way_back) == {1: 100}
