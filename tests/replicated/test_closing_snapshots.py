@@ -3,9 +3,11 @@
 import errno
 import math
 import shutil
+import sqlite3
 import threading
 import tracemalloc
 from collections import Counter
+from contextlib import closing as closed_after
 
 import pytest
 import trio
@@ -327,3 +329,28 @@ async def test_a_removed_command_needs_a_regular_snapshot_even_on_a_single_node(
         await node.snapshot()
     async with one_node(Renamed()) as node:
         assert await node.propose(Renamed.append(0)) == 2
+
+
+# ------------------------------------------------------------------------------------ a machine's own thread
+
+
+async def test_a_close_reads_chunks_that_only_the_thread_of_the_machine_may_read(tmp_path):
+    def rows_of(db, total):
+        with closed_after(db):
+            yield from (chunk for (chunk,) in db.execute("select ?", [total.to_bytes(8, "big")]))
+
+    class InSQLite(till(0)):
+        runs_in_thread = True
+
+        def snapshot(self):
+            return rows_of(sqlite3.connect(":memory:"), self.total)
+
+    members = {"n1": "127.0.0.1:7101"}
+    config = trio_raft.Config(
+        node_id="n1", cluster_id="c", members=members, listen="127.0.0.1:0", data_directory=tmp_path
+    )
+    for total in 5, 10:
+        async with trio_raft.open_node(config, InSQLite()) as node:
+            assert await node.propose(5) == total
+        assert not events_of(node, trio_raft.SnapshotFailed)
+    assert events_of(node, trio_raft.StateRestored)
