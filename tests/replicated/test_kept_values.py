@@ -256,6 +256,11 @@ class Correct(Shop):
         return sum(len(each) for each in self.free)
 
     @command
+    def is_complete(self) -> bool:
+        missing = [each for each in self.free if each not in self.names]
+        return not missing
+
+    @command
     def take_the_last(self) -> str:
         return next(iter(self.free)) if len(self.free) == 1 else ""
 
