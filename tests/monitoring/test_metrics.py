@@ -103,16 +103,19 @@ class Meter(trio_raft.Replicated):
 
 
 class MeterInDatabase(trio_raft.ReplicatedSQLite):
-    migrations = ["create table prices (price)"]
+    migrations = ["create table prices (price check (price > 0))"]
 
     @trio_raft.command
     def charge(self, is_bug: bool) -> None:
-        self.db.execute("select cost from prices" if is_bug else "select price from prices")
-        raise trio_raft.Rejected("no credit")
+        self.db.execute("select cost from prices" if is_bug else "insert into prices values (0)")
+
+
+class UnguardedMeter(Meter):
+    guards_state = False
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("meter", [Meter, MeterInDatabase])
+@pytest.mark.parametrize("meter", [Meter, MeterInDatabase, UnguardedMeter])
 async def test_commands_that_crash_are_counted_but_no_rejections_and_no_replays(raft_cluster, meter):
     async with raft_cluster(meter, ClusterSettings(snapshots=trio_raft.Snapshots(), heals=False)) as cluster:
         leader = await cluster.wait_leader()
