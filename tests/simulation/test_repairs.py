@@ -25,9 +25,9 @@ def test_an_operator_who_obeys_the_messages_and_a_disturbed_repair_both_reach_eq
     assert repairs.run_seed(seed, parts=[AccidentRun, FaultRun])["repairs that succeeded"] > 0
 
 
-@pytest.mark.parametrize("seed", extent((2, 4), range(20)))
+@pytest.mark.parametrize("seed", extent((2,), range(20)))
 def test_a_tie_outlasts_elections_but_not_its_end(seed):
-    """Some members are down while the tie begins, or while it ends (V6)."""
+    """Some members are down while the tie begins, or while it ends (V6).  ``test_stop_in_a_tie`` stages the first."""
     assert repairs.run_seed(seed, parts=[ElectionRun])["repairs that succeeded"] > 0
 
 
