@@ -111,6 +111,7 @@ def test_a_down_section_before_any_change_is_refused(script):
         "-- Rollback\ncreate table u (n);",
         "create table v (n);\n-- Rollback:\n--   drop table v;\n\nalter table v rename to u;",
         "create table v (n);\n-- Downgrade: not supported\n-- Round down\n-- rollback;\nalter table v rename to u;",
+        "begin; create table u (n);\n-- undo\nalter table u add undone; create index i on u (undone); commit;\n-- End",
         "create table v (n); -- undo\nalter table v rename to u;",
         "create table u (\n  -- upgrade\n  a,\n  -- downgrade\n  b default '\n-- undo\n');",
     ],

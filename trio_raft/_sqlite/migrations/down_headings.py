@@ -2,7 +2,8 @@
 
 A *heading* is a comment in a line of its own between two statements, which says only "down", "rollback" or the like.
 It may be an ordinary comment all the same, so the section is not left out: the script must say what it means.  A script
-that has a marker of an up or down section (``script_statements.py``) has done so.
+that has a marker of an up or down section (``script_statements.py``) has done so.  One that only adds things, and has
+no heading of an up section, cannot undo itself.
 
 House rule: the refusal is a rule of the sixth format, and of each trial.  So a script that a cluster ran before still
 runs in each replay of its log.  A later release may refuse more only in the trial.
@@ -33,6 +34,7 @@ _DOWN_WORDS = re.compile(rf"(({_FILLER}) )*(({_DOWN}) )+(({_FILLER}) )*")
 _NAME_OF_TOOL = re.compile(r"[+@][a-z-]+(?=[ :]+[a-z])")
 _TITLE = re.compile(r"(?<=[a-z])( *[:(]| +- ).*", re.DOTALL)
 _MENTIONS_DOWN = re.compile(r"down|backward|undo|roll ?back|rever[st]|drop below", re.IGNORECASE)
+_ADDS = re.compile(r"(create|insert)\b|alter\s+table\s+\S+\s+add\b", re.IGNORECASE)
 _END_OF_SQL = re.compile(r"; *(\*/|$)", re.MULTILINE)
 _MAX_HEADING_CHARS = 200
 
@@ -71,6 +73,8 @@ def require_no_down_heading(script: str, later: Sequence[str]) -> None:
 def _line_of_down_heading(text: str) -> int | None:
     comments = list(_comments_in(text))
     ups = [each for each in comments if each.says(_UP_WORDS, with_title=True)]
+    if not ups and _only_adds(text):
+        return None
     has_later_up = any(each.follows_change for each in ups)
     opening = [each for each in comments if not each.follows_change]
     if any(each.follows_change and each.text.lower().split() == ["--", "up"] for each in ups):
@@ -86,6 +90,11 @@ def _line_of_down_heading(text: str) -> int | None:
         if is_heading:
             return comment.line
     return None
+
+
+def _only_adds(text: str) -> bool:
+    changes = [sql[first_word_in(sql) :] for sql, _ in as_written(text).statements if not is_preamble(sql)]
+    return all(_ADDS.match(each) or not each or each.lower().startswith("commit") for each in changes)
 
 
 def _comments_in(text: str) -> Iterator[_Comment]:
