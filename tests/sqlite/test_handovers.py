@@ -160,6 +160,15 @@ def test_a_valid_change_passes(place, sql, expected):
     assert expected == deployed(place(roles("no action", "without rowid"), sql))
 
 
+@pytest.mark.parametrize("seed", ["replace", "delete from roles; insert"])
+def test_a_parent_that_keeps_another_unique_key_is_the_same(seed):
+    first = f"{roles()} alter table roles add label;"
+    assert deployed(database(first, f"{seed} into roles values (1, 'editor', 'a'), (2, 'trial', 'b')")) == BEFORE
+    with pytest.raises(Handover):
+        nameless = f"{first} update roles set name = null;"
+        deployed(database(nameless, f"{seed} into roles values (1, null, 'a'), (2, null, 'b')"))
+
+
 def test_turning_keys_off_for_a_script_allows_no_handover():
     with pytest.raises(Handover):
         deployed(database(roles(), f"pragma foreign_keys = off; {DELETE} {ADMIN} pragma foreign_keys = on"))

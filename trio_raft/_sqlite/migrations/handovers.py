@@ -2,7 +2,8 @@
 
 Foreign keys do not act during a switch.  If a script deletes a parent row, and another row then gets its key, the old
 children belong to that row, and SQLite's check finds nothing wrong.  So the trial compares each parent row that had
-children with the row that has its key now (``key_log.py``).  If the two differ:
+children with the row that has its key now (``key_log.py``): by another unique key, or else by all columns.  If the
+two differ:
 
     the present row has the key because                                    and it is
     SQLite chose its rowid, or an ``update`` moved either row              another parent
