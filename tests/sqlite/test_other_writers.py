@@ -51,7 +51,7 @@ async def test_an_edit_just_before_the_close_is_undone(one_node, path):
 EDIT = "update accounts set balance = 99"
 
 
-@pytest.mark.parametrize("script", [EDIT, f"pragma journal_mode = wal; {EDIT}", "drop table accounts", "vacuum"])
+@pytest.mark.parametrize("script", [EDIT, f"pragma journal_mode = delete; {EDIT}", "drop table accounts", "vacuum"])
 async def test_an_edit_of_a_stopped_node_s_file_is_undone(one_node, path, script, caplog):
     async with one_node(Bank(path)) as node:
         await open_first_account(node)
@@ -79,7 +79,13 @@ async def test_a_stopped_node_s_file_may_be_read_touched_moved_and_shrunk(one_no
         with closing(sqlite3.connect(path)) as db:
             db.executescript(f"begin; {EDIT}; rollback")
 
-    steps = [path.touch, move, read_without_node, begin_and_roll_back]
+    def move_by_backup():
+        with closing(sqlite3.connect(path)) as db, closing(sqlite3.connect(f"{path}.copy")) as copy:
+            db.execute("pragma journal_mode = wal")
+            db.backup(copy)
+        shutil.move(f"{path}.copy", path)
+
+    steps = [path.touch, move, read_without_node, begin_and_roll_back, move_by_backup]
     steps += [lambda: plain_rows(path, "select * from accounts"), lambda: vacuum(path, Bank, no_progress)]
     for number, step in enumerate(steps):
         async with one_node(Bank(path)) as node:
@@ -89,6 +95,28 @@ async def test_a_stopped_node_s_file_may_be_read_touched_moved_and_shrunk(one_no
         assert len(await node.query(Bank.balances())) == len(steps)
         assert plain_rows(path, "pragma journal_mode") == [("wal",)]
     assert "builds it again" not in caplog.text
+
+
+async def test_a_node_starts_and_stops_during_a_long_read(one_node, path, caplog):
+    async with one_node(Bank(path)) as node:
+        await open_first_account(node)
+    with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as reader:
+        reader.executescript("begin; select * from accounts")
+        for name in ("bob", "cy"):
+            async with one_node(Bank(path)) as node:
+                await node.propose(Bank.open(name, 0))
+        assert reader.execute("select count(*) from accounts").fetchall() == [(1,)]
+    assert "builds it again" not in caplog.text
+
+
+async def test_a_vacuum_hides_no_edit(one_node, path):
+    async with one_node(Bank(path)) as node:
+        await open_first_account(node)
+    with closing(sqlite3.connect(path)) as db:
+        db.executescript(EDIT)
+    vacuum(path, Bank, no_progress)
+    async with one_node(Bank(path)) as node:
+        assert await node.query(Bank.balances()) == {"ada": 10}
 
 
 async def test_another_program_may_read_and_checkpoint(one_node, path):

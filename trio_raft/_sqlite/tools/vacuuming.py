@@ -12,7 +12,7 @@ from trio_raft._errors import RecoveryRefused
 from trio_raft._sqlite import snapshots
 from trio_raft._sqlite.connections.connection import Connection
 from trio_raft._sqlite.connections.own_tables import read_label
-from trio_raft._sqlite.file import compaction
+from trio_raft._sqlite.file import compaction, seal
 from trio_raft._sqlite.file.integrity import passes
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft._sqlite.tools import offline
@@ -37,12 +37,11 @@ def vacuum(path: Path, kind: type[ReplicatedSQLite], progress: ReportProgress) -
     with offline.refusing(f"vacuum {path}"):
         _require_closed(path)
         before = path.stat().st_size
-        with offline.connected(path, machine.connection_opened) as db:
+        with seal.keeping(path), offline.connected(path, machine.connection_opened) as db:
             _require_suitable(db)
             with snapshots.temporary(path, snapshots.COMPACTED) as compacted:
                 offline.compact(db, compacted, progress)
                 _replace_pages(db, compacted, progress)
-            db.run("pragma main.journal_mode = wal")  # Or the node would take this for an edit (``file/seal.py``).
         return Sizes(before, path.stat().st_size)
 
 
