@@ -10,7 +10,7 @@ import pytest
 import trio_raft.recovery
 from tests.tools.support import add_snapshot, contents, is_only_reserved, simple_directory
 from trio_raft.__main__ import main
-from trio_raft._recovery.targets import filling
+from trio_raft._recovery.targets import MOVED_NAME, filling
 from trio_raft._storage.files import STAGING_NAME, OsFiles
 
 pytestmark = pytest.mark.usefixtures("shared_parser")
@@ -76,6 +76,36 @@ def test_the_directory_of_a_node_is_left_as_it_is(command):
     before = contents(simple_directory(Path("n1").absolute()))
     assert run(command) == 1
     assert contents(Path("n1")) == before
+
+
+@pytest.mark.usefixtures("sources")
+def test_a_directory_that_has_lost_its_log_is_left_as_it_is():
+    """The node's own refusal has the better steps, and it can start again once the log is back."""
+    Path("n1").mkdir()
+    Path("n1/applied.notes").touch()
+    assert run(RESTORE) == 1
+    assert [each.name for each in Path("n1").iterdir()] == ["applied.notes"]
+
+
+@pytest.mark.usefixtures("sources")
+def test_a_refusal_deletes_nothing_in_a_directory_with_other_files(capsys):
+    Path("n1", STAGING_NAME).mkdir(parents=True)
+    Path("n1", MOVED_NAME).write_text("audit.jsonl")
+    kept = [Path("n1", name) for name in ("letter", "audit.jsonl", f"{STAGING_NAME}/draft")]
+    for path in kept:
+        path.touch()
+    assert run(RESTORE) == 1
+    assert f"remove its subdirectory {STAGING_NAME}" in capsys.readouterr().err
+    assert all(path.exists() for path in kept)
+
+
+@pytest.mark.usefixtures("sources")
+def test_the_remains_of_an_older_release_s_command_are_no_obstacle():
+    """(O7)"""
+    Path("n1.partial").mkdir()
+    assert run(RESTORE.replace("backup", "short")) == 1
+    assert is_only_reserved("n1")
+    assert run(RESTORE) == 0
 
 
 @pytest.mark.usefixtures("sources")

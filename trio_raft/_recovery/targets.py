@@ -7,7 +7,7 @@ creating the subdirectory ``recovery.partial``.  No node starts while that is th
 The new files are written in that subdirectory, and moved up at the end, because the target may be a mount point, which
 cannot be replaced.  The subdirectory goes last.  Root's files go to the target's owner.
 
-House rule: a repeated command deletes only what an earlier one has written.
+House rule: a repeated command deletes only what an earlier one has written, and nothing if the target has other files.
 """
 
 import contextlib
@@ -16,11 +16,12 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from trio_raft._errors import DirectoryInUse, RaftError, RecoveryRefused
-from trio_raft._recovery.atomic import is_empty, refuse_if_there, write_file
+from trio_raft._recovery.atomic import is_empty, require_name, write_file
 from trio_raft._recovery.directories import is_directory, is_there, names_in
 from trio_raft._recovery.owners import giving_to_owner
 from trio_raft._storage.files import STAGING_NAME, LockHeld, OfflineFiles, read_file, storage_errors
 from trio_raft._storage.log_segments import segment_numbers
+from trio_raft._storage.note_files import NOTES_NAME
 
 MOVED_NAME = ".recovery.moved"
 """A file in the target that lists the names which are being moved up, so that a repeated command knows its own."""
@@ -74,7 +75,7 @@ def filling(files: OfflineFiles, target: Path) -> Iterator[Path]:
 def _reserved(files: OfflineFiles, target: Path) -> Iterator[None]:
     """Reserve and lock ``target``, and discard what an earlier command has left there."""
     if not (is_there(files, target) and is_directory(files, target)):
-        refuse_if_there(files, target)
+        require_name(files, target)
         with storage_errors(target, "creating"):
             files.make_directory(target)
     _refuse_data_of_node(files, target)
@@ -89,20 +90,23 @@ def _reserved(files: OfflineFiles, target: Path) -> Iterator[None]:
                 _remove_list(files, target)
                 with giving_to_owner(files, target):
                     files.make_directory(target / STAGING_NAME)
+            # Only now, because other files would not keep a node from starting empty.
+            if not is_empty([*{*files.list_directory(target)} - {STAGING_NAME, *_moved(files, target)}]):
+                undo = f"If you did not mean this directory, remove its subdirectory {STAGING_NAME}"
+                raise RecoveryRefused(f"{_not_empty(target)}. {undo}")
             _discard(files, target)
-        # Only now, because other files would not keep a node from starting empty.
-        if not is_empty([name for name in names_in(files, target) if name != STAGING_NAME]):
-            raise _not_empty(target)
         yield
 
 
 def _refuse_data_of_node(files: OfflineFiles, target: Path) -> None:
-    if STAGING_NAME not in names_in(files, target) and segment_numbers(files, target):
-        raise _not_empty(target)
+    """Raise RecoveryRefused if a node has run on ``target``.  Its notes prevent an empty start even without a log."""
+    names = names_in(files, target)
+    if STAGING_NAME not in names and (segment_numbers(files, target) or any(map(NOTES_NAME.fullmatch, names))):
+        raise RecoveryRefused(_not_empty(target))
 
 
-def _not_empty(target: Path) -> RecoveryRefused:
-    return RecoveryRefused(f"{target} exists already, and is not empty; choose a new name or an empty directory")
+def _not_empty(target: Path) -> str:
+    return f"{target} exists already, and is not empty; choose a new name or an empty directory"
 
 
 def _move_up(files: OfflineFiles, target: Path) -> None:
@@ -119,14 +123,21 @@ def _move_up(files: OfflineFiles, target: Path) -> None:
 
 def _discard(files: OfflineFiles, target: Path) -> None:
     """Remove the files of an unfinished command, and keep the reservation.  Raises OSError and StorageError."""
-    present = files.list_directory(target)
-    if MOVED_NAME in present:
-        moved = os.fsdecode(read_file(files, target / MOVED_NAME, max_bytes=MAX_MOVED_BYTES)).split("/")
-        for name in {*moved} & {*present}:
+    if moved := _moved(files, target):
+        for name in moved:
             files.remove(target / name)
         files.sync_directory(target)
-        _remove_list(files, target)
+    _remove_list(files, target)
     files.empty_directory(target / STAGING_NAME)
+
+
+def _moved(files: OfflineFiles, target: Path) -> set[str]:
+    """The names that an unfinished command has already moved up into ``target``."""
+    present = files.list_directory(target)
+    if MOVED_NAME not in present:
+        return set()
+    listed = os.fsdecode(read_file(files, target / MOVED_NAME, max_bytes=MAX_MOVED_BYTES)).split("/")
+    return {*listed} & {*present}
 
 
 def _remove_list(files: OfflineFiles, target: Path) -> None:
