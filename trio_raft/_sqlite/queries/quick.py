@@ -103,7 +103,7 @@ class QuickReaderPool(ReaderPool):
     """
 
     def __init__(self, connect: Callable[[], ReadConnection], file: OwnedFile, least_index: Callable[[], int]) -> None:
-        super().__init__(_needs_thread, lambda: file.is_untouched() or _needs_thread(), least_index)
+        super().__init__(_needs_thread, file.require_in_place, least_index)
         self.file = file
         self._connect_quick = connect
         self._is_opened = threading.Lock()
