@@ -129,6 +129,18 @@ async def test_join_example_runs(autojump_clock, monkeypatch):
         assert nodes[0].members["n4"].role == "voter"
 
 
+async def test_removal_example_runs(raft_cluster, capsys):
+    """The first run removes the member, and the second says that it is none."""
+    [source] = blocks("membership", "Remove a member")
+    code = compile(source, "membership", "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    async with raft_cluster(store.StoreMachine) as cluster:
+        await cluster.wait_leader()
+        await eval(code, {"node": cluster.nodes["n1"]})
+        assert capsys.readouterr().out == ""
+        await eval(code, {"node": cluster.nodes["n1"]})
+        assert capsys.readouterr().out == "n3 is no member. The members are n1 n2\n"
+
+
 async def test_guard_of_the_leader_runs(raft_cluster):
     """Only the leader passes the guard that the changelog shows."""
     [source], send_invoices = blocks("../CHANGELOG", "0.2.0"), AsyncMock()

@@ -153,12 +153,13 @@ def test_bytes_behind_the_end_are_refused() -> None:
 def test_newer_version_is_told_from_damage() -> None:
     """A snapshot of a later version is refused with that version; with a wrong checksum it is damage."""
     plain = msgpack.packb({"anything": 1})
-    checksum = snapshot_format.header_checksum(4, plain)
+    newer = snapshot_format.SNAPSHOT_VERSION + 1
+    checksum = snapshot_format.header_checksum(newer, plain)
     with pytest.raises(NewerSnapshot) as caught:
-        SnapshotParser().feed(HEADER.pack(b"tRsn", 4, len(plain), checksum) + plain)
-    assert caught.value.version == 4
+        SnapshotParser().feed(HEADER.pack(b"tRsn", newer, len(plain), checksum) + plain)
+    assert caught.value.version == newer
     with pytest.raises(BadSnapshot, match="checksum"):
-        SnapshotParser().feed(HEADER.pack(b"tRsn", 4, len(plain), checksum ^ 1) + plain)
+        SnapshotParser().feed(HEADER.pack(b"tRsn", newer, len(plain), checksum ^ 1) + plain)
     checksum = snapshot_format.header_checksum(0, plain)
     with pytest.raises(BadSnapshot, match="does not exist"):
         SnapshotParser().feed(HEADER.pack(b"tRsn", 0, len(plain), checksum) + plain)

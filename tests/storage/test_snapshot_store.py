@@ -34,6 +34,7 @@ from trio_raft._recovery.snapshot_reader import read_snapshot
 from trio_raft._storage import snapshot_files, snapshot_format
 from trio_raft._storage.files import Files, OsFiles
 from trio_raft._storage.snapshot_files import snapshot_path, verify_snapshot
+from trio_raft._storage.snapshot_format import SNAPSHOT_VERSION
 from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft.abc import Configuration, SnapshotsFound, StoredSnapshot
 from trio_raft.testing._world.disk import SimDisk
@@ -143,11 +144,12 @@ def test_open_refuses_a_newer_format() -> None:
     """A snapshot of a later version prevents the start; it does not count as damaged."""
     disk = disk_with(5)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(snapshot_format, "FIRST_VERSION", 4)
+        patch.setattr(snapshot_format, "FIRST_VERSION", SNAPSHOT_VERSION + 1)
         disk.overwrite(path_of(6), encoded(meta(6)))
     with pytest.raises(IncompatibleVersion) as caught:
         find(disk)
-    assert (caught.value.what, caught.value.found, caught.value.supported) == (str(path_of(6)), 4, 3)
+    assert caught.value.what == str(path_of(6))
+    assert (caught.value.found, caught.value.supported) == (SNAPSHOT_VERSION + 1, SNAPSHOT_VERSION)
 
 
 def test_open_refuses_another_cluster() -> None:
@@ -445,7 +447,7 @@ def test_receiver_remembers_what_was_wrong() -> None:
         receiver.finish()
     assert (caught.value.path.name, caught.value.offset) == ("snapshot-aa-1.partial", 0)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(snapshot_format, "FIRST_VERSION", 4)
+        patch.setattr(snapshot_format, "FIRST_VERSION", SNAPSHOT_VERSION + 1)
         newer = encoded(meta(6))
     receiver = store.receive(size=len(newer), digest="")
     receiver.write(newer)
