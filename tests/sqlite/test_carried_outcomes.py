@@ -9,6 +9,7 @@ from tests.sqlite.power_cuts import BATCHES, LONG, Orders, after_each_write, run
 from tests.sqlite.test_exactly_once import kill
 from tests.support.formats import held_at
 from trio_raft import StorageFull
+from trio_raft._calls.versions import LATEST_FORMAT
 from trio_raft._server.notes import NotesFile
 
 __all__ = ["kill"]
@@ -48,7 +49,7 @@ async def test_a_result_survives_a_kill_at_any_point_of_an_upgrade(one_node, pat
         kill.go_back()
         async with one_node(Later(path)) as node, node.session() as session:
             assert await session.propose(Orders.add(), key=key) == first
-        assert plain_rows(path, "select format, count(note is null) from _trio_raft, orders") == [(5, 1)]
+        assert plain_rows(path, "select format, count(note is null) from _trio_raft, orders") == [(LATEST_FORMAT, 1)]
 
 
 async def propose_again_after_restart(one_node, machine, path, command):
