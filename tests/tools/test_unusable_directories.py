@@ -23,7 +23,7 @@ def work(tmp_path):
     (tmp_path / "disk").chmod(0o700)
 
 
-def error_of(wrapper, arguments, work):
+def error_of(wrapper, arguments, work, leaves=()):
     if wrapper and not (
         shutil.which(wrapper[0]) and subprocess.run([*wrapper, "true"], cwd=work, check=False).returncode == 0
     ):
@@ -32,7 +32,7 @@ def error_of(wrapper, arguments, work):
     done = subprocess.run(command, cwd=work, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode in ((2,) if arguments.startswith("serve") else (1, 2))
     (line,) = done.stderr.splitlines()
-    assert not (work / "data").exists()
+    assert sorted(str(each.relative_to(work)) for each in [*work.glob("data"), *work.glob("data/*")]) == [*leaves]
     return line
 
 
@@ -78,4 +78,5 @@ def test_unreachable_client_certificate_is_not_called_missing(work):
 
 def test_unreachable_source_is_not_called_missing(work):
     (work / "disk").chmod(0)
-    assert "Permission denied" in error_of(without_privileges(), f"{IMPORT} disk/old.db --to data", work)
+    reserved = "data", "data/recovery.partial"
+    assert "Permission denied" in error_of(without_privileges(), f"{IMPORT} disk/old.db --to data", work, reserved)

@@ -56,7 +56,7 @@ def writing(path: Path) -> Iterator[int]:
         yield descriptor
 
 
-def write_all(descriptor: int, path: Path, blocks: Iterable[bytes]) -> None:
+def write_all(descriptor: int, path: Path, blocks: Iterable[bytes | bytearray]) -> None:
     """Write ``blocks`` to a stream, and sync it if it is a file.  Raises StorageError, and what ``blocks`` raises."""
     with storage_errors(path, "writing"):
         for block in blocks:

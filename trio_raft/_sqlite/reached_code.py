@@ -23,7 +23,7 @@ def code_of_class(cls: Any) -> list[Reached]:
     declaration = cls.__raft_declaration__
     commands = {each.method.name for each in declaration.commands.values()}
     apart = {"expire", "__init__", *declaration.methods} - commands
-    classes = [each for each in cls.__mro__[:-1] if each.__module__.partition(".")[0] != "trio_raft"]
+    classes: list[type] = [each for each in cls.__mro__[:-1] if each.__module__.partition(".")[0] != "trio_raft"]
     functions = [_function_in(member) for each in classes for member in vars(each).values()]
     found = [definition_of(each) for each in functions if isinstance(each, FunctionType)]
     methods = [each for each in found if isinstance(each, ast.FunctionDef)]
