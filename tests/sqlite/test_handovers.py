@@ -169,6 +169,15 @@ def test_a_parent_that_keeps_another_unique_key_is_the_same(seed):
         deployed(database(nameless, f"{seed} into roles values (1, null, 'a'), (2, null, 'b')"))
 
 
+@in_both
+@pytest.mark.parametrize("holders", ["", "insert into grants values ('eve', 0);"])
+def test_a_rebuild_may_rename_one_of_two_parents_that_look_alike(place, holders):
+    """The other is still found, but it has not moved."""
+    first = roles().replace("text unique", "text") + f"insert into roles values (0, 'trial'); {holders}"
+    sql = rebuild("select * from roles") + "update roles set name = 'trial 2' where id = 2"
+    assert ("bob", "trial 2") in deployed(place(first, sql))
+
+
 def test_turning_keys_off_for_a_script_allows_no_handover():
     with pytest.raises(Handover):
         deployed(database(roles(), f"pragma foreign_keys = off; {DELETE} {ADMIN} pragma foreign_keys = on"))

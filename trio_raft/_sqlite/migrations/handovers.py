@@ -133,6 +133,7 @@ class HandoverCheck:
         is_comparable = set(shown) <= set(self._log.tables().columns[key.parent])
         content = content_of("parent", shown) if is_comparable else "null"
         parents = f"main.{quoted(key.parent)} as parent"
+        saved = f"{_OF_PARENT} and kind = 'parent' and step = ?5"
         return f"""
             select old.key from {parents} cross join {LOG} as old
             on (old.name, old.columns, old.kind, old.step) = (?1, ?2, 'parent', ?5)
@@ -142,6 +143,7 @@ class HandoverCheck:
                 when {chosen} or ({would_act} and {replaced}) then true
                 when {replaced} or {restated}
                 then old.content in (select {content} from {parents} group by 1 having count(*) = 1)
+                    and old.content in (select content from {saved} group by 1 having count(*) = 1)
             end
         """
 
