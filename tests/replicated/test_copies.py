@@ -12,7 +12,7 @@ from tests.support.status import problem, problems, until_status
 from trio_raft import command
 from trio_raft._classes.copier import ClassCopier
 from trio_raft._cli.cluster.output import verification_lines
-from trio_raft._server.machine import hashing
+from trio_raft._server.divergence import hashing
 from trio_raft._server.snapshots import closing
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings

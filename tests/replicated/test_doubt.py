@@ -9,8 +9,8 @@ import trio_raft
 from tests.replicated.deploys import OLD, hotel, three_members
 from tests.replicated.doubts import SHORT_LOG, WITH_LOG, differ, kept_files, lead, left_in_doubt, problems
 from tests.replicated.test_fences import crash_into
-from trio_raft._server import guard
-from trio_raft._server.applying import record
+from trio_raft._server.divergence import recording
+from trio_raft._server.divergence.tasks import guard
 from trio_raft.events import Fenced, SnapshotFailed
 
 pytestmark = pytest.mark.slow
@@ -67,7 +67,7 @@ async def test_a_failure_after_another_outcome_is_a_refused_replay(raft_cluster,
     async def record_nothing(*_):
         pass
 
-    monkeypatch.setattr(record.ReplayRecorder, "_record_digest", record_nothing)
+    monkeypatch.setattr(recording.ReplayRecorder, "_record_digest", record_nothing)
     monkeypatch.setattr(Stock, "runs_in_thread", in_thread)
     async with raft_cluster(SavedStock, WITH_LOG) as cluster:
         cluster.expect_divergence()

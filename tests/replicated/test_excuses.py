@@ -11,9 +11,9 @@ from tests.replicated.graphs import restored
 from tests.replicated.node_snapshots import node_snapshot
 from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._classes.snapshots import to_the_end
+from trio_raft._server.divergence import digests
+from trio_raft._server.divergence.tolerated_differences import comparable_groups, skipped_attributes
 from trio_raft._server.machine.host import host_of
-from trio_raft._server.trust import digests
-from trio_raft._server.trust.excuses import comparable_groups, skipped_attributes
 from trio_raft._values.digest_parts import Topic, packed, parts_of, totals, unpacked, without_topic, without_traits
 
 HEAD = """

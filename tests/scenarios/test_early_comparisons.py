@@ -9,7 +9,7 @@ import trio
 
 import trio_raft
 from tests.sqlite.test_failed_migrations import NEW, OLD
-from trio_raft._server.status import early_comparison
+from trio_raft._server.divergence.tasks import early_comparison
 from trio_raft._state import hashing
 from trio_raft._values import digest_parts
 from trio_raft.testing import ClusterSettings

@@ -7,7 +7,7 @@ from unittest import mock
 from tests.tasks.parts import N1, make_config
 from trio_raft._errors import StorageFull
 from trio_raft._rules.trust import Trust
-from trio_raft._server.trust.member_trust import MemberTrust, SavedTrust
+from trio_raft._server.divergence.member_trust import MemberTrust, SavedTrust
 from trio_raft._settings.config import Timeouts
 from trio_raft.testing._world.environment import test_environment
 

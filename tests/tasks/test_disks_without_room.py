@@ -11,7 +11,7 @@ import trio_raft
 from tests.storage.support import open_descriptors
 from tests.support.extent import extent
 from trio_raft import Config, ConfigurationError, Limits, StorageError, StorageFull, open_node
-from trio_raft._server.applying import record
+from trio_raft._server.divergence import recording
 from trio_raft._sqlite.connections import full_disks
 from trio_raft._sqlite.writer import reporting_faults
 from trio_raft._storage.note_files import NoteFiles
@@ -161,7 +161,7 @@ async def test_file_system_without_a_size(tmp_path, monkeypatch):
 
 async def test_notes_unreadable_while_the_node_runs(tmp_path, monkeypatch):
     """A node that cannot read its notes for a moment goes on."""
-    monkeypatch.setattr(record, "RECORD_SECONDS", 0.01)
+    monkeypatch.setattr(recording, "RECORD_SECONDS", 0.01)
     read = NoteFiles.read
     refused = []
 
@@ -171,7 +171,7 @@ async def test_notes_unreadable_while_the_node_runs(tmp_path, monkeypatch):
         refused.append(path)
         raise PermissionError(errno.EACCES, "Permission denied")
 
-    monkeypatch.setattr(record, "SPARE_BYTES", -(1 << 20))  # So each note compacts the file, which reads it.
+    monkeypatch.setattr(recording, "SPARE_BYTES", -(1 << 20))  # So each note compacts the file, which reads it.
     async with opened(tmp_path, Counter) as node:
         await node.wait_leader()
         with monkeypatch.context() as patch:

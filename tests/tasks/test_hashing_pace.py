@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from trio_raft._server.machine import hashing
+from trio_raft._server.divergence import hashing
 from trio_raft._values.digest import StateOnDisk
 
 STEPS = 400

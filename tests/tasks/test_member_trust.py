@@ -12,9 +12,9 @@ from tests.tasks.doubting import SLOW, Member
 from trio_raft._errors import CannotApply, MemberFenced, SnapshotUnavailable
 from trio_raft._rules import trust as rules
 from trio_raft._rules.trust import ApplyCondition, Finding, Trust
+from trio_raft._server.divergence.member_trust import MemberTrust, RefusedReplay, SavedTrust, trust_named
+from trio_raft._server.divergence.refusal import WAIT_ELECTION_TIMEOUTS, repair_refusals
 from trio_raft._server.machine.host import MachineHost
-from trio_raft._server.trust.member_trust import MemberTrust, RefusedReplay, SavedTrust, trust_named
-from trio_raft._server.trust.refusal import WAIT_ELECTION_TIMEOUTS, repair_refusals
 from trio_raft._types.entry import LogPosition
 from trio_raft.events import Fenced, FenceLifted
 

@@ -14,11 +14,11 @@ from tests.support.extent import seeds
 from tests.tasks.parts import N2, N3
 from trio_raft._calls.method_results import MethodResult
 from trio_raft._errors import LogCorrupt, Rejected
-from trio_raft._server.trust import digests, outcomes, replay_record
-from trio_raft._server.trust.digests import Digest, Digests, indexes_in, report_key
-from trio_raft._server.trust.mismatches import REMEMBERED_SECONDS, UNDECIDED_SECONDS, Mismatches
-from trio_raft._server.trust.outcomes import UNKNOWN, OutcomeChecksums
-from trio_raft._server.trust.replay_record import RecordedState, ReplayRecord, note_of_changes
+from trio_raft._server.divergence import digests, outcomes, replay_record
+from trio_raft._server.divergence.digests import Digest, Digests, indexes_in, report_key
+from trio_raft._server.divergence.mismatches import REMEMBERED_SECONDS, UNDECIDED_SECONDS, Mismatches
+from trio_raft._server.divergence.outcomes import UNKNOWN, OutcomeChecksums
+from trio_raft._server.divergence.replay_record import RecordedState, ReplayRecord, note_of_changes
 from trio_raft._types.entry import LogPosition
 from trio_raft._values.digest_parts import Part, packed
 from trio_raft.abc import Committed

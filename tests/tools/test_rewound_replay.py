@@ -10,8 +10,8 @@ from tests.replicated.conftest import config, short_first_start
 from tests.replicated.deploys import DEARER, OLD, three_members
 from tests.tasks.test_outcome_checksums import record_of
 from tests.tools.test_rewind import go_back
-from trio_raft._server.trust.digests import Digest
-from trio_raft._server.trust.replay_record import RecordedState
+from trio_raft._server.divergence.digests import Digest
+from trio_raft._server.divergence.replay_record import RecordedState
 from trio_raft._types.entry import LogPosition
 
 __all__ = ["config", "short_first_start"]

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 from trio_raft._rules import trust as rules
 from trio_raft._rules.trust import ApplyCondition
-from trio_raft._server.trust.advice import problems_of_trust
-from trio_raft._server.trust.member_trust import MemberTrust, RefusedReplay, SavedTrust
+from trio_raft._server.divergence.advice import problems_of_trust
+from trio_raft._server.divergence.member_trust import MemberTrust, RefusedReplay, SavedTrust
 
 
 class Broken(enum.Enum):

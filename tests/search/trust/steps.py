@@ -6,7 +6,7 @@ from typing import NamedTuple
 from tests.search.trust.properties import Broken, require, require_answers, started_with
 from trio_raft._rules import trust as rules
 from trio_raft._rules.trust import ApplyCondition, Finding, Opinion, Trust
-from trio_raft._server.trust.member_trust import SavedTrust
+from trio_raft._server.divergence.member_trust import SavedTrust
 
 
 class Past(NamedTuple):

@@ -33,8 +33,6 @@ time::
 what the next start must know::
 
     machine_notes       keeps outcomes and expiries for a machine with its own storage
-    record              notes what the machine has done
-    replay              checks that it does the same again
     applied_note        tells ``trio-raft reject`` which entries were applied
     lag_note            says how far log time was behind the wall clock
 

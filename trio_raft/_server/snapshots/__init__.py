@@ -4,6 +4,5 @@
 
 * ``capturing`` turns the state into the header and the chunks of any snapshot.
 * ``closing`` takes a snapshot at an orderly close, so that the next start need not replay the log.
-* ``keeping`` saves a state that is in doubt before a leader's snapshot replaces it.
 * ``restarts`` sees to it that the log is compacted however often the node restarts.
 """

@@ -1,6 +1,6 @@
 """This package tells an operator how all members are, what is wrong, and whether their states are equal.
 
-Only the comparison of states changes what a server does (``trust/``).  Reading order:
+Nothing here changes what a server does; ``divergence/`` acts on a difference of states.  Reading order:
 
 * ``reporting`` makes one member's report of itself.
 * ``disks`` and ``figures`` add what its disks and its state machine show.
@@ -8,6 +8,5 @@ Only the comparison of states changes what a server does (``trust/``).  Reading 
 * ``judging`` turns the answers into the problems and the health of the cluster.
 * ``refusals`` finds who is at fault for a failed handshake, and ``client_limits`` which limit clients have reached.
 * ``listing`` asks all members for their clients.
-* ``verifying`` lets all members hash their states, and ``comparing`` says whose differs.
-* ``early_comparison`` asks for a comparison soon after a restart with a later state version.
+* ``comparing`` says whose state differs, by the digests in the reports.
 """

@@ -10,9 +10,9 @@ from contextlib import suppress
 from trio_raft._calls.versions import SECOND_FORMAT
 from trio_raft._errors import StorageFull
 from trio_raft._runtime.environment import Worker
+from trio_raft._server.divergence.replay_record import FIRST_SCHEME, ReplayRecord
 from trio_raft._server.machine.stored_data import StoredData
 from trio_raft._server.notes import RECORD_NOTES
-from trio_raft._server.trust.replay_record import FIRST_SCHEME, ReplayRecord
 from trio_raft._types.entry import LogIndex
 
 NOTES_NAME = "triggers"

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from trio_raft._errors import ConfigurationError, StorageFull
 from trio_raft._runtime.environment import Worker
+from trio_raft._server.divergence.member_trust import RefusedReplay
 from trio_raft._server.machine.stored_data import StoredData
-from trio_raft._server.trust.member_trust import RefusedReplay
 from trio_raft._types.entry import LogIndex
 
 MAX_PERIODS = 16

@@ -6,7 +6,7 @@ that may give its state says in its heartbeats that a snapshot will come, and se
 
 Meanwhile calls wait, as during any restore.  If no leader promises a snapshot, the member is fenced, but still asks.
 
-The operator's repair (``_server/repair/``) uses the same way to replace any wrong state.
+The operator's repair (``repair/``) uses the same way to replace any wrong state.
 
 House rule: it votes and stores entries all the time, because its log is not in doubt.  It applies none, and saves no
 state.

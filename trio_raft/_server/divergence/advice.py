@@ -13,7 +13,7 @@ import attrs
 
 from trio_raft._errors import IF_NOT_APPLIED, NEXT_STEP
 from trio_raft._rules.trust import ApplyCondition, Trust, permissions
-from trio_raft._server.trust.member_trust import MemberTrust, trust_named
+from trio_raft._server.divergence.member_trust import MemberTrust, trust_named
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Problem, ServerId, StatusReply
 

@@ -1,7 +1,7 @@
 """This module directs a repair.  Any member can do that, also a fenced one.
 
 Each round compares the states, lets a right member lead, and sends a ``RepairOrder`` to one wrong member.  That member
-fences itself, and acts as after a refused replay (``trust/refusal.py``): it applies nothing, saves its state, and takes
+fences itself, and acts as after a refused replay (``refusal.py``): it applies nothing, saves its state, and takes
 the leader's.  The next comparison lifts its fence.  Members go one at a time, because a member stores no entries during
 its transfer, and because an interrupted repair must leave somebody who can lead.
 
@@ -20,15 +20,15 @@ from trio_raft._calls.leader_calls import PauseWrites, TransferLeadership
 from trio_raft._errors import NoLeader, ProtocolError, TransferFailed
 from trio_raft._rules.repair import Situation, Step, last_of_a_tie, next_step, recommended
 from trio_raft._rules.trust import ApplyCondition, Trust
+from trio_raft._server.divergence.advice import MANUAL_WAY, is_fenced, trust_of
+from trio_raft._server.divergence.refusal import obey
+from trio_raft._server.divergence.repair.facts import applies, code_difference, facts_at, is_taking
+from trio_raft._server.divergence.repair.wording import NOT_DETERMINISTIC, refusal_text, why_not_kept
+from trio_raft._server.divergence.tasks.verifying import MAX_WAIT_SECONDS, Verifier
 from trio_raft._server.raft.core.server import Server
-from trio_raft._server.repair.facts import applies, code_difference, facts_at, is_taking
-from trio_raft._server.repair.wording import NOT_DETERMINISTIC, refusal_text, why_not_kept
 from trio_raft._server.requests.forwarding import ask_leader, find_read_index
 from trio_raft._server.status.comparing import digests_at
 from trio_raft._server.status.gathering import Answers, Gatherer, dial_for_status
-from trio_raft._server.status.verifying import MAX_WAIT_SECONDS, Verifier
-from trio_raft._server.trust.advice import MANUAL_WAY, is_fenced, trust_of
-from trio_raft._server.trust.refusal import obey
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.figure import size_text

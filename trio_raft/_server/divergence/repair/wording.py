@@ -17,9 +17,9 @@ from trio_raft._rules.repair import (
     recommended,
     soundest,
 )
-from trio_raft._server.repair.facts import can_all_load, code_difference, with_other_code
+from trio_raft._server.divergence.advice import MANUAL_WAY
+from trio_raft._server.divergence.repair.facts import can_all_load, code_difference, with_other_code
 from trio_raft._server.status.gathering import Answers
-from trio_raft._server.trust.advice import MANUAL_WAY
 from trio_raft._types.figure import size_text
 from trio_raft._types.messages import ServerId
 

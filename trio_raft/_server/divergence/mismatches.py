@@ -16,7 +16,7 @@ import attrs
 import trio
 
 from trio_raft._runtime.environment import Clock
-from trio_raft._server.trust.outcomes import OutcomeChecksums, Span
+from trio_raft._server.divergence.outcomes import OutcomeChecksums, Span
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
 from trio_raft.events import OutcomesDiffer

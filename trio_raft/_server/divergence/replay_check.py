@@ -1,4 +1,4 @@
-"""After a start, the machine must do again what it had recorded, and this module checks that (V2, ``record.py``).
+"""After a start, the machine must do again what it had recorded, and this module checks that (V2, ``recording.py``).
 
 A start applies the log again.  If a deploy has changed what old commands do, that would silently give another state.
 
@@ -6,7 +6,7 @@ A start applies the log again.  If a deploy has changed what old commands do, th
     after it                       a change that differs refuses the replay at its last entry
     with the machine's storage     it does so at once, before more is stored
 
-A refused replay stops a node that is alone.  For a member of a cluster, see ``trust/refusal.py``.
+A refused replay stops a node that is alone.  For a member of a cluster, see ``refusal.py``.
 
 House rule: ``Server.start_index`` is the last recorded entry, and ``last_applied`` reaches no checked entry before its
 check has passed.  So nothing is read from a state that differs, and no snapshot is taken of it.
@@ -16,12 +16,12 @@ import logging
 from collections import Counter
 
 from trio_raft._errors import UNDO_THE_DEPLOY, ReplayDiffers, advise_on_replay
-from trio_raft._server.machine.hashing import capture_now, hash_state
+from trio_raft._server.divergence.digests import Digest
+from trio_raft._server.divergence.hashing import capture_now, hash_state
+from trio_raft._server.divergence.outcomes import UNKNOWN
+from trio_raft._server.divergence.replay_record import RecordedState, ReplayRecord
+from trio_raft._server.divergence.tolerated_differences import comparable_parts, log_skipped, skipped_attributes
 from trio_raft._server.raft.core.server import Server
-from trio_raft._server.trust.digests import Digest
-from trio_raft._server.trust.excuses import comparable_parts, log_skipped, skipped_attributes
-from trio_raft._server.trust.outcomes import UNKNOWN
-from trio_raft._server.trust.replay_record import RecordedState, ReplayRecord
 from trio_raft._types.entry import LogIndex, LogPosition
 from trio_raft._values.digest_parts import Parts, changed_attributes
 

@@ -1,4 +1,4 @@
-"""A server records in its notes what its machine has done, so that a replay can be checked (V2, ``replay.py``).
+"""A server records in its notes what its machine has done, so that a replay can be checked (V2, ``replay_check.py``).
 
     a note has                                             it is written
     the checksums of the changes of some entries           every second
@@ -13,12 +13,12 @@ from contextlib import suppress
 
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._runtime.environment import Worker
+from trio_raft._server.divergence.digests import Digest
+from trio_raft._server.divergence.hashing import capture_now, hash_state
+from trio_raft._server.divergence.replay_record import RecordedState, ReplayRecord, note_of_changes
 from trio_raft._server.machine.copying import check_saveable, let_commands_pass, machines_turn
-from trio_raft._server.machine.hashing import capture_now, hash_state
 from trio_raft._server.notes import NotesFile
 from trio_raft._server.raft.core.server import Server
-from trio_raft._server.trust.digests import Digest
-from trio_raft._server.trust.replay_record import RecordedState, ReplayRecord, note_of_changes
 from trio_raft._types.entry import LogIndex, LogPosition
 
 RECORD_SECONDS = 1.0

@@ -7,7 +7,7 @@ rejected.  That of its *result* is what its caller gets.  Both are 0 for an entr
 
     who uses them        which            a difference
     the leader           both             starts a comparison of digests (``mismatches.py``)
-    a replay             the changes      refuses the replay (``applying/replay.py``)
+    a replay             the changes      refuses the replay (``replay_check.py``)
 
 A correct deploy may change results, for example by a new field.  So they only raise the question.
 

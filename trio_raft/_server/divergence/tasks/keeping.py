@@ -17,11 +17,11 @@ import attrs
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._rules.trust import permissions
 from trio_raft._runtime.environment import Worker
+from trio_raft._server.divergence.member_trust import SavedTrust
 from trio_raft._server.machine.copying import Capture, let_commands_pass, machines_turn
 from trio_raft._server.notes import FENCE_NOTES, NotesFile, kept_state_name
 from trio_raft._server.raft.core.server import Server
 from trio_raft._server.snapshots.capturing import UnreadPieces, capture_pieces, meta_at, next_step
-from trio_raft._server.trust.member_trust import SavedTrust
 from trio_raft._storage.snapshot_format import FOOTER, FOOTER_MAGIC, HEADER_MAGIC, SnapshotEncoder
 from trio_raft._types.entry import LogIndex
 

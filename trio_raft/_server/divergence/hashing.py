@@ -8,10 +8,10 @@ from functools import partial
 
 from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.real_time import cpu_seconds
+from trio_raft._server.divergence.digests import Digest
 from trio_raft._server.machine.copying import Capture
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.raft.core.server import Server
-from trio_raft._server.trust.digests import Digest
 from trio_raft._values import digest_parts
 from trio_raft._values.digest import StateOnDisk, digest_of
 

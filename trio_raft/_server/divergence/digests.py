@@ -1,9 +1,9 @@
-"""This module keeps digests of this server's state, so that members can compare them (``status/verifying.py``).
+"""This module keeps digests of this server's state, so that members can compare them (``tasks/verifying.py``).
 
 The leader appends a *mark*: a no-op entry with the data ``MARK``.  Every server calls ``StateMachine.state_digest``
 when it reaches that entry, so all look at the same state.  To earlier releases it is an ordinary no-op entry.
 
-A member that restarts with a higher ``state_version`` asks for two early marks (``status/early_comparison.py``), if its
+A member that restarts with a higher ``state_version`` asks for two early marks (``tasks/early_comparison.py``), if its
 state has at most about 10,000 small records.  A follower can do so only with the setting ``forwarding``.
 """
 

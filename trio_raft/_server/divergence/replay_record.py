@@ -1,6 +1,6 @@
 """This module reads and encodes the record against which a replay is checked (V2).
 
-The record has checksums of the changes of entries, and the digests of some states.  ``applying/record.py`` writes it.
+The record has checksums of the changes of entries, and the digests of some states.  ``recording.py`` writes it.
 
 A start checks only the last digest in the notes.  The earlier ones are for ``recover --as-of``, which cuts the record
 at its entry (``_recovery/rewind.py``).
@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 import attrs
 
 from trio_raft._errors import LogCorrupt
+from trio_raft._server.divergence.digests import Digest
+from trio_raft._server.divergence.outcomes import UNKNOWN, no_checksums
 from trio_raft._server.notes import NotesFile
-from trio_raft._server.trust.digests import Digest
-from trio_raft._server.trust.outcomes import UNKNOWN, no_checksums
 from trio_raft._types.entry import LOG_START, LogPosition
 from trio_raft._values.digest_parts import packed, unpacked
 

@@ -6,5 +6,5 @@
 * ``facts`` reads what the rule needs from the members' reports.
 * ``wording`` tells the operator why a step is refused, and how to choose a state.
 
-``trust/refusal.py`` has the side of the member that gets an order.
+``refusal.py`` has the side of the member that gets an order.
 """
