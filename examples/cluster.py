@@ -1,4 +1,4 @@
-"""A Raft cluster on this machine, for trying out failures: real processes, real sockets and real disk syncs.
+"""A Raft cluster on this host, for trying out failures: real processes, real sockets and real disk syncs.
 
 Without options it writes all the time and shows a live view; keys kill, pause and restart nodes. Without a terminal it
 is a tour of half a minute: writes, a killed leader, a restart. With --script it runs the given steps and prints a

@@ -34,7 +34,7 @@ async def remove(cluster: Cluster, child: Child, purpose: str) -> None:
 
 
 async def replace(cluster: Cluster, child: Child, purpose: str) -> None:
-    """Start a new node, and put it in the place of a member, as ``remove`` does with that."""
+    """Start a new node, and let it replace a member, which leaves as with ``remove``."""
     _require_member(cluster, child)
     new = cluster.new_node()
     await cluster.start(new)

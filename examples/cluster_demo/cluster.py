@@ -25,7 +25,7 @@ ROLES = ("voter", "joining", "learner")
 """What a member can be."""
 
 START_SECONDS = 30.0
-"""A node must listen within this time. Starting three interpreters takes seconds on a busy machine."""
+"""A node must listen within this time. Starting three interpreters takes seconds on a busy host."""
 
 
 class TimedOut(Exception):
@@ -141,7 +141,7 @@ class Cluster:
     def new_node(self) -> Child:
         """Make one more node. When it is started, it asks to join the cluster. Raises NotPossibleNow."""
         if len(self.members) >= MAX_NODES:
-            raise NotPossibleNow(f"the cluster has {MAX_NODES} nodes, and that is enough for one machine")
+            raise NotPossibleNow(f"the cluster has {MAX_NODES} nodes, and that is enough for one host")
         name = f"n{len(self.children) + 1}"
         known = [self.addresses[member] for member in self.members]
         self.addresses[name] = self._ports.new_address()

@@ -23,7 +23,7 @@ resume leader|follower|NAME   continue a node with SIGCONT; leader is the node t
 restart                       start every killed node; a paused node needs resume
 add                           start a new node, n4 after n3 and so on, and add it to the cluster
 remove leader|follower|NAME   remove a node from the cluster, for good
-replace leader|follower|NAME  start a new node, and put it in the place of this one
+replace leader|follower|NAME  start a new node, and let it replace this one
 wipe leader|follower|NAME     kill a node, empty its directory, and start it again
 rolling-restart               stop and start every node, one after the other, the leader last
 snapshot                      let the leader take a snapshot

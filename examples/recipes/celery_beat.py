@@ -1,9 +1,9 @@
-"""Run this in place of ``celery beat``, on any number of machines.  One of them sends the periodic tasks.
+"""Run this in place of ``celery beat``, on any number of hosts.  One of them sends the periodic tasks.
 
 * Intervals count from the recipe's first start.  A task that is due during a takeover or outage is sent once, late.
 * No run is sent twice, but a failure between recording and sending loses it.
 * Give each application its own namespace, and keep the hosts' clocks synchronised.
-* A ``beat_scheduler`` of your own must keep the last runs where all machines see them.
+* A ``beat_scheduler`` of your own must keep the last runs where all hosts see them.
 * ``beat_init`` is sent at each takeover.  Pass the log level and file to ``Beat``.
 * ``celery inspect ping`` gets no answer.
 """

@@ -4,7 +4,7 @@
 * On SIGTERM the process keeps the lock until its jobs have ended, so set ``grace`` and your supervisor's kill timeout
   above your longest job.
 * Runs are skipped silently during a takeover or a long outage.
-* Changes to jobs are forgotten, unless all machines share a job store.
+* Changes to jobs are forgotten, unless all hosts share a job store.
 * An ``interval`` job counts from the takeover, so give it a fixed ``start_date``, or frequent deploys keep it from
   running.
 * Jobs go on when their process loses the lock, so guard their writes with ``holding=lock``.  ``lock.check()`` also

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from trio_raft.sync import Job, Lock, connect_store
 
-FOLDER = Path(os.environ["PAYLOADS"])  # All machines share it.
+FOLDER = Path(os.environ["PAYLOADS"])  # All hosts share it.
 KEEP_SECONDS = 14 * 24 * 3600
 store = connect_store()
 
