@@ -9,7 +9,6 @@ import trio
 import trio_raft
 from tests.replicated.graphs import restored
 from tests.replicated.node_snapshots import node_snapshot
-from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._classes.snapshots import to_the_end
 from trio_raft._server.divergence import digests
 from trio_raft._server.divergence.tolerated_differences import comparable_groups, skipped_attributes
@@ -127,7 +126,7 @@ def program(kind, value, nesting="alone", fee=1):
 
 def parts(app, numbers=(1, 2), income=0):
     machine = app()
-    host_of(machine).set_format(THIRD_FORMAT)
+    host_of(machine).set_format(3)
     for n in numbers:
         machine.put(n)
     machine.income = income
@@ -154,7 +153,7 @@ def test_a_changed_type_excuses_no_other_attribute_in_a_replay():
         machine = App()
         machine.tags = kind("a")
         machine.log = log
-        host_of(machine).set_format(THIRD_FORMAT)
+        host_of(machine).set_format(3)
         return to_the_end(parts_of(host_of(machine).capture_for_digest()))[0]
 
     assert skipped(parts_with(list, ["a", b"b"]), parts_with(set, ["a"])) == {"tags"}

@@ -18,7 +18,6 @@ import trio
 import trio_raft
 from tests.replicated.graphs import digest
 from trio_raft import Rejected, command, query
-from trio_raft._calls.versions import SECOND_FORMAT, THIRD_FORMAT
 from trio_raft._classes import query_guard
 from trio_raft._server.machine.host import host_of
 from trio_raft.testing._checks.value_comparison import parts
@@ -97,7 +96,7 @@ def holder_of(factory):
             self.inner[0]["key"] = FACTORIES["hours"][1]
 
     machine = Holder()
-    host_of(machine).set_format(THIRD_FORMAT)
+    host_of(machine).set_format(3)
     machine.inner.append(defaultdict(factory, other="data"))
     return machine
 
@@ -121,7 +120,7 @@ def test_a_read_is_no_change_but_another_value_is(case):
 
 def test_the_key_counts_while_older_members_may_compare():
     machine = holder_of(int)
-    host_of(machine).set_format(SECOND_FORMAT)
+    host_of(machine).set_format(2)
     before = digest(machine)
     machine.inner[0]["key"]
     assert before != digest(machine)

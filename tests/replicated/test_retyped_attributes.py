@@ -10,7 +10,6 @@ import trio
 
 import trio_raft
 from tests.replicated.graphs import digest
-from trio_raft._calls.versions import THIRD_FORMAT
 from trio_raft._server.machine.host import host_of
 from trio_raft._values.digest_parts import retyped_attributes, unpacked
 
@@ -53,7 +52,7 @@ def are_compared(*kinds):
     """By the parts about types, which decide if a digest has no traits."""
     machines = [shop_of(kind)() for kind in kinds]
     for each in machines:
-        host_of(each).set_format(THIRD_FORMAT)
+        host_of(each).set_format(3)
     return not retyped_attributes(*(unpacked(digest(each)) for each in machines))
 
 

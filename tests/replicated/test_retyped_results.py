@@ -14,7 +14,6 @@ from tests.simulation.simulated import simulated
 from trio_raft import ReplicatedSQLite
 from trio_raft._calls.method_results import for_caller
 from trio_raft._calls.outcome_codec import OutcomeCodec
-from trio_raft._calls.versions import FIFTH_FORMAT, SIXTH_FORMAT
 from trio_raft._server.machine.host import host_of
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings, running_cluster
@@ -118,7 +117,7 @@ def test_a_result_that_means_the_same_is_read(old, new, result, expected):
     assert read_as(old, new, result) == (expected or result)
 
 
-@pytest.mark.parametrize(("number", "fields"), [(FIFTH_FORMAT, set()), (SIXTH_FORMAT, {"outline"})])
+@pytest.mark.parametrize(("number", "fields"), [(5, set()), (6, {"outline"})])
 def test_the_result_of_a_command_has_an_outline_only_from_format_6_on(number, fields):
     machine = shop(Order | Refund, Order(1))()
     host_of(machine).set_format(number)

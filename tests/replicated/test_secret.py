@@ -12,7 +12,7 @@ from tests.support.formats import held_at
 from tests.support.samples import opened
 from trio_raft import MembershipRefused, recovery
 from trio_raft.__main__ import main
-from trio_raft._calls.versions import LATEST_FORMAT
+from trio_raft._formats import LATEST_FORMAT
 from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.handshake import Handshake
 from trio_raft.testing import ClusterSettings, run, running_cluster

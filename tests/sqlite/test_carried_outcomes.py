@@ -9,7 +9,7 @@ from tests.sqlite.power_cuts import BATCHES, LONG, Orders, after_each_write, run
 from tests.sqlite.test_exactly_once import kill
 from tests.support.formats import held_at
 from trio_raft import StorageFull
-from trio_raft._calls.versions import LATEST_FORMAT
+from trio_raft._formats import LATEST_FORMAT
 from trio_raft._server.notes import NotesFile
 
 __all__ = ["kill"]

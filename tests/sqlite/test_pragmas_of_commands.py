@@ -9,7 +9,6 @@ import pytest
 from tests.sqlite.machines import Sql, plain_rows, together, with_migrations
 from tests.sqlite.test_like_sqlite import Drawn, comparable, contents, plain_outcome
 from tests.support.extent import seeds
-from trio_raft._calls.versions import FIFTH_FORMAT, SIXTH_FORMAT
 from trio_raft.abc import Committed
 
 KEYS = """
@@ -68,9 +67,9 @@ def test_what_belongs_to_one_connection_is_refused_from_the_sixth_format_on(sql)
     machine = with_migrations(KEYS)(":memory:")
     machine.run("insert into words values ('tea')")
     database = machine._raft_database
-    database.take_format(FIFTH_FORMAT, Committed(1, 1, None))
+    database.take_format(5, Committed(1, 1, None))
     machine.run(sql)  # Now Python has it in its cache.
-    database.take_format(SIXTH_FORMAT, Committed(2, 1, None))
+    database.take_format(6, Committed(2, 1, None))
     with pytest.raises(sqlite3.NotSupportedError, match="between members"):
         machine.run(sql)
     assert machine.run("select text as data_version from words ('tea')") == [("tea",)]

@@ -8,7 +8,6 @@ import trio
 
 from tests.sqlite.machines import Sql, with_migrations
 from tests.sqlite.test_scripts import TABLES, migrated
-from trio_raft._calls.versions import FIFTH_FORMAT
 from trio_raft._sqlite.migrations.migrations import MigrationFailed
 
 FAMILY = """
@@ -129,7 +128,7 @@ async def problems_of(cluster):
 async def test_an_old_down_section_replays_and_new_scripts_wait_for_the_sixth_format(raft_cluster, monkeypatch):
     both = f"{FAMILY} create table u (n);\n-- downgrade --\ndrop table u;"
     with monkeypatch.context() as older:
-        older.setattr("trio_raft._server.raft.core.server.LATEST_FORMAT", FIFTH_FORMAT)
+        older.setattr("trio_raft._server.raft.core.server.LATEST_FORMAT", 5)
         async with raft_cluster(with_migrations(both)) as cluster:
             assert await (await cluster.wait_leader()).query(Sql.rows(TABLES)) == [("c",), ("p",)]
             await cluster.deploy(with_migrations(both, "create table u (n);\n-- undo\ndrop table u;"))

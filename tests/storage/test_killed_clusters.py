@@ -12,7 +12,7 @@ from tests.support.releases import COMMITS
 from tests.support.samples import ARCHIVES, unpack
 from tests.tasks.conftest import without_syncs
 from trio_raft import testing
-from trio_raft._calls.versions import LATEST_FORMAT
+from trio_raft._formats import LATEST_FORMAT
 from trio_raft._runtime.environment import Environment
 from trio_raft.testing._world.environment import VirtualClock, VirtualWorkers
 

@@ -66,7 +66,7 @@ def _next_expiry(db: "WriteConnection", call: "partial[Any]") -> Any:
 
     If it writes, as release 0.6.0 allowed, it runs again in a savepoint that is undone.  A unit test gets an error.
     """
-    if not db.has_second_format:
+    if not db.rules.undoes_writes_of_next_expiry:
         return call()
     machine = call.args[0]
     database: Database = machine._raft_database  # noqa: SLF001

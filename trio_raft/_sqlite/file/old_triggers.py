@@ -7,7 +7,6 @@ snapshot at its first start, and warns if it must apply those entries again befo
 import logging
 from contextlib import suppress
 
-from trio_raft._calls.versions import SECOND_FORMAT
 from trio_raft._errors import StorageFull
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.divergence.replay_record import FIRST_SCHEME, ReplayRecord
@@ -17,13 +16,15 @@ from trio_raft._types.entry import LogIndex
 
 NOTES_NAME = "triggers"
 
+_FORMAT_OF_0_7 = 2
+
 
 async def note_start(stored: StoredData, file_format: int) -> LogIndex:
     """Record and return the last index that release 0.7.0 applied with its triggers, or 0.  Raises on read errors."""
     notes = stored.notes(NOTES_NAME)
     applied = stored.applied_index or 0
     record = await stored.run_blocking(Worker.JOURNAL, ReplayRecord.read, stored.notes(RECORD_NOTES))
-    if record.scheme == FIRST_SCHEME and (record.changes or file_format == SECOND_FORMAT):
+    if record.scheme == FIRST_SCHEME and (record.changes or file_format == _FORMAT_OF_0_7):
         last = max(applied, record.last.index)
         with suppress(StorageFull):
             await stored.run_blocking(Worker.JOURNAL, notes.replace, [last])

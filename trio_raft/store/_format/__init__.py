@@ -7,5 +7,5 @@ Reading order: ``commands_v1``, ``commands_v2``, ``commands_v3`` and ``commands_
 store format, and their limits), ``results`` (what they return), ``outcomes`` (how a job ends), ``batches`` (many
 commits in one command), ``records`` (a key's value as it is kept), ``operations`` (the transactions of ``raw``),
 ``schedules`` and ``run_history`` (what is kept of periodic work), ``own`` (the calls of the program's own machine),
-``namespaces`` (which calls a limited client may make).
+``namespaces`` (which calls a limited client may make), ``rules`` (what each format changes for earlier commands).
 """

@@ -1,15 +1,9 @@
 """What format 4 adds to the commands and queries of ``commands_v3.py``.
 
 Each of these commands changes a store to format 4, unless it is refused.  The leader refuses them while a member knows
-only format 3.  From then on, earlier commands follow these rules, too::
+only format 3.  From then on, earlier commands follow the ``rules.py`` of format 4, too.
 
-    rule                                                where
-    only a death earns a job spare attempts             ``_machine/attempts.py`` and ``_machine/workers.py``
-    what a failure adds to a job depends on the quota   ``_machine/failure_quota.py``
-    each limit has a reserve for those who use little   ``_machine/tally.py``
-    cron follows the calendar, and remembers its runs   ``_machine/schedules.py``
-
-House rule: once released, the names of these classes and fields never change, and neither do these rules.
+House rule: once released, the names of these classes and fields never change.
 """
 
 from itertools import chain

@@ -60,8 +60,7 @@ def figures_of(state: StoreState, time: float) -> Iterator[Figure]:
         is_full = numbered >= MAX_NUMBERED_LEASES
         shares = _shares(state.numbered.tally)
         yield Figure("store_numbered_leases", numbered, meaning, MAX_NUMBERED_LEASES, is_full, _REVOKE, shares)
-    # Format 1 records no due times.
-    if state.format >= 2 or len(jobs) == jobs.failed:
+    if state.rules.has_due_times or len(jobs) == jobs.failed:
         meaning = "Time since the oldest unfinished job became due, without failed jobs"
         yield Figure("store_oldest_job_seconds", round(jobs.age_of_oldest(time), 3), meaning)
     if schedules.by_name:

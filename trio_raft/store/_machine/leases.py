@@ -41,6 +41,7 @@ from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import FAILED, MIN_LEASE_SECONDS, Grant
 from trio_raft.store._format.namespaces import namespace_of
 from trio_raft.store._format.outcomes import JobOutcome
+from trio_raft.store._format.rules import FIRST_RULES
 from trio_raft.store._machine.attempts import SPARE_ATTEMPTS, after_attempt, failed_if_spent, isolated, with_delivery
 from trio_raft.store._machine.failure_quota import Space, within_quota
 from trio_raft.store._machine.jobs import Jobs, JobState
@@ -192,8 +193,8 @@ class Leases:
         self.jobs = jobs
         self.granted = 0
         """The serial number (``LeaseState.number``) of the latest lease granted."""
-        self.format = 1
-        """The store's current format version."""
+        self.rules = FIRST_RULES
+        """The rules of the store's present format."""
         self.time = 0.0
         """The log time of the entry that is being applied."""
         self.term = 0
@@ -229,7 +230,7 @@ class Leases:
         """Whether the limit on leases allows one more in the namespace of ``lease_id``."""
         if not self.is_full:
             return True
-        if self.format < 4:
+        if not self.rules.has_reserves:
             return False
         total = len(self.by_id) - self._shared
         return self.tally.admits(namespace_of(lease_id), 1, total=total, limit=MAX_LEASES)
@@ -309,7 +310,7 @@ class Leases:
             return
         if lease.worker:
             lease.term = self.term
-        if lease.has_company and self.format >= 4:
+        if lease.has_company and self.rules.spares_only_deaths:
             lease.has_company = False  # Its process has not died.
         if lease.renewed is not None:
             lease.renewed = self.time
@@ -508,7 +509,7 @@ class Leases:
 
     def _is_death(self, lease: LeaseState, outcome: JobOutcome) -> bool:
         """Whether the lease's end counts as the death of its process.  In format 3, a reported stall counts too."""
-        return outcome == JobOutcome.LOST and (self.format < 4 or lease.ends <= self.time)
+        return outcome == JobOutcome.LOST and (not self.rules.spares_only_deaths or lease.ends <= self.time)
 
     # ------------------------------------------------------------------------------------ jobs
 
@@ -517,7 +518,7 @@ class Leases:
 
         If ``taker`` is given, that lease goes on holding the job.
         """
-        if self.format >= 4:
+        if self.rules.limits_failures_by_quota:
             if taker is None:
                 job = failed_if_spent(job, self.time)
             job = within_quota(job, before, self._space())
@@ -536,11 +537,11 @@ class Leases:
             if lease.worker and lease.ends <= self.time:
                 job = with_delivery(job, lease.worker, lease.number)
         job = after_attempt(job, outcome, error, time=self.time, attempts=attempts, backoff=lease.backoff)
-        if self.format < 3:
+        if not self.rules.records_holders:
             return job
         if job.queue == before.queue + FAILED:
             job = job._replace(used=before.attempts + 1)
-            if self.format >= 4 and not self._is_death(lease, outcome):
+            if self.rules.spares_only_deaths and not self._is_death(lease, outcome):
                 job = job._replace(spent_by=job.spent_by or lease.number)
         return job._replace(holder=lease.value)
 
@@ -600,7 +601,7 @@ class Leases:
                 self._offer(taker, job)
                 continue
             self.jobs.take(job.id, taker.id)
-            if self.format >= 3:
+            if self.rules.records_holders:
                 taker.since = self.time
             self._hand_over(line, taker, (job.id, b"", job.attempts + 1))
         self._note_due(line, queue, deal)

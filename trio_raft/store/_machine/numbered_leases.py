@@ -27,6 +27,7 @@ from sortedcontainers import SortedList
 
 from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format.namespaces import OUTSIDE, RANDOM_BITS, hash_of
+from trio_raft.store._format.rules import FIRST_RULES
 from trio_raft.store._machine.tally import Tally
 
 MAX_NUMBERED_LEASES = 20_000
@@ -68,8 +69,8 @@ class NumberedLeases:
 
     def __init__(self) -> None:
         self.by_id: dict[bytes, NumberedLease] = {}
-        self.format = 1
-        """The store's current format version."""
+        self.rules = FIRST_RULES
+        """The rules of the store's present format."""
         self._ticked = 0.0
         """The log time of the last expiry check (``tick``)."""
         self._term = 0
@@ -165,7 +166,7 @@ class NumberedLeases:
             _discard(self._known, hashed, namespace)
 
     def _fits_reserve(self, lease_id: bytes) -> bool:
-        if self.format < 4:
+        if not self.rules.has_reserves:
             return False
         hashed = _hash_in(lease_id)
         user = self._user_of(hashed, self._count(hashed) + 1)

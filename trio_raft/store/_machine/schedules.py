@@ -153,7 +153,8 @@ class Schedules:
         if not self.is_full():
             return True
         total = len(self.by_name)
-        return self._leases.format >= 4 and self.tally.admits(namespace_of(name), 1, total=total, limit=MAX_SCHEDULES)
+        has_reserves = self._leases.rules.has_reserves
+        return has_reserves and self.tally.admits(namespace_of(name), 1, total=total, limit=MAX_SCHEDULES)
 
     def claim(self, claim: v3.StoreClaimV3, write: Write) -> Claim:
         """Set the schedule to the caller's period or cron expression, and give the caller the due run, if any."""
@@ -170,7 +171,7 @@ class Schedules:
         if (due or schedule.requested) and claim.lease and self._is_held_back(schedule):
             self.put(schedule)
             return Claim(time, next=time + max(self._held_until - self._leases.time, 1.0), lost=lost)
-        if due and claim.cron and self._leases.format >= 4:
+        if due and claim.cron and self._leases.rules.follows_calendar:
             self._record(claim.name, [Span(due, due, claim.following)])
         if schedule.requested and not due:
             # An operator who has mended the cause of a failure wants the work of that run.
@@ -187,10 +188,10 @@ class Schedules:
         """Return the schedule that ``claim`` names, or a new one, with its times on the clock that the claim uses."""
         old = self.by_name.get(claim.name)
         is_new_expression = bool(claim.cron) and (old is None or old.cron != claim.cron)
-        if is_new_expression and self._leases.format >= 4:
+        if is_new_expression and self._leases.rules.follows_calendar:
             self.histories[claim.name] = self._history(claim.name)._replace(since=self._leases.time)
         if old is None:
-            if is_new_expression and self._leases.format >= 4:
+            if is_new_expression and self._leases.rules.follows_calendar:
                 # Not a real run: this span marks when runs start to be owed, in case the calendar is set back.
                 self._record(claim.name, [Span(self.date, self.date, claim.following)])
             return self._new(claim)
@@ -203,7 +204,7 @@ class Schedules:
 
     def _decide(self, schedule: Schedule, claim: v3.StoreClaimV3, *, is_changed: bool) -> run_rules.Decision:
         time = self.time_of(claim)
-        if self._leases.format < 4:
+        if not self._leases.rules.follows_calendar:
             if claim.cron:
                 return run_rules.by_cron(schedule, claim, time)
             return run_rules.by_period(schedule, claim, time, claim.last)

@@ -20,6 +20,7 @@ import msgpack
 
 from trio_raft.store._format.commands_v1 import STAMP
 from trio_raft.store._format.records import revision_after, revision_of
+from trio_raft.store._format.rules import FIRST_RULES, StoreRules
 from trio_raft.store._format.run_history import history_in
 from trio_raft.store._format.schedules import schedule_in
 from trio_raft.store._machine.failure_quota import Space
@@ -94,8 +95,8 @@ class StoreState:
     """The store's whole replicated state: keys, history, jobs, leases, schedules and namespaces."""
 
     def __init__(self, notify: Callable[[Hashable], None]) -> None:
-        self.format = 1
-        """The store's format version.  It rises only once all members know the next, so all can read any snapshot."""
+        self.rules = FIRST_RULES
+        """The rules of the store's present format."""
         self.tally = Tally()
         """The bytes that each namespace uses."""
         self.keys = Keys(self.tally)
@@ -132,7 +133,7 @@ class StoreState:
 
     def overhead(self, *, owned_keys: int, jobs: int) -> int:
         """Return the extra bytes that the quota charges for this many jobs, and keys with a ttl or lease."""
-        if self.format == 1:
+        if not self.rules.charges_overhead:
             return 0
         return owned_keys * OWNER_BYTES + jobs * JOB_BYTES
 
@@ -140,9 +141,14 @@ class StoreState:
         size = self.size + self.overhead(owned_keys=0, jobs=1)
         return Space(size, self.quota, self.jobs.count_expired())
 
+    @property
+    def format(self) -> int:
+        """The number of the store's format.  It rises only once all members know the next, so all read any snapshot."""
+        return self.rules.number
+
     def upgrade(self, to: int) -> None:
         """Change to a later format."""
-        if self.format == 1:
+        if not self.rules.has_versions:
             self._begin_format_2()
         self._set_format(to)
 
@@ -156,9 +162,9 @@ class StoreState:
         self.quota = min(self.quota + self.size - size_before, MAX_QUOTA_BYTES)
 
     def _set_format(self, number: int) -> None:
-        self.format = number
-        self.leases.format = number
-        self.numbered.format = number
+        self.rules = StoreRules(number)
+        self.leases.rules = self.rules
+        self.numbered.rules = self.rules
 
     def announce(self, member: str, url: str) -> None:
         self.urls.pop(member, None)
@@ -174,7 +180,7 @@ class StoreState:
         return STAMP.pack(self.leases.term, self._tokens)
 
     def next_revision(self) -> bytes:
-        if self.format >= 3:
+        if self.rules.keeps_revisions_small:
             return revision_after(self.history.revision, self.leases.term)
         _, count = STAMP.unpack(self.history.revision)
         return STAMP.pack(self.leases.term, count + 1)
@@ -196,9 +202,9 @@ class StoreState:
             **self.numbered.capture(),
             "urls": list(self.urls.items()),
         }
-        if self.format >= 3:
+        if self.rules.has_schedules:
             captured["schedules"] = list(self.schedules.by_name.values())
-        if self.format >= 4:
+        if self.rules.has_namespaces:
             captured.update(self.namespaces.capture())
             captured.update(self.groups.capture())
             captured.update(self.schedules.capture())
@@ -207,11 +213,11 @@ class StoreState:
     def snapshot(self) -> Iterator[bytes]:
         captured = self.capture()
         last = _erased_section(captured["history"])
-        if self.format == 1:
+        if not self.rules.saves_jobs_together:
             return _packed(chain(_in_format_1(captured), last))
         if self.refused is not None:
             captured["refused"] = [self.refused]
-        if self.format >= 3:
+        if self.rules.has_schedules:
             captured["time"] = [self.leases.time]  # Only queries need it, until the next entry.
         return _packed(chain(_sections(captured), last))
 
@@ -237,7 +243,7 @@ class StoreState:
     def _restore_history(self, items: Iterable[Any]) -> None:
         for _, of_revision in groupby(items, key=revision_of):
             changes: list[KeyChange]
-            if self.format == 1:
+            if not self.rules.has_versions:
                 changes = [(key, record, kind, b"") for key, record, kind in of_revision]
             else:
                 changes = list(of_revision)
@@ -292,12 +298,12 @@ class StoreState:
     def _restore_store(self, item: Any) -> None:
         self.quota, self._tokens, self.leases.granted, self.keys.time, floor, *added = item
         self.history = KeyHistory(floor)
-        if self.format >= 2:
+        if self.rules.has_versions:
             tails_from, *_ = added
             self.keys.begin_tails(tails_from)
 
     def _restore_job(self, section_name: str, item: Any) -> None:
-        if self.format == 1:
+        if not self.rules.saves_jobs_together:
             job_id, value, attempts = item
             self.jobs.add(JobState(section_name, 0.0, job_id, value, attempts))
         else:
@@ -305,7 +311,7 @@ class StoreState:
 
     def _restore_lease(self, item: Any) -> None:
         lease = _lease_in(item)
-        if self.format == 1 and lease.kind == TAKE and lease.grant is not None:
+        if not self.rules.saves_jobs_together and lease.kind == TAKE and lease.grant is not None:
             job_id, value, attempt = lease.grant
             self.jobs.add(JobState(lease.name, 0.0, job_id, value, attempt - 1))
             lease.grant = job_id, b"", attempt

@@ -60,7 +60,7 @@ class Work:
         if self._own is not None:
             self._own.asked_in = self._leases.term  # Mark it as asked: the worker is here, so its query need not wake.
         failed = self._take_outcomes()
-        if self._state.format >= 4:
+        if self._state.rules.spares_only_deaths:
             self._delay_unreported_jobs()
         ended = self._renew_deliveries()
         self._wait_for_jobs()
@@ -110,7 +110,7 @@ class Work:
         command = self._command
         lease = self._delivery(number)
         if lease is not None:
-            if self._state.format >= 4 and outcome == JobOutcome.LOST and lease.is_holding:
+            if self._state.rules.spares_only_deaths and outcome == JobOutcome.LOST and lease.is_holding:
                 self._leases.renew(lease)  # So its end does not count as a death.
             queue = self._end_lease(lease, outcome, error)
             return queue == command.queue + FAILED
@@ -162,7 +162,7 @@ class Work:
     def _corrected(self, job: JobState, number: int, outcome: JobOutcome, error: bytes) -> JobState:
         queue = self._command.queue
         time = self._leases.time
-        if self._state.format < 4:
+        if not self._state.rules.spares_only_deaths:
             return corrected(job, queue, outcome, error, time)
         attempts = self._command.attempts
         return corrected_in_format_4(job, queue, outcome, error, time=time, number=number, attempts=attempts)

@@ -112,7 +112,7 @@ def _advice(call: MachineCall, error: BaseException, machine: object) -> str:
     if call.method == SWITCH:
         return SWITCH_FAILS if is_class else SWITCH_STOPS_CLUSTER
     if call.method != APPLY:
-        goes_on = is_class and isinstance(error, Exception) and not is_of_this_host(error, has_second_format=True)
+        goes_on = is_class and isinstance(error, Exception) and not is_of_this_host(error)
         return EXPIRY_FAILS if goes_on else EXPIRY_STOPS_CLUSTER
     if not isinstance(error, Exception):
         return NO_EXCEPTION
