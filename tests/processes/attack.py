@@ -26,7 +26,7 @@ from tests.support.ports import held_ports
 from tests.support.tls import Authority
 from trio_raft._transport.frames import Frame, FrameDecoder, encode_frame
 from trio_raft._types.messages import AppendEntries, Heartbeat, Hello, HelloReply, Incarnation, RequestVote
-from trio_raft._types.releases import FEATURES
+from trio_raft._types.releases import FEATURES, RELEASE
 
 NODES = ("n1", "n2", "n3")
 CLUSTER = "attacked"
@@ -189,6 +189,7 @@ class Attacker:
             purpose=purpose,
             max_frame_body=1 << 30,
             features=FEATURES,
+            release=RELEASE,
         )
 
     async def flood(self) -> None:

@@ -144,20 +144,20 @@ def offline_commands(directory, file, root):
 
 @pytest.fixture
 def old(monkeypatch):
-    """The ids of the nodes that pass for release 0.18.0.  Change an id's release only while its node is down."""
+    """The ids of the nodes that pass for release 0.19.0.  Change an id's release only while its node is down."""
     ids = set()
 
     def as_old(greet):
         def greeting(handshake, *arguments, **named):
             message = greet(handshake, *arguments, **named)
-            return attrs.evolve(message, release=18) if handshake.config.node_id in ids else message
+            return attrs.evolve(message, release=19) if handshake.config.node_id in ids else message
 
         return greeting
 
     common_format = Server.common_format
     monkeypatch.setattr(Handshake, "hello", as_old(Handshake.hello))
     monkeypatch.setattr(Handshake, "answer", as_old(Handshake.answer))
-    monkeypatch.setattr(Server, "common_format", lambda s, lead: 4 if s.node_id in ids else common_format(s, lead))
+    monkeypatch.setattr(Server, "common_format", lambda s, lead: 5 if s.node_id in ids else common_format(s, lead))
     return ids
 
 
@@ -175,21 +175,24 @@ async def restart_as(cluster, old, name, *, is_old):
 async def test_the_switch_waits_for_a_founder_even_while_it_is_down(raft_cluster, old):
     old.add("n3")
     async with raft_cluster(Wallet) as cluster:
-        assert await formats_soon(cluster) == {4}
+        assert await formats_soon(cluster) == {5}
         await cluster.kill("n3")
-        assert await formats_soon(cluster) == {4}
+        assert await formats_soon(cluster) == {5}
         await restart_as(cluster, old, "n3", is_old=False)
         assert await formats_soon(cluster) == {LATEST_FORMAT}
 
 
 @PROGRAMS
 @pytest.mark.parametrize("switches", [False, True])
-async def test_the_simulator_replays_each_command_in_its_format(raft_cluster, old, program, switches):
+async def test_the_simulator_replays_each_command_in_its_format(raft_cluster, monkeypatch, program, switches):
     """Its final check compares the snapshot with a replay of the log."""
-    old.add("n1")
+    monkeypatch.setattr(Server, "common_format", lambda *_: 4)
     async with raft_cluster(program, size=1) as cluster:
         await cluster.client().propose(program.write("a"))
-        await restart_as(cluster, old, "n1", is_old=not switches)
+        await cluster.kill("n1")
+        if switches:
+            monkeypatch.setattr(Server, "common_format", lambda *_: LATEST_FORMAT)
+        await cluster.restart("n1")
         await cluster.client().propose(program.write("b"))
         snapshot = await cluster.nodes["n1"].snapshot()
         assert snapshot.meta.machine_format == (LATEST_FORMAT if switches else 4)
@@ -200,7 +203,7 @@ async def test_the_switch_waits_for_a_learner(raft_cluster, old):
     async with raft_cluster(Wallet) as cluster:
         await (await cluster.wait_leader()).add_member(await cluster.start_new(), "n4:1", voter=False)
         await restart_as(cluster, old, "n3", is_old=False)
-        assert await formats_soon(cluster) == {4}
+        assert await formats_soon(cluster) == {5}
         await restart_as(cluster, old, "n4", is_old=False)
         assert await formats_soon(cluster) == {LATEST_FORMAT}
 
@@ -209,15 +212,15 @@ async def test_the_switch_waits_for_a_learner(raft_cluster, old):
 async def test_the_switch_waits_for_a_member_that_has_gone_back_unseen(raft_cluster, old, keeps_commit_index):
     old.add("n2")
     async with raft_cluster(Wallet) as cluster:
-        assert await formats_soon(cluster) == {4}
+        assert await formats_soon(cluster) == {5}
         for member in cluster.members.values():
             member.drops_commit_index = not keeps_commit_index
         await cluster.kill("n1", "n2", "n3")
         old.symmetric_difference_update(["n2", "n3"])
         await cluster.restart("n1", "n2")
-        assert await formats_soon(cluster) == {4}
+        assert await formats_soon(cluster) == {5}
         await cluster.restart("n3")
-        assert await formats_soon(cluster) == {4}
+        assert await formats_soon(cluster) == {5}
 
 
 @pytest.mark.parametrize("keeps_commit_index", [True, False])

@@ -44,9 +44,9 @@ class MemberStatus:
     False if it may only be cut off.
     """
     usage: tuple[ClientUsage, ...] = ()
-    """The connections and watches of the member's clients.  Empty if it serves none, or its version does not say."""
+    """The connections and watches of the member's clients.  Empty if it serves none."""
     state_version: int | None = None
-    """The latest ``StateMachine.state_version`` that the member agrees to switch to; 1 before release 0.6.0."""
+    """The latest ``StateMachine.state_version`` that the member agrees to switch to."""
     python_version: str = ""
     sqlite_version: str = ""
     """The member's version of SQLite; empty unless its state machine is a ``ReplicatedSQLite``."""

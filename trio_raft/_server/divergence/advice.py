@@ -1,7 +1,7 @@
 """This module words the remedies that ``status`` gives for states in doubt.
 
 A member knows only its own state.  But whether a repair can run, and what must come before it, depends on the others.
-So the remedy is made from the reports of all members.  It also replaces those that members of earlier releases send.
+So the remedy is made from the reports of all members.
 
 House rules: no I/O.  All problems about states that differ get the same remedy, so that none contradicts another.  No
 step may cost the cluster its quorum.
@@ -36,12 +36,6 @@ _OF_DEPLOY = ("mixed_code", "version_held_back", "paused")
 
 def is_fenced(report: StatusReply) -> bool:
     return any(each.code == "fenced" for each in report.problems)
-
-
-def _has_refused(report: StatusReply) -> bool:
-    """Has the member refused its replay?  Release 0.16.0 reports only its condition, but obeys no repair."""
-    is_stopped = report.condition in (ApplyCondition.WAITING.value, ApplyCondition.REFUSED.value)
-    return report.has_refused or (is_stopped and report.taken_at < 0)
 
 
 def trust_of(report: StatusReply) -> Trust:
@@ -169,7 +163,7 @@ class Advisor:
     def _for_difference(self) -> str:
         reports = self._reports
         voters = self._configuration.voters
-        refusals = [_has_refused(reports[each]) for each in voters if each in reports]
+        refusals = [reports[each].has_refused for each in voters if each in reports]
         next_step = _ASK_AGAIN if any(refusals) and all(map(self._may_refuse, voters)) else self._repair()
         if refusals.count(True) == len(voters):
             steps = [_GO_BACK]
@@ -196,7 +190,7 @@ class Advisor:
         A member refuses calls of earlier code when it gets them, and the next leader may be one that has refused them.
         """
         report = self._reports.get(voter)
-        return report is None or _has_refused(report) or (voter in self.possible_leaders() and report.role != "leader")
+        return report is None or report.has_refused or (voter in self.possible_leaders() and report.role != "leader")
 
     def _repair(self) -> str:
         """The step that makes the states equal."""

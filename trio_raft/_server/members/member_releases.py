@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from trio_raft._server.members.member_facts import MemberFacts
 from trio_raft._types.messages import ServerId
-from trio_raft._types.releases import RELEASE, UNNAMED_RELEASE
+from trio_raft._types.releases import OLDEST_RELEASE, RELEASE
 
 
 class MemberReleases(MemberFacts[int]):
@@ -18,4 +18,4 @@ class MemberReleases(MemberFacts[int]):
 
     def oldest(self, members: Iterable[ServerId]) -> int:
         """The oldest release that one of ``members`` may run; without members, this release."""
-        return min((self.told.get(member, UNNAMED_RELEASE) for member in members), default=RELEASE)
+        return min((self.told.get(member, OLDEST_RELEASE) for member in members), default=RELEASE)

@@ -20,7 +20,7 @@ from trio_raft._calls.leader_calls import PauseWrites, TransferLeadership
 from trio_raft._errors import NoLeader, ProtocolError, TransferFailed
 from trio_raft._rules.repair import Situation, Step, last_of_a_tie, next_step, recommended
 from trio_raft._rules.trust import ApplyCondition, Trust
-from trio_raft._server.divergence.advice import MANUAL_WAY, is_fenced, trust_of
+from trio_raft._server.divergence.advice import is_fenced, trust_of
 from trio_raft._server.divergence.refusal import obey
 from trio_raft._server.divergence.repair.facts import applies, code_difference, facts_at, is_taking
 from trio_raft._server.divergence.repair.wording import NOT_DETERMINISTIC, refusal_text, why_not_kept
@@ -321,11 +321,6 @@ class Repair:
         for member, report in sorted(answers.reports.items()):
             if report.kept_file:
                 self._kept_files[member, report.kept_file] = report.kept_bytes
-            if report.taken_at < 0:
-                raise ValueError(
-                    f"{member} runs trio_raft {report.version}, which is too old for a repair. Upgrade it, and leave "
-                    f"your own code there as it is. If you cannot, {MANUAL_WAY}"
-                )
             if report.condition == ApplyCondition.HALTED.value:
                 raise ValueError(f"{member} has halted, which no other state cures. Follow trio-raft status")
         return answers
