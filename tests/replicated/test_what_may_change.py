@@ -12,7 +12,7 @@ from tests.replicated.graphs import restored
 from tests.simulation.simulated import simulated
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.bulk_copy import bulk_copy
-from trio_raft._classes.sharing import shared_in
+from trio_raft._legacy.shared_objects import shared_in
 from trio_raft.testing import ClusterSettings, running_cluster
 
 

@@ -191,10 +191,9 @@ def test_the_recorded_state_is_kept_until_its_entry_is_forgotten():
         assert record_of(record.notes()) == ReplayRecord(state=expected)
 
 
-def test_only_checksums_of_the_first_scheme_are_where_release_0_7_reads_them():
+def test_a_note_without_a_scheme_has_checksums_of_the_first():
     changes = array("I", [7])
-    for scheme, expected in (1, changes.tobytes()), (2, b""):
-        assert zlib.decompress(note_of_changes(LogPosition(5, 2), changes, scheme)[3]) == expected
+    assert record_of([(0, 5, 2, zlib.compress(changes))]) == ReplayRecord(LogPosition(5, 2), changes, scheme=1)
 
 
 def test_a_damaged_record_checks_nothing(caplog):

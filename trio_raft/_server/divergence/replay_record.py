@@ -136,8 +136,5 @@ def _thinned(states: list[RecordedState]) -> list[RecordedState]:
 
 
 def note_of_changes(last: LogPosition, changes: "array[int]", scheme: int) -> object:
-    data = zlib.compress(changes, 1)
-    if scheme == FIRST_SCHEME:
-        return _CHANGES, last.index, last.term, data
-    # Release 0.7.0 finds no checksums in this note, and ignores the further items.
-    return _CHANGES, last.index, last.term, zlib.compress(b""), scheme, data
+    """Encode the checksums of the entries up to ``last``.  Earlier notes may end with them, in place of the None."""
+    return _CHANGES, last.index, last.term, None, scheme, zlib.compress(changes, 1)

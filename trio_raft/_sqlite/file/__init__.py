@@ -10,5 +10,4 @@
 * ``secure_delete.py``: erases deleted rows only while the disk has room for that.
 * ``full_text.py``: keeps the words of deleted rows out of a snapshot.
 * ``runtimes.py``: notices an upgrade of SQLite or Python.
-* ``old_triggers.py``: notices entries that release 0.7.0 has applied.
 """

@@ -1,7 +1,7 @@
 """Lists the fields of the records and the parameters of the methods in a type, with their defaults.
 
-Stored data may lack a field or a parameter, and then means its default.  So ``evolution.py`` and ``first_format.py``
-need to know them.
+Stored data may lack a field or a parameter, and then means its default.  So ``_classes/evolution.py`` and
+``_legacy/class_snapshots.py`` need to know them.
 """
 
 from collections.abc import Mapping

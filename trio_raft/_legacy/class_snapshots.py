@@ -1,10 +1,11 @@
 """Writes and reads the snapshots of release 0.6.0, which stores a state by its annotations, like a command.
 
-They are written only while a cluster may have a member of that release.  Each is a series of msgpack values::
+They are still written until a cluster from that release has switched its format, and for the defaults that
+``_classes/evolution.py`` stores.  Each is a series of msgpack values::
 
     HEADER
     [name, is_default, field_defaults, label, count]     for each attribute, followed by ``count`` slices:
-    [data, marks]                                        the codec's bytes, and the inner marks of ``sharing.py``
+    [data, marks]                                        the codec's bytes, and the inner marks of shared objects
 
 A reader skips an attribute that it lacks if that still has its default.  So it does with a field of a record, for
 which ``field_defaults`` has ``{class: {field: packed default}}``.  That lets older code read the snapshots of newer
@@ -24,12 +25,12 @@ import attrs
 import msgpack
 
 from trio_raft._calls.command_codec import PREFIXES, CommandCodec
-from trio_raft._classes.defaults import GroupedShapes, unpacked
-from trio_raft._classes.sharing import joined, marks_of, shared_in
+from trio_raft._legacy.shared_objects import joined, marks_of, shared_in
 from trio_raft._log_text import with_log_text
 from trio_raft._state.building import lost_attribute
 from trio_raft._values import classes, records
 from trio_raft._values.containers import Alternative
+from trio_raft._values.groups import GroupedShapes, unpacked
 from trio_raft._values.hints import Hint, name_of
 from trio_raft._values.plain import PRIMITIVES, Budget, Exhausted, Shape
 from trio_raft._values.results import also_from_union, why_unreadable
