@@ -15,7 +15,10 @@ def names_in_force(rules):
 
 @pytest.mark.parametrize(
     ("table", "checksums"),
-    [(FormatRules, [0, 0, 0, 0, 0]), (StoreRules, [0, 0, 0, 0])],
+    [
+        (FormatRules, [0, 1657858046, 1713909964, 3430504995, 3953617949]),
+        (StoreRules, [0, 1429661020, 663318245, 4133593877]),
+    ],
 )
 def test_no_released_format_gains_or_loses_a_rule(table, checksums):
     """Only a rule's new name may change a checksum."""
