@@ -180,6 +180,23 @@ async def test_operator_lists_the_clients_of_all_members(raft_cluster):
                 await cluster.start(member)
 
 
+@pytest.mark.parametrize(("seconds", "missing"), [(1.5, []), (2.5, ["n2"])])
+async def test_list_lacks_a_stalled_member_only_after_two_dials(raft_cluster, seconds, missing):
+    async def resume_later():
+        await trio.sleep(seconds)
+        cluster.resume("n2")
+
+    async with raft_cluster(Open, SETTINGS) as cluster, AsyncExitStack() as stack:
+        await caught_up(cluster)
+        operator = await stack.enter_async_context(cluster.open_client("operator"))
+        cluster.network.refuse("n2", source="operator")
+        await operator.query("now")
+        cluster.pause("n2")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(resume_later)
+            assert [*(await list_clients(operator)).missing] == missing
+
+
 async def test_list_says_that_it_needs_a_free_place(raft_cluster):
     async with raft_cluster(Open, attrs.evolve(ALONE, max_clients=1)) as cluster, AsyncExitStack() as stack:
         with pytest.raises(NoLeader, match="raise max_clients"):
