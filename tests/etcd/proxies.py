@@ -45,10 +45,14 @@ def haproxy(directory, cluster, text, *, before=()):
     with held_ports() as [port]:
         file = directory / "haproxy.cfg"
         file.write_text(text.replace("bind :2379", f"bind 127.0.0.1:{port}"))
-        # Without -n, it allocates memory for as many connections as the hard limit of open files allows.
-        command = [*before, _program("haproxy", "haproxy"), "-db", "-n", "100", "-f", file]
+        command = [*before, *haproxy_command(file)]
         with _serving(Server("haproxy", command, port, directory, context=cluster.members[0].context)) as proxy:
             yield proxy
+
+
+def haproxy_command(file):
+    # Without -n, it allocates memory for as many connections as the hard limit of open files allows.
+    return [_program("haproxy", "haproxy"), "-db", "-n", "100", "-f", file]
 
 
 @contextmanager

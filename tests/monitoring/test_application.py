@@ -21,7 +21,7 @@ from tests.support.manual import blocks
 from tests.sync.support import plain_node
 from trio_raft import monitoring
 
-LIVE_ROUTES = ("status", "metrics", "livez", "readyz")
+LIVE_ROUTES = ("status", "metrics", "livez", "readyz", "health")
 
 
 def in_starlette(application, prefix):
@@ -160,7 +160,8 @@ async def test_status_without_a_quorum_and_after_the_end(raft_cluster):
         await trio.sleep(0.2)
         for route in LIVE_ROUTES:
             response = await web.get(route)
-            assert (response.status_code, response.text) == (503, "the node is closed\n")
+            text = "not serving: it knows no leader\n" if route == "health" else "the node is closed\n"
+            assert (response.status_code, response.text) == (503, text)
 
 
 class Indiscreet(Notes):
@@ -223,9 +224,9 @@ async def test_readers_share_rounds_and_bodies(raft_cluster, monkeypatch):
                 readers.start_soon(application, {"type": "http", "method": "GET", "path": f"/{route}"}, None, stall)
             await trio.sleep(0.005)
         await trio.sleep(2)
-        assert len(bodies) == 800
+        assert len(bodies) == 200 * len(LIVE_ROUTES)
         assert len(rounds) <= 3
-        assert len(set(map(id, bodies))) <= 4 * 11
+        assert len(set(map(id, bodies))) <= len(LIVE_ROUTES) * 11
         assert (await client_of(application).get("/status")).status_code == 200
         readers.cancel_scope.cancel()
 

@@ -191,6 +191,7 @@ def test_member_has_tls_and_monitoring_and_answers_sql(site, monkeypatch):
     with httpx2.Client(base_url=url, timeout=TIMEOUT_SECONDS, trust_env=False) as http:
         assert [http.get(path).status_code for path in ("", "livez", "status", "metrics")] == [200] * 4
         until(lambda: http.get("readyz").status_code == 200)
+        until(lambda: http.get("health").status_code == 200)
     assert [path.name for path in site.directory.rglob("*.db")] == ["own.db"]
 
 
