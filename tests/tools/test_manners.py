@@ -92,6 +92,9 @@ def test_without_a_command_the_help_is_an_error(capsys, line):
         ("put a b --type jsn", "did you mean json?"),
         ("lock a --tll 1 -- true", "did you mean --ttl?"),
         ("lock a ls -l", "put -- before the command"),
+        ("put a -x1", "a value that begins with a dash needs -- before it, as in: -- -x1"),
+        ("queue push mail --urgent", "needs -- before it, as in: -- --urgent"),
+        ("put a b -x1", "unrecognized arguments: -x1"),
         ("-d data status", "put -d after the command"),
     ],
 )

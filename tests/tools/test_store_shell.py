@@ -221,6 +221,13 @@ def test_empty_input_is_refused(store, tool, monkeypatch, command, kind, data):
     assert (store.get("piped").value, len(store.list_jobs("piped").items)) == ("kept", 0)
 
 
+def test_a_value_that_begins_with_a_dash_is_stored_as_its_error_advises(store, tool):
+    refused = tool("put", "dashed", "-x1")
+    assert (refused.status, store.get("dashed")) == (2, None)
+    assert tool("put", "dashed", *refused.err.rpartition("as in: ")[2].split()).status == 0
+    assert store.get("dashed").value == "-x1"
+
+
 def test_a_newline_is_a_value_of_bytes(store, tool, monkeypatch):
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\n")))
     assert (tool("put", "newline", "--type", "bytes").status, store.get("newline").value) == (0, b"\n")
