@@ -40,6 +40,13 @@ async def test_an_unreachable_member_has_no_line(status):
     assert runtimes(status) == [f"Python {platform.python_version()}, state_version 1: n1, n2"]
 
 
+@pytest.mark.parametrize(("version", "migrations"), [(2, "1 migration"), (3, "2 migrations")])
+async def test_a_databases_version_is_explained_by_its_migrations(status, version, migrations):
+    status["members"][0].update(DATABASE)
+    lines = status_lines(status | {"state_version": version})
+    assert f"The database has run {migrations}, so the cluster is at state_version {version}." in lines
+
+
 def test_digests_of_another_release_are_not_called_equal_or_diverged():
     found = {"index": 5, "digests": {"n1": "0/p1:aa", "n2": "0/p1:aa", "n3": "0:bb"}, "diverged": [], "missing": ["n3"]}
     *_, sentence = verification_lines(found | {"problems": []})
