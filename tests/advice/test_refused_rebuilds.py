@@ -83,8 +83,8 @@ def other_causes(error):
 
 
 def require_step_for_file(text, config):
-    steps = "If you have not yet begun", "move that file away", "Start the earlier code", "keep the file", "each later"
-    says(text, f"{file_of(config)} may hold wrong rows", *steps, "accept_replay=", "'A refused rebuild'")
+    says(text, f"{file_of(config)} may hold wrong rows", "the earlier code", "accept_replay=", "'A refused rebuild'")
+    says(section("A refused rebuild"), "Move the file away", "only once", "Start the code", "Keep the file")
     assert "unchanged" not in text
 
 
@@ -123,7 +123,9 @@ async def test_each_code_in_turn_rebuilds_the_database_across_two_unpaused_deplo
     for code in FIRST, FIRST, SECOND, SECOND:
         require_step_for_file(await refusal(config, code), config)
     assert await serve(config, THIRD) == [100, 200, 200, 400, 300, 600]
-    says(section("A refused rebuild"), "Move the file away", "Keep the file, and start each later code in turn")
+    says(
+        section("A refused rebuild"), "Move the file away", "Keep the file, and start each later build of your program"
+    )
 
 
 async def test_a_restart_after_a_power_cut_does_not_mention_the_file(config, tmp_path):
@@ -139,7 +141,7 @@ async def test_a_restart_after_a_power_cut_does_not_mention_the_file(config, tmp
     for file in files:
         shutil.copy(synced / file.name, file)
     text = await refusal(config, SECOND)
-    says(text, "its log is unchanged", "If you have just changed", "start the earlier code", "'A refused replay'")
+    says(text, "its log is unchanged", "After a deploy", "start the earlier code", "'A refused replay'")
     assert not re.search(rf"{file_of(config).name}|-wal|rebuil|wrong rows", text)
     assert await serve(config, FIRST) == [100, 200]
 

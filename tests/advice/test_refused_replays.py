@@ -8,7 +8,7 @@ from tests.advice.test_deploys import says
 from tests.replicated.deploys import hotel
 from tests.replicated.doubts import WITH_LOG, both_kinds, differ, income, lead, left_in_doubt, pay, problems, rebuild
 
-GO_BACK = "Stop the writers, and keep them stopped while you go back to the earlier code"
+GO_BACK = "stop the writers, and then go back to the earlier code"
 
 
 def of_size(size):
@@ -82,7 +82,7 @@ async def test_the_voters_go_back_without_waiting_for_a_learner(raft_cluster):
         await cluster.kill(learner)
         await rebuild(cluster, hotel(fee=1), *voters)
         remedy = (await problems(cluster.nodes["n1"], "fenced"))["n1"].remedy
-        assert remedy.startswith(GO_BACK)
+        assert remedy.startswith(f"Every member has refused its replay, so {GO_BACK}")
         await go_back(cluster, hotel, voters)
 
 

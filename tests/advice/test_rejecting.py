@@ -163,7 +163,7 @@ async def test_members_that_cannot_undo_a_rejection_are_replaced_one_at_a_time(r
 
 
 @pytest.mark.parametrize("halted", [["n1"], ["n1", "n2", "n3"]])
-async def test_the_log_of_a_halted_member_says_how_to_check_before_a_rejection(raft_cluster, halted):
+async def test_only_status_offers_to_reject_the_entry_of_a_halted_member(raft_cluster, halted):
     async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
         cluster.expect_divergence()
         await (await cluster.wait_leader()).propose(Old.add("before"))
@@ -176,12 +176,13 @@ async def test_the_log_of_a_halted_member_says_how_to_check_before_a_rejection(r
         await trio.sleep(10)
         node = cluster.nodes["n1"]
         [logged] = [event for _, event in node.recent_events() if isinstance(event, Fenced)]
-        says(logged, "go back to the earlier code", "status shows all fenced at it", f"accept_replay={ticket.index}")
+        says(logged, "Add the guard", "go back to the earlier code", "'A halted member'")
+        assert "accept_replay" not in str(logged)
         fenced = await problems(node, "fenced")
         assert sorted(fenced) == halted
         await cluster.kill(*halted)
         if len(fenced) == 3:
-            assert len(fenced["n1"].remedy + " /var/lib/trio-raft --index 1234567 --term 123") <= MAX_TEXT
+            assert fenced["n1"].remedy.endswith(f"restart all with accept_replay={ticket.index}")
             config_of = cluster._config_of
             cluster._config_of = lambda each: attrs.evolve(config_of(each), accept_replay=ticket.index)
         else:
@@ -206,7 +207,7 @@ async def test_a_quarantined_member_is_emptied_once_another_serves_the_right_dat
         cluster.heal()
         await trio.sleep(10)
         [event] = cluster.seen("n1", Quarantined)
-        says(event, "Keep its data directory", "Check with trio-raft status", "Only then move", "join", "'Quarantine'")
+        says(event, "Keep its data directory", "Check with trio-raft status", "and then follow", "'Quarantine'")
         assert (await cluster.nodes["n2"].status()).leader in others
         assert cluster.commands("n2") == [b"kept"]
         await wipe(cluster, "n1")
@@ -277,7 +278,7 @@ async def test_all_members_rebuild_a_missing_database_by_each_way_of_the_error(c
         with pytest.raises(ConfigurationError) as refusal:
             await pay_on_all([config])
         await until_released(config)
-        says(refusal.value, "mount it and copy", "earlier versions", "Only if you cannot", "accept_replay", "verify")
+        says(refusal.value, "mount it and copy", "earlier versions", "accept_replay", "'A refused rebuild'")
         if is_lost:
             accepted.append(int(re.search(r"accept_replay=(\d+)", str(refusal.value))[1]))
         else:

@@ -79,7 +79,7 @@ def lone(tmp_path):
 @pytest.mark.parametrize(
     ("program", "variables", "words"),
     [
-        (TOOL, {"ETCD": "0.0.0.0:0"}, "other machines can reach 0.0.0.0:0, but tls is missing"),
+        (TOOL, {"ETCD": "0.0.0.0:0"}, "other hosts can reach 0.0.0.0:0, but tls is missing"),
         (TOOL, {"ETCD": "127.0.0.1:{taken}"}, "Address already in use; choose another address"),
         (TOOL, {"ETCD": "http://127.0.0.1:0"}, "host:port"),
         (TOOL, {"ETCD_URL": "http://store.test:1"}, "is set without etcd"),

@@ -306,6 +306,16 @@ MESSAGES: dict[str, Message] = {
         trust="disputed",
         is_tied=True,
     ),
+    "status_reply_refused_edit": StatusReply(
+        role="follower",
+        term=Term(7),
+        commit_index=LogIndex(45),
+        last_applied=LogIndex(44),
+        version="1.2.3",
+        votes=True,
+        has_refused=True,
+        has_refused_edit=True,
+    ),
     "unsupported": Unsupported(message_type=77),
 }
 """File name → the message that it holds, with ``REQUEST_ID``."""

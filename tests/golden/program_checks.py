@@ -52,7 +52,7 @@ async def check_refused_rebuild(root, machine):
     with pytest.raises(ConfigurationError) as refusal:
         async with opened(root, machine):
             pass
-    assert f"applied with {recorded}, but this process has {RUNNING_VERSIONS}," in str(refusal.value)
+    assert f"applied with {recorded}, but {RUNNING_VERSIONS} may compute" in str(refusal.value)
     assert f"set accept_replay={last} " in str(refusal.value)
     return last
 

@@ -184,7 +184,7 @@ def test_a_value_of_an_imported_module_comes_back(value):
 def test_a_submodule_that_only_others_import_is_refused_with_a_way_out():
     import http.cookies  # A restarted program may lack it.
 
-    with pytest.raises(ValueError, match=r"Shelf.value cannot be saved.* by name at the top"):
+    with pytest.raises(ValueError, match=r"Shelf.value cannot be saved.*'A value that cannot be saved'"):
         snapshot_with(http.cookies.SimpleCookie())
 
 

@@ -199,7 +199,7 @@ async def test_meeting_later(open_site, autojump_clock, how):
         for name in NAMES:
             problem = (await site.problems(name))["refused"]
             assert {each for each in NAMES if f"{each}:1" in problem.text} == {*NAMES} - {name}
-            assert re.search("stop the writers.*Choose one.*back up.*data away.*member add", problem.remedy)
+            assert re.search("stop the writers, delete nothing.*'Several clusters with one id'", problem.remedy)
         await site.keep("n3")
 
 

@@ -68,8 +68,8 @@ async def refusal(start, source, kind=ConfigurationError):
     assert caught.type is kind
     text = str(caught.value)
     last = text.rsplit(". ", maxsplit=1)[-1]
-    assert "if the data may be thrown away" in last
-    assert ("fresh file" in last) == ("migrations" in source)
+    assert "if the data is disposable" in last
+    assert ("database file" in last) == ("migrations" in source)
     return text
 
 
@@ -135,7 +135,7 @@ async def test_two_releases_remove_an_attribute(start):
     first += "    def switch_version(self, entry): self.value = 0"
     second = raised.replace("value: int = 0", "").replace("self.value += amount", "pass")
     await start(source, adds=True, snapshot=True)
-    assert "takes two releases" in await refusal(start, second)
+    assert "put it back, and see docs/code-changes.md, 'Removing an attribute'" in await refusal(start, second)
     await start(first, adds=True, snapshot=True)
     await start(second, adds=True)
 
@@ -155,7 +155,7 @@ async def test_a_changed_body_starts_after_an_orderly_close(raft_cluster):
         cluster.expect_divergence()
         cluster.expect_failure("n1", StateMachineError)
         await cluster.deploy(DEARER)
-        assert str(cluster.failures["n1"]).endswith("thrown away, start with a fresh data directory")
+        assert str(cluster.failures["n1"]).endswith("disposable, use a fresh data directory")
         await cluster.deploy(OLD)
         await cluster.start()
         await cluster.wait_leader()
@@ -178,7 +178,7 @@ async def test_a_member_of_a_cluster_is_not_told_to_throw_its_data_away(raft_clu
         await trio.sleep(1)
         cluster.expect_failure("n1", ConfigurationError)
         await cluster.deploy(Empty, "n1")
-        assert "thrown away" not in str(cluster.failures["n1"])
+        assert "disposable" not in str(cluster.failures["n1"])
         await cluster.deploy(OLD, "n1")
         await cluster.start()
 
@@ -188,7 +188,7 @@ async def test_a_tie_ends_with_the_new_code(raft_cluster):
         await differ(cluster, hotel, n2=1, n3=2)
         await cluster.deploy(hotel(fee=3), orderly=True)
         leader = await lead(cluster, "n1")
-        assert "only when told to, and run trio-raft repair" in (await problems(leader, "diverged"))["n1"].remedy
+        assert "delete nothing, and run trio-raft repair" in (await problems(leader, "diverged"))["n1"].remedy
         await leader.unfence()
         for name in "n2", "n3":
             await cluster.restart(name, disk="wiped")
@@ -198,11 +198,11 @@ async def test_a_tie_ends_with_the_new_code(raft_cluster):
 
 
 async def remedy_of_halted(cluster, name, *, offers_reject):
-    """The remedy in the status, which leads with the guard, and promises no way back."""
+    """The remedy in the status, which leads with the guard."""
     remedy = (await problems(cluster.nodes[name], "fenced"))[name].remedy
     assert remedy.startswith("Add the guard `if self.entry.version < 3` to Unguarded.add")
-    assert remedy.count("earlier code") == remedy.count("earlier code if it still starts") == 1
-    for way in "If no member has applied the entry", "trio-raft reject", "accept_replay":
+    assert "Or go back to the earlier code" in remedy
+    for way in "No member has applied the entry", "accept_replay":
         assert (way in remedy) == offers_reject
     return remedy
 
@@ -221,7 +221,7 @@ async def test_members_that_have_all_halted_go_on_by_each_way_of_the_remedy(raft
         await cluster.start("n3")
         await trio.sleep(10)
         for name in cluster.ids:
-            assert f"accept_replay={ticket.index}," in await remedy_of_halted(cluster, name, offers_reject=True)
+            assert (await remedy_of_halted(cluster, name, offers_reject=True)).endswith(f"={ticket.index}")
         remedy = (await problems(cluster.nodes["n1"], "no_leader"))[""].remedy
         assert remedy == "See the problem of n1, and follow its remedy"
         await cluster.kill(*cluster.ids)
@@ -326,7 +326,7 @@ async def test_a_cluster_that_has_grown_since_its_snapshot_keeps_its_data(raft_c
         await leader.add_member(await cluster.start_new(), "n2:1")
         cluster.expect_failure("n1", IncompatibleVersion)
         await cluster.deploy(ByHand, "n1")
-        assert "thrown away" not in str(cluster.failures["n1"])
+        assert "disposable" not in str(cluster.failures["n1"])
         await cluster.deploy(Raised, "n1")
         await cluster.start()
 
@@ -346,7 +346,7 @@ async def test_a_newcomer_whose_data_names_only_the_founder_keeps_it(raft_cluste
             cluster.expect_failure("n2", IncompatibleVersion)
             await cluster.deploy(ByHand, "n2")  # It has the snapshot, but not the entry that adds it.
             nursery.cancel_scope.cancel()
-        assert "thrown away" not in str(cluster.failures["n2"])
+        assert "disposable" not in str(cluster.failures["n2"])
         await cluster.deploy(Raised, "n2")
         await cluster.start()
 

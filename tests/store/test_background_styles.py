@@ -336,7 +336,7 @@ def test_a_client_is_told_that_the_members_lack_its_machine(tmp_path):
 
     with place_for("client", tmp_path) as address, sync.connect_store(address, machine=Counter) as store:
         for call in (store.propose, store.query):
-            with pytest.raises(ValueError, match="without your machine"):
+            with pytest.raises(ValueError, match="without your state machine"):
                 call(1)
 
 

@@ -216,7 +216,7 @@ async def test_waiting_for_log_time_to_meet_the_clocks_writes_nothing(raft_clust
         assert leader.commit_index - before <= 2  # The client keeps its sessions.
         [problem] = [each for each in (await leader.status()).problems if each.code == "clock_skew"]
         assert "corrects itself in 39h" in problem.remedy
-        assert "Until then, durations such as those of leases are 5 % longer" in problem.remedy
+        assert "during which leases last 5 % longer" in problem.remedy
         assert "Cron follows the wall clocks" in problem.remedy
         assert "restart" not in problem.remedy
 

@@ -131,10 +131,10 @@ async def test_unfence_is_refused_if_only_a_new_start_can_go_on():
 
 async def test_nothing_ends_a_halt():
     member = Member()
-    member.trust.halt(CannotApply("no such module", "Install it"), "reject 7")
+    member.trust.halt(CannotApply("no such module", "Install it"))
     member.trust.stop_waiting()
     member.trust.note_restored(20)
-    with pytest.raises(ValueError, match=r"no such module.*Install it.*reject 7"):
+    with pytest.raises(ValueError, match=r"no such module.*Install it"):
         await member.trust.choose()
     check(member, SavedTrust(), ApplyCondition.HALTED)
 

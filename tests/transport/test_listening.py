@@ -276,7 +276,7 @@ async def test_public_peer_without_certificates(hosts: Hosts, tmp_path: Path, mo
     monkeypatch.delattr(trio, "open_tcp_stream")
     async with started(tmp_path, "127.0.0.1", "peer.example", insecure=False) as (node, port):
         event = await first_event(node, trio_raft.BootstrapWaiting)
-        assert re.search(f"other machines can reach peer.example:{port}. .*{BOTH_WAYS}", str(event))
+        assert re.search(f"other hosts can reach peer.example:{port}. .*{BOTH_WAYS}", str(event))
 
 
 async def test_public_new_member_without_certificates(hosts: Hosts, tmp_path: Path) -> None:

@@ -32,7 +32,7 @@ def origin(declaration: Declaration, entry: Committed[Any]) -> str:
         for frame, line in traceback.walk_stack(inspect.currentframe())
         if not str(frame.f_globals.get("__name__")).startswith("trio_raft._")
     )
-    return f"{declaration.name} has published in {method}, at {next(places, 'an unknown place')},"
+    return f"{declaration.name} has published in {method}, at {next(places, 'an unknown line')},"
 
 
 def wrong_topic(problem: str, topic: object) -> str:

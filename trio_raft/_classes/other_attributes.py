@@ -20,9 +20,8 @@ _LOCKS: dict[type, Callable[[], object]] = {type(make()): make for make in (thre
 _MAKE_IT_STATE = "Add it to the class statement, with its type and a default"
 _REMOVE_LOCK = "Remove the lock and each use of it: commands run one at a time, and no query sees half of one"
 _USE_DB = (
-    "Remove it, and pass the path only to super().__init__(path). In each method, use self.db in place of your own "
-    "connection or sqlite3.connect(), take a cursor from self.db.cursor(), and remove close(). Move the creation of "
-    "tables to migrations, and a row_factory to connection_opened(self, db)"
+    "Remove it, pass the path only to super().__init__(path), and use self.db in each method. "
+    "docs/porting.md says where tables, pragmas and a row_factory go"
 )
 
 
@@ -86,8 +85,7 @@ def advice_for_database(value: object) -> str:
     if is_logger(value):
         return "Assign the logger only in __init__"
     return for_hidden_state(type(value), is_database=True) or (
-        f"Keep it in a table, or in the module if it is constant, but remove a lock. Is it a path, a connection or a "
-        f"cursor? {_USE_DB}"
+        f"Keep it in a table, or in the module if it is constant. Is it a lock, a path or a connection? {_USE_DB}"
     )
 
 
@@ -109,7 +107,7 @@ def _advice_for_class(value: object) -> str:
     return for_hidden_state(type(value)) or (
         "Declare it in the class body with a constant default, as in `items: list[str] = []`, and remove this "
         "assignment. If its first value comes from an argument, the clock or a random number, set it in a command. If "
-        "it never changes, make it a constant of the module instead"
+        "it never changes, make it a module constant"
     )
 
 

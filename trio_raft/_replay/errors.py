@@ -37,7 +37,7 @@ def reword(error: Exception) -> None:
             text = f"the replay has ended, and a member would halt: {error.problem}"
         case StateMachineError(__cause__=Exception() as cause):
             place = f"{error._doing} {error.index}"  # noqa: SLF001
-            text = f"the replay has ended, because the machine failed on {place}: {problem_of(cause)}"
+            text = f"the replay has ended, because the state machine failed on {place}: {problem_of(cause)}"
         case StorageError():
             text = f"the replay has ended, because {error.operation} of {error.path} failed: {error.problem}"
         case IncompatibleVersion():

@@ -18,8 +18,8 @@ from trio_raft._types.messages import ServerId
 from trio_raft.abc import Recovered, StoredSnapshot
 
 _RECOVER_AGAIN = (
-    "If recover --as-of has just made this directory, and the code of that time is refused, the log spans a deploy. "
-    "Then recover again, with --backup and a backup from after that deploy"
+    "If recover --as-of has made this directory, and the code of that time is refused, recover again, with --backup "
+    "and a backup from after the deploy"
 )
 
 
@@ -35,8 +35,8 @@ def offering_fresh_start(host: MachineHost, *, is_lone: bool, is_recovered: bool
 
 def offer_fresh_start(error: RaftError, host: MachineHost, *, is_recovered: bool) -> None:
     """Add the last resort to the text of ``error``.  ``is_recovered``: has a recovery copied the entries at fault?"""
-    file = "" if host.storage is None else ", and a fresh file for the database"
-    advice = f"Only if the data may be thrown away, start with a fresh data directory{file}"
+    file = "" if host.storage is None else " and database file"
+    advice = f"Only if the data is disposable, use a fresh data directory{file}"
     if is_recovered:
         advice = _RECOVER_AGAIN
     error.args = (f"{str(error).removesuffix('.')}. {advice}",)

@@ -195,13 +195,13 @@ def _advice(error: OSError, *, setting: str, any_interface: str) -> str:
             return f"Stop the program that uses this address, or change {setting}"
         case errno.EADDRNOTAVAIL:
             return (
-                f"No network interface of this machine has this address. Correct {setting}. If the other members "
-                f"reach this machine through another address, for example behind NAT, set {any_interface}"
+                f"No network interface of this host has this address. Correct {setting}. If the other members "
+                f"reach this host through another address, for example behind NAT, set {any_interface}"
             )
         case errno.EACCES | errno.EPERM:
             return f"This user may not bind this port. Grant the permission, or use a port above 1023 in {setting}"
         case errno.EAFNOSUPPORT:
-            return f"This machine does not support IPv4, or not IPv6. Use the other kind of address in {setting}"
+            return f"This host does not support IPv4, or not IPv6. Use the other kind of address in {setting}"
         case errno.EMFILE | errno.ENFILE:
             return "Too many files are open: raise the limit (ulimit -n)"
         case _:

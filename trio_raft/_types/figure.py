@@ -27,7 +27,7 @@ class Figure:
     From 80 % of the limit, the status has the notice ``nearly_full``; from 100 %, the problem ``full``.
     """
     is_full: bool = False
-    """Set this if the machine refuses commands although the value is below the limit."""
+    """Set this if the state machine refuses commands although the value is below the limit."""
     remedy: str = ""
     """What an operator can do when the status reports this gauge as ``nearly_full`` or ``full``."""
     shares: tuple[tuple[str, float], ...] = ()

@@ -17,7 +17,7 @@ class MemberStatus:
     id: ServerId
     address: str
     membership: str
-    """The member's place in the configuration: ``voter``, ``learner`` or ``joining``, as in ``Member.role``."""
+    """The member's role in the configuration: ``voter``, ``learner`` or ``joining``, as in ``Member.role``."""
     role: str
     """``leader``, ``follower``, ``candidate`` or ``unreachable``; ``unknown`` if only the leader reaches the member."""
     term: Term | None = None

@@ -89,7 +89,7 @@ def problems_of(name, trust, condition):
     """What a real member reports of itself."""
     member = started_with(SavedTrust(trust, since=1), name)
     if condition is ApplyCondition.HALTED:
-        member.halt(SimpleNamespace(problem="it lacks a command", remedy="Deploy that command"), "")
+        member.halt(SimpleNamespace(problem="it lacks a command", remedy="Deploy that command"))
     elif condition is ApplyCondition.REFUSED:
         member.refuse(RefusedReplay("its replay differs", last=1, can_resume=True))
         member.stop_waiting()

@@ -11,24 +11,21 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import attrs
 
-from trio_raft._errors import IF_NOT_APPLIED, NEXT_STEP
+from trio_raft._errors import NEXT_STEP
 from trio_raft._rules.trust import ApplyCondition, Trust, permissions
 from trio_raft._server.divergence.member_trust import MemberTrust, trust_named
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Problem, ServerId, StatusReply
 
 END_PAUSE = (
-    "Once the pause or repair has succeeded, restart every member with the same, correct code, if you have not yet. "
-    "Remove any member that will not return. Then repeat trio-raft resume until it succeeds"
+    "Once the pause or repair has succeeded, restart every member with the same, correct code. Then repeat "
+    "trio-raft resume until it succeeds (docs/runbook.md, 'Paused writes')"
 )
 _SAME_CODE = "Then restart all members with the same code"
-MANUAL_WAY = "follow the manual way in docs/runbook.md, 'A state in doubt'"
-_ASK_AGAIN = "run trio-raft status again in a few seconds, because the other members may refuse their replay too"
-_GO_BACK = (
-    "Stop the writers, and keep them stopped while you go back to the earlier code, Python and libraries on every "
-    "member (docs/runbook.md, 'A refused replay'). If they are rebuilding a database, and refuse again, keep their "
-    "files, and start each later code in turn"
-)
+MANUAL_WAY = "follow docs/runbook.md, 'The manual way'"
+_ASK_AGAIN = "run trio-raft status again in a few seconds"
+_GO_BACK = "stop the writers, and then go back to the earlier code, Python and libraries on every member"
+_REFUSED_REPLAY = "docs/runbook.md, 'A refused replay'"
 
 _OF_DEPLOY = ("mixed_code", "version_held_back", "paused")
 """The problems whose usual remedy is to finish a deploy, which must wait while states differ."""
@@ -54,7 +51,7 @@ def problems_of_trust(member: ServerId, trust: MemberTrust) -> Iterator[Problem]
     """
     if not trust.may.serve:
         fence = trust.fence()
-        yield Problem("fenced", member, f"it is fenced, and serves nothing: {fence.reason}", fence.remedy)
+        yield Problem("fenced", member, f"it is fenced, and serves no calls: {fence.reason}", fence.remedy)
     tie = tie_of(member, trust.since)
     if trust.value is Trust.COPY:
         text = f"it has taken the leader's state at log index {trust.since} during a tie, so it counts for neither side"
@@ -125,7 +122,8 @@ class Advisor:
     def _last_resort(self) -> ServerId | None:
         """The member whose ``unfence`` would end a standstill; None if there is no standstill, or no such member."""
         fenced = self._fenced if self._is_at_standstill else {}
-        able = [each for each in fenced if self._is_within_reach(each) and each not in self._halted]
+        willing = [each for each in fenced if each not in self._halted and not fenced[each].has_refused_edit]
+        able = filter(self._is_within_reach, willing)
         return min(able, key=lambda each: not permissions(trust_of(fenced[each])).serve, default=None)
 
     def standstill(self) -> Problem | None:
@@ -133,10 +131,10 @@ class Advisor:
         if not self._is_at_standstill:
             return None
         text = f"no voter can lead: {', '.join(self._fenced)} may not serve, and no other one has the log"
-        if self._last_resort:
+        reachable = [*filter(self._is_within_reach, self._fenced)]
+        if set(reachable) - set(self._halted):
             return Problem("no_leader", ServerId(""), text, self._for_difference())
-        halted = next(filter(self._is_within_reach, self._fenced))
-        return Problem("no_leader", ServerId(""), text, f"See the problem of {halted}, and follow its remedy")
+        return Problem("no_leader", ServerId(""), text, f"See the problem of {reachable[0]}, and follow its remedy")
 
     def completed(self, problems: Sequence[Problem]) -> list[Problem]:
         """Return ``problems`` with the remedies that depend on the other members."""
@@ -166,18 +164,19 @@ class Advisor:
         refusals = [reports[each].has_refused for each in voters if each in reports]
         next_step = _ASK_AGAIN if any(refusals) and all(map(self._may_refuse, voters)) else self._repair()
         if refusals.count(True) == len(voters):
-            steps = [_GO_BACK]
+            steps = [f"Every member has refused its replay, so {_GO_BACK}"]
+            steps.append(f"If they refuse that code too, see {_REFUSED_REPLAY}")
         elif self._halted:
             steps = [f"Stop any deploy, and first follow the remedy for {self._halted[0]}, which has halted"]
         elif silent := sorted(set(self._configuration.members) - set(reports)):
             steps = [f"Stop any deploy, and delete nothing. First bring back {', '.join(silent)} with unchanged code"]
             steps.append(f"Then {next_step}")
             if refusals and all(refusals):
-                steps.append(f"If {' and '.join(silent)} cannot return, take this step instead. {_GO_BACK}")
+                steps.append(f"If {' and '.join(silent)} cannot return, {_GO_BACK} ({_REFUSED_REPLAY})")
             elif any(each.is_tied for each in reports.values()):
                 steps.append(f"Only if {silent[0]} cannot return, first run trio-raft member remove {silent[0]}")
         else:
-            steps = [f"Stop any deploy, change code or data only when told to, and {next_step}"]
+            steps = [f"Stop any deploy, delete nothing, and {next_step}"]
             if self._is_paused:
                 steps.append(f"{_SAME_CODE}, and run trio-raft resume")
         if member := self._last_resort:
@@ -218,9 +217,10 @@ class Advisor:
 
     def _for_halted(self, problem: Problem) -> str:
         """The member's own remedy, which leads with the guard.  It offers a rejection only if all have halted."""
+        remedy = problem.remedy
         if self._have_all_halted:
-            return problem.remedy
-        remedy, _, _ = problem.remedy.partition(f". {IF_NOT_APPLIED}")
+            entry = self._reports[problem.member].last_applied + 1
+            return f"{remedy}. No member has applied the entry. To reject it, restart all with accept_replay={entry}"
         can_spare = self._configuration.is_quorum([each for each in self._voters if each != problem.member])
         if can_spare or not self.possible_leaders():
             return remedy

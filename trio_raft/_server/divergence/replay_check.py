@@ -165,21 +165,17 @@ class ReplayCheck:
     def _error(self, problem: str) -> ReplayDiffers:
         server = self._server
         term = server.state.log.term_at(max(self.last, server.state.log.base_index))
-        error = ReplayDiffers(server.versions.code.name, self._first, self.last, term, problem)
+        error = ReplayDiffers(server.versions.code.name, self.last, term, problem)
         storage = server.host.storage
         if storage is not None and self._is_rebuild:
             # The record has gaps, so wrong code may have stored rows before it was refused.
-            advice = (
-                f"The node stopped while rebuilding its database, so {storage.path} may hold wrong rows. If you have "
-                "not yet begun these steps, move that file away with its -wal and -shm. Start the earlier code that "
-                "ran right after the newest snapshot. If that is refused too, keep the file, and try each later code"
-            )
-            advise_on_replay(error, advice, "A refused rebuild")
+            effect = f"The node stopped while rebuilding its database, so {storage.path} may hold wrong rows"
+            advise_on_replay(error, f"{effect}. Rebuild it with the earlier code", "A refused rebuild")
         elif storage is not None:
             advise_on_replay(error, f"The node stopped, and its log is unchanged. {UNDO_THE_DEPLOY}")
         elif self._is_stored:  # Such a machine stores an entry before the check, and cannot roll it back.
-            effect = "The node stopped, but the state machine may have stored the new result, so move its storage away"
-            advise_on_replay(error, f"{effect}. Keep the data directory. {UNDO_THE_DEPLOY}")
+            effect = "The state machine may have stored the new result, so move its storage away"
+            advise_on_replay(error, f"{effect}, but keep the data directory. {UNDO_THE_DEPLOY}")
         return error
 
 

@@ -73,8 +73,8 @@ async def _refusal(stored: StoredData, periods: list[Period], present: str) -> R
         return None
     runtimes = ", and ".join(dict.fromkeys(runtime for _, _, runtime in others))
     finding = (
-        f"the database is missing or was not whole, and must be built again from entries {first} to {last}. They were "
-        f"applied with {runtimes}, but this process has {present}, which may compute other rows"
+        f"the database must be rebuilt from entries {first} to {last}. They were applied with {runtimes}, but "
+        f"{present} may compute other rows"
     )
     return RefusedReplay(finding, last, can_resume=True)
 
@@ -83,8 +83,7 @@ def error_of(refusal: RefusedReplay) -> ConfigurationError:
     """The error that stops a node which refuses to rebuild its database, and cannot get a leader's state instead."""
     return ConfigurationError(
         "",
-        f"{refusal.finding}. The log and the snapshots were left as they are. If the database is on a volume that is "
-        "not mounted, mount it and copy the file, because the next start empties it. Start once with the earlier "
-        f"versions. Only if you cannot, copy the data directory, and set accept_replay={refusal.last} to accept the "
-        "new rows. In a cluster, keep the writers stopped until trio-raft verify succeeds",
+        f"{refusal.finding}. If its volume is unmounted, mount it and copy the file, which the next start empties. "
+        f"Start the earlier versions once. Before you set accept_replay={refusal.last} instead, read "
+        "docs/runbook.md, 'A refused rebuild'",
     )

@@ -67,7 +67,7 @@ class RunningReads:
         seconds = now - max(began for began, _ in slow)
         counts = Counter(_name_of(subject) for _, subject in slow)
         names = ", ".join(f"{name} ({count})" for name, count in counts.most_common())
-        text = f"further reads must wait, because {len(slow)} reads have occupied every place for {seconds:.0f} s"
+        text = f"further reads must wait, because {len(slow)} reads have occupied all connections for {seconds:.0f} s"
         yield Problem("reads_slow", self._member, f"{text}: {names}", _REMEDY, degrades=False)
 
 

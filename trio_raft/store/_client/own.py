@@ -31,7 +31,7 @@ def _name_missing_machine() -> Iterator[None]:
         if any(is_unknown_class(error, kind) for kind in (OwnMachineCommand, OwnMachineQuery)):
             reason = error.reason if isinstance(error, NotDeployed) else str(error)
             raise NotDeployed(
-                "a member runs the store without your machine, as trio-raft serve does. Start every member with "
+                "a member runs the store without your state machine, as trio-raft serve does. Start every member with "
                 f"open_store(config, machine=...) ({reason.partition(';')[0]:.200})"
             ) from None
         raise
@@ -50,7 +50,7 @@ class OwnCalls:
     @property
     def _guest(self) -> GuestCalls:
         if self._guest_calls is None:
-            raise TypeError("this store has no machine of yours. Pass machine= to open_store or connect_store")
+            raise TypeError("this store has no state machine of yours. Pass machine= to open_store or connect_store")
         return self._guest_calls
 
     def proposal(self, command: object, holding: str) -> Callable[[], Awaitable[Any]]:

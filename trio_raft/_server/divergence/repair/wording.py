@@ -24,8 +24,8 @@ from trio_raft._types.figure import size_text
 from trio_raft._types.messages import ServerId
 
 NOT_DETERMINISTIC = (
-    "a command is probably not deterministic, or uses a value or library that differs between the members. To find "
-    "such a command, see the warnings in their logs, or call the function trio_raft.testing.check_machine in a test"
+    "a command is probably not deterministic, or uses a value or library that differs between the members. Their "
+    "logs, or trio_raft.testing.check_machine, may name it"
 )
 _NO_EVIDENCE = (
     "A repair cannot tell which is right. If a command reads a clock or a random value, any state will do. Otherwise "
@@ -44,7 +44,7 @@ def refusal_text(now: Situation, step: Step, answers: Answers, likely_cause: str
         case Refusal.INCOMPARABLE:
             return "the states cannot be compared, because the members' code differs. Finish the deploy, and try again"
         case Refusal.CANNOT_REPLACE:
-            return f"a repair needs guards_state, snapshots and a log store with notes, so {MANUAL_WAY}"
+            return f"a repair needs guards_state, snapshots and a log store with write_notes, so {MANUAL_WAY}"
         case Refusal.ALL_REFUSED:
             return "every member has refused its replay. Go back to the earlier code on all of them, and run status"
         case Refusal.TIE:

@@ -20,6 +20,7 @@ import trio
 from trio_raft._errors import (
     HandshakeRefused,
     ProtocolError,
+    by_reason,
 )
 from trio_raft._rules.state import Role
 from trio_raft._server.raft.core.dialling import dial_to_join
@@ -169,7 +170,7 @@ async def _ask_leader(server: Server, *, waited: float = 0.0) -> str:
             leaders.add(reply.leader)
         if reply.leader in reply.members:
             waiting.insert(0, reply.members[reply.leader])
-    found = "; ".join(f"{address}: {problem}" for address, problem in problems.items()) or NOBODY_TO_ASK
+    found = "; ".join(by_reason(problems.items())) or NOBODY_TO_ASK
     return f"{found}. {NO_LEADER}" if leaders and not any(leaders) else found
 
 
