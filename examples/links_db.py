@@ -35,11 +35,11 @@ async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, object]]:
             app.routes.insert(0, health)
             yield {"node": node, "session": session}
     except Exception:
-        if health:  # The node has failed after its start: end the process.
+        if health is not None:  # The node has failed after its start: end the process.
             asyncio.get_running_loop().call_soon(sys.exit, 1)
         raise
     finally:
-        if health:
+        if health is not None:
             app.routes.remove(health)  # Each test runs the lifespan again.
 
 

@@ -200,6 +200,24 @@ def test_an_edit_is_refused_without_a_pause_and_deployed_with_one(three):
 
 
 @pytest.mark.soak
+def test_a_new_log_message_is_accepted_without_a_pause(three):
+    three.edit("links.py", "import sqlite3", "import logging\nimport sqlite3")
+    three.edit("links.py", INSERT, f"        logging.warning('adding a link')\n{INSERT}")
+    three.stop("n1")
+    three.serve("n1")
+    assert three.servers["n1"].end() != 0
+    [value] = set(re.findall("edit-[0-9a-f]+", three.servers.pop("n1").output))
+    three.edit("links_db.py", "node_id=NODE,", f'node_id=NODE, accept_code="{value}",')
+    for name in NAMES:
+        if name in three.servers:
+            three.stop(name)
+        three.serve(name)
+        three.wait_for(*NAMES)
+        assert three.add(name, name).status_code == 201
+        assert "adding a link" in three.servers[name].output
+
+
+@pytest.mark.soak
 def test_a_backup_is_restored(three):
     assert three.run("Back up and restore", "trio-raft backup")[0] == 0
     assert three.add("n1", "later").status_code == 201
