@@ -294,3 +294,23 @@ async def test_a_snapshot_of_the_whole_replay_is_restored_once_it_is_applicable(
     member.trust.note_restored(index)
     await trio.sleep(1)
     assert member.snapshots.asked_for == 0
+
+
+async def test_a_repair_is_no_refused_replay():
+    member = Member()
+    await member.trust.give_up(("n2",), last=20)
+    assert (member.trust.has_refused, member.trust.needed_index) == (False, 20)
+    member.trust.note_restored(19)
+    check(member, SavedTrust(WRONG, 19), ApplyCondition.REFUSED)
+    member.trust.note_restored(20)
+    check(member, SavedTrust(WRONG, 19))
+
+
+async def test_a_replay_that_is_refused_during_a_repair_does_not_end_that():
+    member = Member()
+    await member.trust.give_up(("n2",), last=20)
+    member.trust.refuse(REFUSAL)
+    member.trust.note_restored(REFUSAL.last)
+    check(member, SavedTrust(WRONG, 19), ApplyCondition.REFUSED)
+    assert member.trust.has_refused
+    assert "a repair gives it the state of n2" in member.trust.fence().reason

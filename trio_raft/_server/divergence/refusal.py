@@ -32,13 +32,13 @@ async def obey(server: Server, order: RepairOrder) -> None:
         return
     if not server.host.guards_state or trust.condition is ApplyCondition.HALTED or trust.taken_at > order.compared_at:
         return
-    refusal = trust.refusal
+    earlier = trust.replacement
     if server.node_id in order.right:
         if not trust.has_refused:
             with suppress(ValueError):  # It is too late.  The director sees that in the reply.
                 await trust.choose(for_repair=True)
-    elif refusal and refusal.givers and {*refusal.givers} <= {*order.right} and refusal.last >= order.paused_at:
-        trust.refusal = refusal._replace(givers=order.right)  # A transfer that has begun goes on.
+    elif earlier is not None and {*earlier.donors} <= {*order.right} and trust.needed_index >= order.paused_at:
+        trust.replacement = earlier._replace(donors=order.right)  # A transfer that has begun goes on.
     else:
         # The snapshot must be later than any state of its own, even one that a running batch will reach.
         last = max(server.state.commit_index, order.compared_at, order.paused_at) + 1
@@ -47,13 +47,14 @@ async def obey(server: Server, order: RepairOrder) -> None:
 
 
 async def repair_refusals(server: Server) -> None:
-    """Whenever this member refuses its log replay, ask the leader for a snapshot instead.  Runs until cancelled."""
+    """Ask the leader for a snapshot after each refused replay, and each order of a repair.  Runs until cancelled."""
     trust = server.trust
     while True:
-        while trust.refusal is None:
-            await trust.refusal_lot.park()
-        if (finding := trust.refusal.finding) and server.state.log.last_index:  # An empty member needs a state anyway.
-            logging.getLogger("trio_raft").error("%s refuses its replay, because %s", server.node_id, finding)
+        while not trust.needs_state:
+            await trust.state_lot.park()
+        refusal = trust.refusal
+        if refusal is not None and server.state.log.last_index:  # An empty member needs a state anyway.
+            logging.getLogger("trio_raft").error("%s refuses its replay, because %s", server.node_id, refusal.finding)
         await _ask_for_state(server)
         server.snapshots.asked_for = LogIndex(0)
         await server.host.note_refusal(is_over=True)
@@ -68,12 +69,13 @@ async def _ask_for_state(server: Server) -> None:
     clock = server.environment.clock
     timeouts = server.config.timeouts
     snapshots.promised_at = clock.now()
-    while (refusal := trust.refusal) is not None:
-        is_right = server.state.leader in refusal.givers if refusal.givers else may_ask(trust.value, trust.of_leader)
+    while trust.needs_state:
+        order = trust.replacement
+        is_right = may_ask(trust.value, trust.of_leader) if order is None else server.state.leader in order.donors
         is_asking = snapshots.supported and is_right
-        snapshots.asked_for = refusal.last if is_asking else LogIndex(0)
+        snapshots.asked_for = trust.needed_index if is_asking else LogIndex(0)
         newest = snapshots.newest
-        if newest is None or newest.position.index < refusal.last:
+        if newest is None or newest.position.index < trust.needed_index:
             if (
                 not is_asking
                 or clock.now() > snapshots.promised_at + WAIT_ELECTION_TIMEOUTS * timeouts.election_timeout

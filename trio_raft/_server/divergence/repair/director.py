@@ -217,9 +217,9 @@ class Repair:
         member = step.wrong[0]
         right = tuple(each for each in answers.reports if each not in step.wrong)
         paused_at = await self._pause(answers, source) if step.pauses else LogIndex(0)
-        giver = await self._let_lead(source, right)
-        size = size_text(answers.reports[giver].state_bytes)
-        await self._say(f"{member} saves its state, and takes that of {giver} (about {size}).")
+        donor = await self._let_lead(source, right)
+        size = size_text(answers.reports[donor].state_bytes)
+        await self._say(f"{member} saves its state, and takes that of {donor} (about {size}).")
         self._orders[member] += 1
         await self._send(member, RepairOrder(right, index, paused_at))
         await self._gather()  # These reports may be older than the order.

@@ -28,7 +28,7 @@ def facts_at(
     members: dict[ServerId, Facts] = {}
     for member, report in sorted(answers.reports.items()):
         alike = [each for each in digests if digests[each] == digests.get(member)]
-        has_outvoted_its_giver = member in majority and report.copied_from not in majority
+        has_outvoted_its_donor = member in majority and report.copied_from not in majority
         members[member] = Facts(
             digest=digests.get(member, ""),
             is_voter=answers.configuration.is_voter(member),
@@ -42,7 +42,7 @@ def facts_at(
             doubted_at=report.doubted_at,
             differed_from=min(_differences(answers, member, alike, log), default=None),
             copied_from=report.copied_from if report.taken_at <= index else "",  # Or the digest is older than the copy.
-            is_copy=_is_copy(answers, report) and not has_outvoted_its_giver,
+            is_copy=_is_copy(answers, report) and not has_outvoted_its_donor,
             orders=orders.get(member, 0),
             state_bytes=report.state_bytes,
             free_bytes=report.disk_free if report.disk_free >= 0 else None,
@@ -79,9 +79,9 @@ def _digests_in_pairs(answers: Answers, index: LogIndex) -> dict[ServerId, str]:
 
 
 def _is_copy(answers: Answers, report: StatusReply) -> bool:
-    giver = ServerId(report.copied_from)
-    original = answers.reports.get(giver)
-    if original is None or not answers.configuration.is_voter(giver):
+    donor = ServerId(report.copied_from)
+    original = answers.reports.get(donor)
+    if original is None or not answers.configuration.is_voter(donor):
         return False
     return applies(original) and original.taken_at < report.taken_at
 
