@@ -30,8 +30,10 @@ async def test_that_of_a_close_is_skipped_so_that_the_replay_meets_the_switch(on
     async with one_node(Notebook()) as node:
         await node.propose(Notebook.write("a"))
     forget_latest_format(monkeypatch)
-    async with one_node(Notebook()):
-        assert "skips the snapshot of its close" in caplog.text
+    with pytest.raises(trio_raft.IncompatibleVersion, match="Upgrade trio_raft"):
+        async with one_node(Notebook()):
+            await trio.sleep(60)
+    assert "skips the snapshot of its close" in caplog.text
 
 
 async def test_a_follower_does_not_install_it(raft_cluster, monkeypatch):

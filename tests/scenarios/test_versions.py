@@ -499,9 +499,7 @@ async def test_a_snapshot_without_the_version_does_not_repeat_the_switch(tmp_pat
     """A member that went back to 0.5.0 has taken it."""
     await add_alone(tmp_path, Euros())
     with monkeypatch.context() as patch:
-        patch.setattr(
-            snapshot_io, "begin_snapshot", lambda store, meta: store.begin(attrs.evolve(meta, version_in_force=1))
-        )
+        patch.setattr(snapshot_io, "packed", lambda meta: attrs.evolve(meta, version_in_force=1))
         async with alone(tmp_path, Cents()) as node:
             await node.wait_leader()
             await node.propose(0)

@@ -6,5 +6,6 @@ module that calls into this package.
 
 * ``class_snapshots`` and ``shared_objects``: a class's snapshots in format 1.
 * ``fence_notes``: the fence of a member of 0.7.0.
+* ``marks`` and ``switches``: what the members agree on, before format 6.  These are also still written.
 * ``triggers``: the entries that 0.7.0 has applied to a database.
 """

@@ -29,7 +29,7 @@ from trio_raft._storage.log_reader import plan_entries, read_entries
 from trio_raft._storage.log_recovery import ScannedSegment, after_last_gap, reconcile_log, scan
 from trio_raft._storage.log_segments import segment_path
 from trio_raft._storage.snapshot_files import newest_first, position_in_name, snapshot_path
-from trio_raft._types.configuration import Configuration, decode_configuration, member_incarnations
+from trio_raft._types.configuration import Configuration, decode_configuration
 from trio_raft._types.entry import ENTRY_KINDS, BadRecord, Entry, LogIndex, Term, decode_entries, has_command
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import LogPosition, StoredSnapshot, StoreIdentity
@@ -229,7 +229,7 @@ class OpenLog:
             base=self.base,
             last=self.last,
             terms=state.entries.term_runs,
-            members=member_incarnations(configuration),
+            members=configuration.incarnations,
             configuration_index=configuration.index,
             members_confirmed=state.bootstrap is not None and state.bootstrap.done,
             snapshot=self.snapshot,

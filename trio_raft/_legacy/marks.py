@@ -1,0 +1,54 @@
+"""Before format 6, what the members agree on is stored as *marks*: extra keys of a configuration's ``incarnations``.
+
+Earlier releases ignore such a key, but refuse a new field.  The same holds for a program's own ``SnapshotStore``, which
+therefore gets marks in every format.  A fact at its default has no mark.
+"""
+
+from collections.abc import Mapping
+
+import attrs
+
+from trio_raft._types.agreement import Agreement, Pause, Secret
+from trio_raft._types.entry import LogIndex
+from trio_raft._types.messages import Incarnation, ServerId
+
+_VERSION = "(version in force)"
+_FORMAT = "(second format)"
+_SECRET = "(secret)"  # Only its key.
+_PAUSE = "(paused in version)"
+_LINEAGE = "(lineage of the cluster)"
+_GUEST_VERSION = "(version of the guest)"
+_CODE = "(code)"
+
+HEADER_MARK = ServerId("trio_raft-snapshot-meta-1")
+"""The key under which releases up to 0.18.0 gave newer header fields to a snapshot store written for 0.1.0."""
+
+
+def marks_of(agreement: Agreement) -> dict[ServerId, Incarnation]:
+    """The marks that store these facts."""
+    numbers = {_VERSION: agreement.version, _FORMAT: agreement.format, _GUEST_VERSION: agreement.guest_version}
+    texts = {mark: str(number) for mark, number in numbers.items() if number > 1}
+    texts |= {_SECRET: agreement.secret.text, _LINEAGE: agreement.lineage, _CODE: agreement.code.hex()}
+    if (pause := agreement.pause).since:
+        # Without the leading zero, release 0.19.0 would let time run during the pause.
+        texts[_PAUSE] = f"0{pause.version} {pause.since}" if pause.version else f"0 {pause.since}"
+    return {ServerId(mark): Incarnation(text) for mark, text in texts.items() if text}
+
+
+def split_marks(
+    incarnations: Mapping[ServerId, Incarnation], known: Agreement
+) -> tuple[dict[ServerId, Incarnation], Agreement]:
+    """The members' incarnations, and ``known`` with the facts in the marks.  Raises ValueError."""
+    rest: dict[str, str] = {**incarnations}
+    version, since = rest.pop(_PAUSE, f"{known.pause.version} {known.pause.since}").split()
+    agreement = attrs.evolve(
+        known,
+        version=int(rest.pop(_VERSION, known.version)),
+        format=int(rest.pop(_FORMAT, known.format)),
+        secret=Secret.of(rest.pop(_SECRET, known.secret.text)),
+        pause=Pause(int(version), LogIndex(int(since))),
+        lineage=rest.pop(_LINEAGE, known.lineage),
+        guest_version=int(rest.pop(_GUEST_VERSION, known.guest_version)),
+        code=bytes.fromhex(rest.pop(_CODE, known.code.hex())),
+    )
+    return {member: each for member, each in incarnations.items() if member in rest}, agreement
