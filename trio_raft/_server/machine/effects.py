@@ -73,8 +73,7 @@ class Effects:
         """May the call change the state?  It ``stands_alone`` if nothing uses its result."""
         path = ast.unparse(call.func)
         owner, _, name = path.rpartition(".")
-        is_log = name == "log" and (len(call.args) + len(call.keywords) > 1 or owner in self._globals)
-        is_logging = is_log or name in _LOGGING or path.startswith(_STREAMS)
+        is_logging = looks_like_logging(call) or (name == "log" and owner in self._globals)
         if (is_logging and owner != "self") or owner in self._scratch or path in ("all", "any"):
             return False
         function = getattr(self._cls, name, None) if owner == "self" else self._globals.get(path)
@@ -111,6 +110,14 @@ class Effects:
                 yield self._may_change(node, stands_alone=False)
             elif isinstance(node, ast.stmt) and not hasattr(node, "body") and not isinstance(node, ast.Match):
                 yield self.has_effect(node)
+
+
+def looks_like_logging(call: ast.Call) -> bool:
+    """Has this call the name of one that logs or prints?  A method of the program may have such a name too."""
+    path = ast.unparse(call.func)
+    name = path.rpartition(".")[2]
+    has_level = name == "log" and len(call.args) + len(call.keywords) > 1
+    return has_level or name in _LOGGING or path.startswith(_STREAMS)
 
 
 def _scratch_variables(nodes: list[ast.AST]) -> set[str]:

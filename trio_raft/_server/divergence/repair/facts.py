@@ -12,6 +12,7 @@ from trio_raft._rules.repair import Facts
 from trio_raft._rules.trust import ApplyCondition, Finding, Trust
 from trio_raft._server.divergence.advice import is_fenced, trust_of
 from trio_raft._server.divergence.digests import report_key
+from trio_raft._server.machine.code_change import comparable
 from trio_raft._server.status.comparing import digests_at, finding_at, mixed_code, parts_at, scheme_of
 from trio_raft._server.status.gathering import Answers
 from trio_raft._types.entry import LogIndex
@@ -120,6 +121,10 @@ def with_other_code(answers: Answers, source: ServerId) -> list[ServerId]:
     return [
         member
         for member, each in sorted(answers.reports.items())
-        if (each.state_version, each.code_key) != (model.state_version, model.code_key)
-        or any(model.code_hashes_2.get(name, own) != own for name, own in each.code_hashes_2.items())
+        if (each.state_version, each.code_key) != (model.state_version, model.code_key) or _hashes_differ(model, each)
     ]
+
+
+def _hashes_differ(one: StatusReply, other: StatusReply) -> bool:
+    own, others = comparable(one.code_hashes_2, other.code_hashes_2)
+    return any(others.get(name, each) != each for name, each in own.items())
