@@ -1,0 +1,196 @@
+"""What generation 3 of the code hashes counts, and how it meets generation 2, which is all that release 0.19.0 has."""
+
+import sys
+import textwrap
+
+import pytest
+
+from tests.replicated.test_code_hashes import hashes_of
+from trio_raft._server.machine.code_change import HashedCode
+
+SHOP = """
+import dataclasses, io, logging, sys
+import trio_raft
+
+log = logging.getLogger(__name__)
+log.propagate = False
+
+@dataclasses.dataclass
+class Journal:
+    lines: list[str]
+
+    def info(self, text):
+        self.lines.append(text)
+{top}
+
+class App(trio_raft.Replicated):
+    logger = logging.getLogger("shop")
+    journal: Journal = Journal([])
+{members}
+
+    @trio_raft.command
+    def sell(self, seat: int) -> None:
+{body}
+"""
+
+needs_type_parameters = pytest.mark.skipif(sys.version_info < (3, 12), reason="type parameters need Python 3.12")
+
+
+def shop(body, *, top="", members=""):
+    return SHOP.format(top=top, members=textwrap.indent(members, " " * 4), body=textwrap.indent(body, " " * 8))
+
+
+@pytest.fixture
+def code_of(load):
+    def code_of(source, files=None, *, version=1):
+        hashes = hashes_of(load(source, files or {}))
+        assert hashes.why_none == ""
+        return HashedCode(version, hashes.methods)
+
+    return code_of
+
+
+def on_release_19(code):
+    return code._replace(methods={name: each for name, each in code.methods.items() if name.isidentifier()})
+
+
+def refused(one, other):
+    conflict = one.conflict_with(other)
+    assert conflict == other.conflict_with(one)
+    return " ".join(conflict.names) if conflict else ""
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        'log.info("sodl %d", seat)',
+        'log.log(logging.INFO, msg="sodl")',
+        'log.info(f"{seat} sodl")',
+        'log.info("sodl %d" % seat)',
+        'log.info("sodl {}".format(seat))',
+        'log.info("sodl " + str(seat))',
+        'log.info("sodl" if seat else "none")',
+        'logging.warning("sodl")',
+        'logging.getLogger("shop").error("sodl")',
+        'self.logger.debug("sodl")',
+        'own = log.getChild("sales")\nown.info("sodl")',
+        'from logs import audit\naudit.info("sodl")',
+        'print("sodl", file=sys.stderr)',
+    ],
+)
+def test_the_text_of_a_logging_call_is_no_edit(code_of, body):
+    files = {"logs.py": "import logging\naudit = logging.getLogger('audit')"}
+    old, new = (code_of(shop(each), files) for each in (body, body.replace("sodl", "sold")))
+    assert refused(old, new) == ""
+    assert refused(on_release_19(old), new) == "sell"
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        shop('log.info("%s", self.journal.info("s"))'),
+        shop("log.info(f\"{self.journal.info('s')}\")"),
+        shop('log.info("%" "s" % "seat")'),
+        shop('log.info("{:" "s" "}".format("seat"))'),
+        shop('self.journal.info("s")'),
+        shop('log = self.journal\nlog.info("s")'),
+        shop('for log in [self.journal]:\n    log.info("s")'),
+        shop('[self.journal][0].info("s")'),
+        shop("note(self.journal)", top='def note(log):\n    log.info("s")'),
+        shop('self.info("s")', members="def info(self, text):\n    self.journal.lines.append(text)"),
+        shop('error("s")', top="def error(text):\n    raise trio_raft.Rejected(text)"),
+        shop('Journal.info(self.journal, "s")'),
+        shop('file = io.StringIO()\nprint("s", file=file)\nself.journal.info(file.getvalue())'),
+    ],
+    ids=range(13),
+)
+def test_a_text_that_may_have_an_effect_is_an_edit(code_of, source):
+    assert refused(code_of(source), code_of(source.replace('"s"', '"d"').replace("'s'", "'d'"))) == "sell"
+
+
+@pytest.mark.parametrize(
+    ("old", "added"),
+    [
+        ("match self.state_version:\n    case 1: seat += 1", "\n    case 2: seat += 2"),
+        ("match self.entry.version, seat:\n    case 1, _: seat += 1", "\n    case 2, _: seat += 2"),
+        ("now = self.entry.version\nmatch now:\n    case 1: seat += 1", "\n    case 2: seat += 2"),
+        ("now: int = self.entry.version\nif now == 1: seat += 1", "\nif now >= 2: seat += 2"),
+        ("if (now := self.state_version) == 1: seat += 1", "\nelif now == 2: seat += 2"),
+    ],
+)
+def test_a_second_branch_may_use_match_or_a_variable(code_of, old, added):
+    before = code_of(shop(old))
+    assert refused(before, code_of(shop(old + added), version=2)) == ""
+    assert refused(before, code_of(shop(old + added), version=1)) == "sell"
+    assert refused(before, code_of(shop(old + "\nif seat > 2: seat += 2"), version=2)) == "sell"
+
+
+ORDER = "class Order:\n    def total(self):\n        return 111\n"
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        shop("seat += RATE", top="try:\n    RATE = 111\nexcept* OSError:\n    RATE = 0"),
+        shop("seat += RATE", top="try:\n    RATE = 0\nexcept* OSError:\n    RATE = 111"),
+        shop("self.price()", members="credits = 111\ndef price(self, rate=credits): return rate"),
+        shop("self.price()", members="max = 111\ndef price(self, *, max=max): return max"),
+        shop("seat += self.LIMIT", members="max = 111\nLIMIT = 2 * max"),
+        pytest.param(
+            shop("total(seat)", top=f"{ORDER}def total[T: Order](order: T): return order.total()"),
+            marks=needs_type_parameters,
+        ),
+        pytest.param(
+            shop("Box(seat).order.total()", top=f"{ORDER}@dataclasses.dataclass\nclass Box[T: Order]:\n    order: T"),
+            marks=needs_type_parameters,
+        ),
+    ],
+    ids=range(7),
+)
+def test_an_edit_that_generation_2_misses(code_of, source):
+    old, new = code_of(source), code_of(source.replace("111", "222"))
+    assert refused(old, new) == "sell"
+    assert refused(on_release_19(old), old) == refused(on_release_19(old), new) == ""
+
+
+def test_a_constant_of_the_class_does_not_hide_a_built_in_in_a_method(code_of):
+    old, new = (code_of(shop("seat = max(seat, 1)", members=each)) for each in ("", "max = 5"))
+    assert refused(old, new) == ""
+
+
+def test_a_module_of_the_program_with_a_standard_name_counts(code_of):
+    source = shop("import sched\nseat += sched.RATE")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delitem(sys.modules, "sched", raising=False)
+        old, new = (code_of(source, {"sched.py": f"RATE = {rate}"}) for rate in (1, 2))
+    assert refused(old, new) == "sell"
+    assert refused(on_release_19(old), old) == ""
+
+
+def test_the_standard_library_does_not_count(code_of):
+    code = code_of(shop("import os.path, sched, math\nsched.scheduler(os.path.join, math.floor, io.StringIO)"))
+    assert code.methods.keys() - on_release_19(code).methods.keys() == {"#3"}
+
+
+LOGGED = shop('log.info("sold")\nself.price(seat + 1)', members="max = 111\ndef price(self, seat, most=max): pass")
+
+
+def test_the_hashes_of_both_generations_are_frozen(code_of):
+    methods = code_of(LOGGED).methods
+    assert (methods["sell"].code, methods["sell#3"].code) == (0, 0)
+
+
+def test_an_edit_beside_release_19_is_refused_as_it_was(code_of):
+    old, new = code_of(LOGGED), code_of(LOGGED.replace("seat + 1", "seat + 2"))
+    assert refused(on_release_19(old), new) == "sell"
+    assert new.conflict_with(on_release_19(old)) == on_release_19(new).conflict_with(on_release_19(old))
+
+
+def test_a_token_of_release_19_permits_its_edit_and_no_other(code_of):
+    harmless = LOGGED.replace("seat + 1", "1 + seat")
+    old, new = code_of(LOGGED), code_of(harmless)
+    token = on_release_19(old).conflict_with(on_release_19(new)).token
+    assert token != old.conflict_with(new).token
+    assert refused(old, new.accepting(token)) == ""
+    assert refused(new.accepting(token), code_of(harmless.replace("111", "222"))) == "sell"
+    assert refused(old.accepting(token), code_of(LOGGED.replace("seat + 1", "seat + 2"))) == "sell"
