@@ -9,7 +9,7 @@ from tests.replicated.test_code_hashes import hashes_of
 from trio_raft._server.machine.code_change import HashedCode
 
 SHOP = """
-import dataclasses, io, logging, sys
+import dataclasses, io, logging, sys, typing
 import trio_raft
 
 log = logging.getLogger(__name__)
@@ -24,9 +24,13 @@ class Journal:
 {top}
 
 class App(trio_raft.Replicated):
-    logger = logging.getLogger("shop")
+    LOG: typing.ClassVar = logging.getLogger("shop")
     journal: Journal = Journal([])
 {members}
+
+    def __init__(self):
+        super().__init__()
+        self.logger = logging.getLogger("shop")
 
     @trio_raft.command
     def sell(self, seat: int) -> None:
@@ -73,6 +77,7 @@ def refused(one, other):
         'logging.warning("sodl")',
         'logging.getLogger("shop").error("sodl")',
         'self.logger.debug("sodl")',
+        'self.LOG.debug("sodl")',
         'own = log.getChild("sales")\nown.info("sodl")',
         'from logs import audit\naudit.info("sodl")',
         'print("sodl", file=sys.stderr)',
@@ -177,7 +182,7 @@ LOGGED = shop('log.info("sold")\nself.price(seat + 1)', members="max = 111\ndef 
 
 def test_the_hashes_of_both_generations_are_frozen(code_of):
     methods = code_of(LOGGED).methods
-    assert (methods["sell"].code, methods["sell#3"].code) == (0, 0)
+    assert (methods["sell"].code, methods["sell#3"].code) == (266431395993029, 206417957860832)
 
 
 def test_an_edit_beside_release_19_is_refused_as_it_was(code_of):
