@@ -139,6 +139,16 @@ class Member:
         async with self.node.session() as session:
             return "." in str(await session.new_key())
 
+    async def pause(self):
+        await self.node.pause_writes()
+
+    async def resume(self):
+        await self.node.resume_writes()
+
+    async def is_paused(self):
+        await self.node.barrier()
+        return self.node.writes_paused
+
     async def pause_and_resume(self):
         await self.node.pause_writes()
         await self.node.resume_writes()
