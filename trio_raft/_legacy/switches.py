@@ -21,8 +21,8 @@ _WORDS = {
 }
 
 STOP_NOTICE = _SWITCH + (
-    b"? This entry needs trio_raft 0.20. The cluster has switched to format 6, so an earlier release cannot apply this "
-    b"log entry or later ones. Nothing is lost. Start this member with trio_raft 0.20 or later."
+    b"? This needs trio_raft 0.20. The cluster has switched to format 6, so an earlier release cannot apply this log "
+    b"entry or later ones. Nothing is lost. Start this member with 0.20 or later."
 ).ljust(200)
 """This precedes the record in a switch of format 6, only to stop release 0.19.0.  Later releases skip it."""
 
