@@ -7,5 +7,5 @@ recovered cluster skips), ``lineage`` (which cluster it replaces), ``status`` (w
 limited client), ``places`` (a limit that namespaces share), ``clients`` (what operators see of them), ``event`` (the
 events that a client needs too), ``ending`` (of a call of a user's function), ``draws`` (an entry's random values),
 ``dates`` (Unix time as a date), ``reject_advice`` (what to do about an entry that stops a member),
-``releases`` (how a handshake names a release).
+``releases`` (how a handshake names a release), ``agreement`` (the version, format and other facts of the cluster).
 """
