@@ -39,7 +39,7 @@ def split_marks(
     incarnations: Mapping[ServerId, Incarnation], known: Agreement
 ) -> tuple[dict[ServerId, Incarnation], Agreement]:
     """The members' incarnations, and ``known`` with the facts in the marks.  Raises ValueError."""
-    rest: dict[str, str] = {**incarnations}
+    rest = dict[str, str](incarnations.items())
     version, since = rest.pop(_PAUSE, f"{known.pause.version} {known.pause.since}").split()
     agreement = attrs.evolve(
         known,

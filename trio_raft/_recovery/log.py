@@ -229,7 +229,7 @@ class OpenLog:
             base=self.base,
             last=self.last,
             terms=state.entries.term_runs,
-            members=configuration.incarnations,
+            members=dict(configuration.incarnations),
             configuration_index=configuration.index,
             members_confirmed=state.bootstrap is not None and state.bootstrap.done,
             snapshot=self.snapshot,
