@@ -6,7 +6,7 @@ import textwrap
 import pytest
 
 from tests.replicated.test_code_hashes import hashes_of
-from trio_raft._server.machine.code_change import HashedCode
+from trio_raft._server.deploys.builds import Build
 
 SHOP = """
 import dataclasses, io, logging, sys, typing
@@ -49,7 +49,7 @@ def code_of(load):
     def code_of(source, files=None, *, version=1):
         hashes = hashes_of(load(source, files or {}))
         assert hashes.why_none == ""
-        return HashedCode(version, hashes.methods)
+        return Build(version, hashes.methods)
 
     return code_of
 

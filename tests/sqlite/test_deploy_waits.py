@@ -11,7 +11,7 @@ import trio
 
 import trio_raft
 from tests.sqlite.machines import Sql, with_migrations
-from trio_raft._server.version_switch import VersionSwitch
+from trio_raft._server.deploys.version_switch import VersionSwitch
 from trio_raft.testing import ClusterSettings
 
 ORDERS = "create table orders (item)"

@@ -89,6 +89,7 @@ async def test_a_snapshot_lets_a_command_change(start, program, old, new):
     text = await refusal(start, source.replace(old, new))
     assert "once a snapshot covers its calls" in text
     assert "True" not in text
+    assert "has no command" not in text or len(text.split()) <= 60
     await start(source, snapshot=True)
     await start(source.replace(old, new))
 

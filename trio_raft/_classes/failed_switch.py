@@ -1,4 +1,4 @@
-"""Lets a member remember that the trial run of a migration has failed (``_server/switch_trial.py``).
+"""Lets a member remember that the trial run of a migration has failed (``_server/deploys/switch_trial.py``).
 
 No leader tries again while a member remembers, unless the operator asks.  Otherwise a leader with a corrected
 ``switch_version`` would switch while the others still have the faulty one.  A cluster's sole node tries at each start.

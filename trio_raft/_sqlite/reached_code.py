@@ -11,7 +11,7 @@ from types import FunctionType
 from typing import Any
 
 from trio_raft._classes.methods import Method
-from trio_raft._server.machine.code_change import Reached
+from trio_raft._server.deploys.builds import Reached
 from trio_raft._values.syntax_trees import definition_of
 
 

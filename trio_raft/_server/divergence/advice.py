@@ -154,8 +154,8 @@ class Advisor:
             return self._for_halted(problem)
         if problem.code in ("mixed_code", "version_held_back") and self._halted:
             return "Stop the deploy, and first follow the remedy for the fenced member"
-        if problem.code == "mixed_code":
-            return self._for_mixed_code()
+        if problem.code == "mixed_code" and self._is_paused:
+            return "Give all members the same code before you run trio-raft resume"
         return END_PAUSE if problem.code == "paused" else problem.remedy
 
     def _for_difference(self) -> str:
@@ -204,16 +204,6 @@ class Advisor:
         if any(each.condition == ApplyCondition.REFUSED.value and not each.has_refused for each in reports.values()):
             return f"wait for the repair. If it was interrupted, run {command}"
         return f"run {command}"
-
-    def _for_mixed_code(self) -> str:
-        if self._is_paused:
-            return "Give all members the same code before you run trio-raft resume"
-        stop = "stop the writers" if self._has_store else "run trio-raft pause"
-        go_on = "start the writers" if self._has_store else "run trio-raft resume"
-        return (
-            f"Finish the deploy if the edit changes no state or result, or takes effect only with a state_version that "
-            f"is not yet in force. Otherwise stop the deploy, {stop}, and {self._repair()}. {_SAME_CODE}, and {go_on}"
-        )
 
     def _for_halted(self, problem: Problem) -> str:
         """The member's own remedy, which leads with the guard.  It offers a rejection only if all have halted."""

@@ -109,9 +109,8 @@ class ReplayCheck:
 
     def _needs_record(self, index: int) -> bool:
         """A crash leaves a gap in the record.  With a storage, no digest shows what edited code would do there."""
-        edits = self._server.edits
         is_guarded = self._is_stored and index > self._accepted
-        return is_guarded and edits is not None and edits.old_calls.had_other_code_at(index)
+        return is_guarded and self._server.deploys.old_calls.is_for_other_build(index)
 
     def difference_before(self, failed: LogIndex) -> ReplayDiffers | None:
         """The error to raise if the replay had already differed before the machine failed at entry ``failed``.

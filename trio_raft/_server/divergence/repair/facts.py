@@ -10,9 +10,9 @@ import attrs
 from trio_raft._rules.log import Log
 from trio_raft._rules.repair import Facts
 from trio_raft._rules.trust import ApplyCondition, Finding, Trust
+from trio_raft._server.deploys.builds import comparable
 from trio_raft._server.divergence.advice import is_fenced, trust_of
 from trio_raft._server.divergence.digests import report_key
-from trio_raft._server.machine.code_change import comparable
 from trio_raft._server.status.comparing import digests_at, finding_at, mixed_code, parts_at, scheme_of
 from trio_raft._server.status.gathering import Answers
 from trio_raft._types.entry import LogIndex
