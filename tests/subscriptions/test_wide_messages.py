@@ -5,6 +5,7 @@ import enum
 from collections import Counter, deque, namedtuple
 from datetime import date, datetime
 from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -125,15 +126,7 @@ def test_declared_type_takes_wide_values_and_no_others(chat, kind, value):
 
 
 @both_chats
-def test_only_undeclared_classes_are_kept_from_release_0_10(chat):
-    """That release decodes a message as a result, and would take any class with the name of a row."""
-
-    def read_as_result(kind, value):
-        codec = new(chat, message_type=kind)._raft_message_codec()
-        return codec._lists.decode(codec.encode(value))
-
-    for kind, value in [(Any, (NAIVE,)), (Post, Post(NAIVE)), (bytes, b"\x82\xc3\xc4\x06object")]:
-        assert read_as_result(kind, value) == [value]
-    for value in [row(debtor="ann"), {"rows": [row(creditor="bob")]}, Post(NAIVE)]:
-        with pytest.raises(TypeError, match="cannot be read here"):
-            read_as_result(Any, value)
+def test_a_message_with_the_prefix_of_release_0_19_is_read(chat):
+    codec = new(chat)._raft_message_codec()
+    data = b"\xc1cls" + codec.encode(Post(NAIVE))
+    assert codec.decode(SimpleNamespace(topic="room", data=data, was_decoded=True)) == Message("room", Post(NAIVE))
