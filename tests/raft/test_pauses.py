@@ -1,9 +1,11 @@
 """After a pause of the whole process, messages that have arrived are handled before timers are believed."""
 
+import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.tasks.parts import N2, N3, command, lead_term, make_server, record, workers
+from tests.tasks.parts import N2, N3, command, lead_term, make_config, make_server, record, workers
+from trio_raft import Timeouts
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.raft.elections.election import _Round
@@ -13,10 +15,14 @@ from trio_raft._types.messages import RequestVoteReply
 from trio_raft.events import DiskStalled, RoleChanged
 
 
-async def test_pause_during_a_write(mock_clock: MockClock, nursery: trio.Nursery) -> None:
+@pytest.mark.parametrize(("heartbeat", "pause"), [(1, 7), (30, 2.5)])
+async def test_pause_during_a_write(
+    heartbeat: float, pause: float, mock_clock: MockClock, nursery: trio.Nursery
+) -> None:
     """A write that returned during a pause of the process is not reported as a stalled disk (K2, E10, S9)."""
     mock_clock.autojump_threshold = 0
-    server = await make_server()
+    timeouts = Timeouts(heartbeat_timeout=heartbeat, election_timeout=heartbeat)
+    server = await make_server(config=make_config(timeouts=timeouts))
     recorder = record(server)
     nursery.start_soon(server.journal.run, server)
     nursery.start_soon(server.journal.watch, server)
@@ -24,7 +30,7 @@ async def test_pause_during_a_write(mock_clock: MockClock, nursery: trio.Nursery
     workers(server.environment).stall(Worker.JOURNAL)
     server.journal.supersede([command(1, 1)])
     await trio.sleep(0.1)
-    mock_clock.jump(7)
+    mock_clock.jump(pause)
     # Timers fire first, and then the messages that have arrived are read.
     for _ in range(5):
         await trio.lowlevel.checkpoint()
