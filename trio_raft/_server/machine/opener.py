@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from trio_raft._errors import is_wrong_thread
-from trio_raft._runtime.environment import Environment, Worker
+from trio_raft._runtime.environment import Environment, Worker, woke_late
 from trio_raft._server.machine.claims import release_machine
 from trio_raft._server.machine.directory_hold import DirectoryHold
 from trio_raft._server.machine.hooks import hooks_of
@@ -70,14 +70,25 @@ class MachineOpener:
             if not self._machine.runs_in_thread:
                 self.directory_hold.close_machine()
             elif hooks_of(self._machine).node_closed:
-                seconds = self._close_timeout / 8 if is_busy else self._close_timeout
-                with self._environment.clock.move_on_after(seconds) as scope:
-                    scope.shield = True
-                    await self._in_thread(self.directory_hold.close_machine)
+                await self._close_in_thread(is_busy=is_busy)
         except Exception as error:
             self.failure = error
         finally:
             self.directory_hold.is_over = True
+
+    async def _close_in_thread(self, *, is_busy: bool) -> None:
+        """After a pause of the process, this tries once more: a call that is cancelled before it begins never runs."""
+        clock = self._environment.clock
+        moment = self._close_timeout / 8
+        usual = moment if is_busy else self._close_timeout
+        for seconds in usual, moment:
+            due = clock.now() + seconds
+            with clock.move_on_at(due) as scope:
+                scope.shield = True
+                await self._in_thread(self.directory_hold.close_machine)
+                return
+            if not woke_late(clock, due, interval=moment):
+                return
 
     async def _in_thread(self, function: Callable[..., Any], *arguments: object) -> Any:
         return await self._environment.run_blocking(Worker.MACHINE, self.directory_hold.call, function, *arguments)
