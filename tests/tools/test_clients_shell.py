@@ -51,6 +51,17 @@ def row_of(tool, namespace):
     return next(each for each in tool("namespace", "list", "--json").json["items"] if each["namespace"] == namespace)
 
 
+def complete_status(tool, having=""):
+    """The first status with this text and every member's report.  A status waits under a second for a busy member."""
+
+    def look():
+        status = tool("status", "-d", "n1")
+        is_complete = status.out and not re.search(r"\[(cut_off|unreachable)\]", status.out)
+        return is_complete and having in status.out and status
+
+    return until(look)
+
+
 def test_runbook_stops_a_namespace_that_has_all_connections(terminals, tool, store):
     text = section("runbook", "One namespace uses up a limit")
     listing, connections, block, end_leases, unblock = map(str.split, re.findall(r"^    trio-raft (.*)", text, re.M))
@@ -62,8 +73,7 @@ def test_runbook_stops_a_namespace_that_has_all_connections(terminals, tool, sto
         for _ in range(MAX_CLIENTS - 1):
             stack.enter_context(connect(terminals, "web")).get("page")
 
-        until(lambda: "[full]" in tool("status", "-d", "n1").out)  # Clients move to the leader in the background.
-        status = tool("status", "-d", "n1")
+        status = complete_status(tool, having="[full]")  # Clients move to the leader in the background.
         assert status.status == 3
         assert re.search(
             r"problem \[full\] n\d: .*connections.*'web'.*\n  remedy: .*trio-raft namespace block", status.out
@@ -85,7 +95,7 @@ def test_runbook_stops_a_namespace_that_has_all_connections(terminals, tool, sto
         assert (refused.status != 0, "'web' is blocked" in refused.err) == (True, True)
         assert "Check that" not in refused.err
         assert tool("put", "cart", "full", "--tls=tls/client@shop").status == 0
-        assert tool("status", "-d", "n1").status == 0
+        assert complete_status(tool).status == 0
 
         assert tool(*end_leases[:-1]).status == 2  # It asks first.
         assert store.holders("web/deploy")
