@@ -10,6 +10,7 @@ import trio_raft
 from tests.replicated.conftest import SMALL_LOG, until_released
 from tests.support.patience import TIMEOUTS
 from tests.support.ports import held_ports
+from tests.support.status import complete_status
 from trio_raft.monitoring._readiness import readiness
 
 PATIENCE = 60
@@ -100,7 +101,7 @@ class Members:
                 await self[name].transfer_leadership(name)
 
     async def problems(self, name="n1"):
-        return {(each.code, each.member): each for each in (await self[name].status()).problems}
+        return {(each.code, each.member): each for each in (await complete_status(self[name])).problems}
 
     async def until(self, code, member):
         while True:

@@ -351,6 +351,8 @@ async def test_a_close_reads_chunks_that_only_the_thread_of_the_machine_may_read
     )
     for total in 5, 10:
         async with trio_raft.open_node(config, InSQLite()) as node:
+            await node.wait_leader()
             assert await node.propose(5) == total
+        await until_released(config)
         assert not events_of(node, trio_raft.SnapshotFailed)
     assert events_of(node, trio_raft.StateRestored)

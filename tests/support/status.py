@@ -50,6 +50,18 @@ def problem(status, code):
     return found
 
 
+def is_complete(status):
+    """Has every running member answered in time?  A status waits under a second, which a busy computer may exceed."""
+    return not any("no answer within" in each.text for each in status.problems)
+
+
+async def complete_status(node):
+    with trio.fail_after(60):
+        while not is_complete(status := await node.status()):
+            pass
+    return status
+
+
 async def until_status(node, health, *expected, within=30):
     """Wait for this health with exactly these (code, member), and return the status."""
     status = None
