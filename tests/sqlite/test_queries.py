@@ -6,6 +6,8 @@ The simulator has no threads, so most of these tests use a real member.  Gates d
 import asyncio
 import contextvars
 import itertools
+import logging
+import sqlite3
 import threading
 from collections import defaultdict
 from contextlib import asynccontextmanager, contextmanager
@@ -329,6 +331,19 @@ async def test_write_in_a_query_is_refused(kind, config, words):
         with pytest.raises(trio_raft.MethodFailed, match="a query must not change the database"):
             await caller.query(Words.write())
         assert await caller.query(Words.count("query")) == 0
+
+
+async def test_read_is_refused_all_that_only_a_command_may_do(config, words):
+    refusals = [
+        (RuntimeError, "only a command", lambda view: view.publish("topic", "message")),
+        (RuntimeError, "only in a command", lambda view: view.entry),
+        (AttributeError, "not annotated as state", lambda view: setattr(view, "log", logging.getLogger())),
+        (sqlite3.NotSupportedError, "must not change the database", lambda view: view.add("word")),
+    ]
+    async with opened("node", config, words) as (node, _, _):
+        for error, text, function in refusals:
+            with pytest.raises(error, match=text):
+                await node.read(function)
 
 
 # ---------------------------------------------------------------------------------------- interruption
