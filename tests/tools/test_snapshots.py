@@ -98,11 +98,11 @@ def test_truncated_header_is_refused(tmp_path: Path, length: int, verify: bool) 
 
 def test_newer_format_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A snapshot of a later version is refused with its file."""
-    monkeypatch.setattr(snapshot_format, "FIRST_VERSION", 5)
+    monkeypatch.setattr(snapshot_format, "FIRST_VERSION", 99)
     directory = simple_directory(tmp_path / "n1")
     path = Path(add_snapshot(directory, 6, 1).name)
     monkeypatch.undo()
-    with pytest.raises(IncompatibleVersion, match="format version 5") as caught:
+    with pytest.raises(IncompatibleVersion, match="format version 99") as caught:
         recovery.inspect_snapshot(path)
     assert caught.value.what == str(path)
 
