@@ -190,6 +190,8 @@ def run(member_class, machines):
     logging.basicConfig(level=logging.INFO)
     root, settings = Path(sys.argv[1]), json.loads(sys.argv[3])
     outages = settings.pop("outages")
+    if settings.pop("keeps_log", False):
+        settings["snapshots"] = trio_raft.Snapshots(threshold_entries=0, threshold_bytes=0, interval=0)
     machine = machines[settings.pop("machine", "ComparedLedger")]()
     with (root / "acknowledged").open("a") as acknowledged:
         config = config_of(root, sys.argv[2], **SETTINGS | settings)

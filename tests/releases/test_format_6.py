@@ -21,6 +21,7 @@ async def rebuild(cluster, name):
     await cluster.kill(name)
     for path in [*cluster.root.glob(f"{name}.db*"), *cluster.root.glob(f"{name}/closing*")]:
         path.unlink()
+    assert not [*cluster.root.glob(f"{name}/*.snapshot")]
     await cluster.start(name, NEW)
     assert await cluster.call(name, "restores") == 0
 
@@ -30,6 +31,7 @@ async def test_each_old_entry_keeps_its_outcome(cluster, python_of, program):
     cluster.program = "tests.releases.class_member"
     cluster.machine = program.__name__
     cluster.has_outages = True
+    cluster.keeps_log = True  # Otherwise each member takes a snapshot after the switch, and replays no old entry.
     await cluster.start_founders(OLD, OLD, OLD)
     parts = [await cluster.call("n1", "facts")]
     for name in FOUNDERS[:2]:

@@ -53,7 +53,7 @@ class Secret:
 
 @attrs.frozen
 class Pause:
-    """The last pause of the cluster's writes (``_server/pause.py``).  Both numbers are 0 if there was none."""
+    """The last pause of the cluster's writes (``_server/deploys/pause.py``).  All zero if there was none."""
 
     version: int = 0
     """The state version in which it began.  Commands wait until a later one is in force.  A resume sets this to 0."""
