@@ -73,6 +73,8 @@ def refused(one, other):
         'log.info("sodl %d" % seat)',
         'log.info("sodl {}".format(seat))',
         'log.info("sodl " + str(seat))',
+        'log.info("sodl {seat:d}", seat=seat)',
+        'log.info(\'{"event": "sodl", "seat": %d}\', seat)',
         'log.info("sodl" if seat else "none")',
         'logging.warning("sodl")',
         'logging.getLogger("shop").error("sodl")',
@@ -97,7 +99,12 @@ def test_the_text_of_a_logging_call_is_no_edit(code_of, body):
         shop("log.info(f\"{self.journal.info('s')}\")"),
         shop('log.info("%" "s" % "seat")'),
         shop('log.info("{:" "s" "}".format("seat"))'),
+        shop('log.info("{:" "s" "}", "seat")'),
         shop('self.journal.info("s")'),
+        shop('try:\n    pass\nexcept Exception as error:\n    error.journal.info("s")'),
+        shop('class Own:\n    info = self.journal.info\nOwn.info("s")'),
+        shop('book.info("s")', top="if book := Journal([]):\n    pass"),
+        shop('get_logger(self).info("s")', top="def get_logger(shop):\n    return shop.journal"),
         shop('log = self.journal\nlog.info("s")'),
         shop('for log in [self.journal]:\n    log.info("s")'),
         shop('[self.journal][0].info("s")'),
@@ -107,7 +114,7 @@ def test_the_text_of_a_logging_call_is_no_edit(code_of, body):
         shop('Journal.info(self.journal, "s")'),
         shop('file = io.StringIO()\nprint("s", file=file)\nself.journal.info(file.getvalue())'),
     ],
-    ids=range(13),
+    ids=range(18),
 )
 def test_a_text_that_may_have_an_effect_is_an_edit(code_of, source):
     assert refused(code_of(source), code_of(source.replace('"s"', '"d"').replace("'s'", "'d'"))) == "sell"
@@ -128,6 +135,18 @@ def test_a_second_branch_may_use_match_or_a_variable(code_of, old, added):
     assert refused(before, code_of(shop(old + added), version=2)) == ""
     assert refused(before, code_of(shop(old + added), version=1)) == "sell"
     assert refused(before, code_of(shop(old + "\nif seat > 2: seat += 2"), version=2)) == "sell"
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("match self.entry.version, seat:\n    case 1, 5: seat += 1", "{}\n    case _, 6: seat += 2"),
+        ("match self.entry.version:\n    case 2: seat += 1", "{}\n    case _: seat += 2"),
+        ("v = self.entry.version\nif v > 1: seat += 1", "now = self.entry.version\nif now > 1: seat += 2"),
+    ],
+)
+def test_an_edit_without_a_new_test_of_the_version_is_no_branch(code_of, old, new):
+    assert refused(code_of(shop(old), version=2), code_of(shop(new.format(old)), version=3)) == "sell"
 
 
 ORDER = "class Order:\n    def total(self):\n        return 111\n"
