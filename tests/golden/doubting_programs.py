@@ -133,7 +133,8 @@ class Cluster(Members):
     async def contents(self, node):
         """A member in a tie answers no read, so this lifts its stop for one."""
         trust = node._server.trust
-        with mock.patch.object(trust, "may", permissions(Trust.TRUSTED)):
+        # The read's own round of heartbeats would update the permissions.
+        with mock.patch.multiple(trust, may=permissions(Trust.TRUSTED), _update=lambda: None):
             return await node.read(self.program.contents)
 
     def _config(self, name, home):
