@@ -155,7 +155,7 @@ def test_rate_limit(terminals):
 
 
 def test_cron_line(terminals):
-    [line] = blocks("recipes", "One cron line on several machines", "text")
+    [line] = blocks("recipes", "One cron line on several hosts", "text")
     (script := terminals.directory / "backup.sh").write_text("#!/bin/sh\necho saved\n")
     script.chmod(0o755)
     machines = [terminals.start(line.split(maxsplit=5)[5]) for _ in range(3)]
