@@ -221,11 +221,14 @@ def test_empty_input_is_refused(store, tool, monkeypatch, command, kind, data):
     assert (store.get("piped").value, len(store.list_jobs("piped").items)) == ("kept", 0)
 
 
-def test_a_value_that_begins_with_a_dash_is_stored_as_its_error_advises(store, tool):
-    refused = tool("put", "dashed", "-x1")
-    assert (refused.status, store.get("dashed")) == (2, None)
-    assert tool("put", "dashed", *refused.err.rpartition("as in: ")[2].split()).status == 0
-    assert store.get("dashed").value == "-x1"
+@pytest.mark.parametrize("value", ["-x1", "-dash", "-hello"])
+def test_a_value_that_begins_with_a_dash_is_stored_as_its_error_advises(store, tool, capsys, value):
+    key = f"dashed{value}"
+    with pytest.raises(SystemExit) as refused:
+        tool("put", key, value)
+    assert (refused.value.code, store.get(key)) == (2, None)
+    assert tool("put", key, *capsys.readouterr().err.rpartition("as in: ")[2].split()).status == 0
+    assert store.get(key).value == value
 
 
 def test_a_newline_is_a_value_of_bytes(store, tool, monkeypatch):
