@@ -321,7 +321,7 @@ async def test_a_removed_command_needs_a_regular_snapshot_even_on_a_single_node(
 
     async with one_node(Blobs()) as node:
         await node.propose(Blobs.add(2))
-    with pytest.raises(trio_raft.ConfigurationError, match="trio-raft backup"):
+    with pytest.raises(trio_raft.ConfigurationError, match="Removing or renaming a command"):
         async with one_node(Renamed()):
             pass
     async with one_node(Blobs()) as node:

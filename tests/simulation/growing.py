@@ -219,7 +219,7 @@ class Growth:
         return is_healthy
 
     async def obey(self, name, problem):
-        if "If other nodes have data too, delete nothing" in problem.remedy:
+        if "may be newer, so delete nothing" in problem.remedy:
             await self.keep_one_cluster()
         elif problem.remedy.startswith("Start it if it is down") and problem.member == self.absent:
             # It cannot be started.  The manual says to take it out of the list.

@@ -17,10 +17,7 @@ from trio_raft._types.lineage import Lineage
 from trio_raft._types.messages import ServerId
 from trio_raft.abc import Recovered, StoredSnapshot
 
-_RECOVER_AGAIN = (
-    "If recover --as-of has made this directory, and the code of that time is refused, recover again, with --backup "
-    "and a backup from after the deploy"
-)
+_RECOVER_AGAIN = "If the replay after recover --as-of spans a deploy, recover again, with --backup from after it"
 
 
 @contextmanager

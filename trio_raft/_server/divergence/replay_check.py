@@ -168,8 +168,11 @@ class ReplayCheck:
         storage = server.host.storage
         if storage is not None and self._is_rebuild:
             # The record has gaps, so wrong code may have stored rows before it was refused.
-            effect = f"The node stopped while rebuilding its database, so {storage.path} may hold wrong rows"
-            advise_on_replay(error, f"{effect}. Rebuild it with the earlier code", "A refused rebuild")
+            text = (
+                f"{error.finding}. The half-rebuilt database {storage.path} may hold wrong rows. Before you start the "
+                f"earlier code or set accept_replay={self.last}, follow docs/runbook.md, 'A refused rebuild'."
+            )
+            error.args = (text,)
         elif storage is not None:
             advise_on_replay(error, f"The node stopped, and its log is unchanged. {UNDO_THE_DEPLOY}")
         elif self._is_stored:  # Such a machine stores an entry before the check, and cannot roll it back.
