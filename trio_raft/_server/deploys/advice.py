@@ -14,6 +14,7 @@ from trio_raft._types.messages import ServerId, StatusReply
 MAX_NAMES_SHOWN = 3
 
 _MANUAL = "See docs/deploying-versions.md, 'If a node refuses an edit'"
+_SAME_CODE = "Restart all members with the same code"
 
 
 def other_build(edit: CodeConflict, others: str, *, can_pause: bool) -> ConfigurationError:
@@ -38,10 +39,15 @@ def _first_step(can_pause: bool) -> str:
     return "first run trio-raft pause" if can_pause else "use an `if` on self.entry.version"
 
 
-def builds_differ(conflicts: Sequence[CodeConflict], where: str = "differs", *, also_accept: Iterable[str] = ()) -> str:
-    """Why a handshake fails, or a pause cannot end."""
+def builds_differ(conflicts: Sequence[CodeConflict]) -> str:
+    """Why a handshake fails, or a leader keeps a pause."""
+    return f"the code of {_names(conflicts)} differs. {_SAME_CODE}. {_accept(conflicts)}. {_MANUAL}"
+
+
+def unfinished_deploy(conflicts: Sequence[CodeConflict], where: str, *, also_accept: Iterable[str]) -> str:
+    """Why ``resume`` refuses.  The manual's steps for a refused edit would undo this deploy, so it names others."""
     accept = _accept(conflicts, also_accept)
-    return f"the code of {_names(conflicts)} {where}. Restart all members with the same code. {accept}. {_MANUAL}"
+    return f"the code of {_names(conflicts)} {where}. {_SAME_CODE}. {accept}. See docs/runbook.md, 'Paused writes'"
 
 
 class WayOut(NamedTuple):

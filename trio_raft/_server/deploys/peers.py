@@ -85,7 +85,7 @@ class Peers:
         if not conflicts:
             return ""
         where = f"on {self._server.node_id} differs from that on {' and '.join(conflicts)}"
-        return advice.builds_differ([*conflicts.values()], where, also_accept=build.accepted_edits)
+        return advice.unfinished_deploy([*conflicts.values()], where, also_accept=build.accepted_edits)
 
     def why_pause_must_last(self) -> str:
         """For a leader: name an answering follower that only the pause permits; empty if there is none."""
