@@ -12,8 +12,12 @@ entry that runs something in which this build conflicts with the build that has 
 
 1. Members with conflicting builds talk only in a pause, in which the log gets no commands.  So whoever gets a command
    from the leader that has logged it runs it alike.
-2. Nobody runs an old call, unless the checksums of its first run will show a different result.  The log itself says
-   which build has logged each entry, because each leader names its build when it opens its term.
+2. Nobody runs an old call unchecked.  The log itself says which build has logged each entry, because each leader names
+   its build when it opens its term.
+
+A call is *checked* if the member has run it before, and has stored checksums of that run (``replay.notes``).  The
+replay may then begin, and ``divergence/replay_check.py`` ends it if a result differs.  Checksums are stored once a
+second, so a kill can leave the last calls unchecked.
 
 **Why a start is refused.**  ``edits.check_start`` asks these questions in order, and raises ConfigurationError:
 
@@ -23,17 +27,19 @@ entry that runs something in which this build conflicts with the build that has 
     Does it conflict with the last start's, outside a pause,       "differs from that on n2"        edits
     while a running member differs in the same commands, and no
     leader has this build?
-    Has a node that is a quorum by itself an old call to replay?   "would run a call that ..."      old_calls
+    Is the node alone, with an unchecked old call to replay?       "would run a call that ..."      old_calls
 
-A node that is a quorum by itself (``Server.is_alone``) is spared the first question.  Any other member passes the
-third: it starts, but applies nothing until a leader's snapshot covers the old calls, and is fenced if none comes.
+A node is *alone* if it is a quorum by itself (``Server.is_alone``), and is then spared the first question.  Any other
+member passes the third: it starts, but applies nothing until a leader's snapshot covers the old calls, and is fenced if
+none comes.
 
 A start cannot ask members that are down.  So a running member also stops when it meets a leader with a conflicting
 build ("differs from that on the leader", ``peers``).  And a database stops partway, if it has calls of its own to run
 before an old call.
 
 **For example**, a single node logs ``sell``, and starts again with an edited ``sell``.  After a graceful stop, a
-snapshot covers that call, so the node starts.  After a kill, it would have to replay the call, so it is refused.
+snapshot covers that call, so the node starts.  After a kill, it has to replay the call.  If no checksum was stored, or
+the ``.notes`` files were deleted, the start is refused.  Otherwise the replay decides.
 
 House rule: going back to the earlier build never needs a setting.
 

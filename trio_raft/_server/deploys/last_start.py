@@ -2,9 +2,10 @@
 
 The file also has the builds behind *unnamed* entries, whose leader has not named its build in the log.  Those are the
 entries before format 6, and those of a class without hashes, or with too many.  Each start assigns the new ones to the
-build of the last start.
+build of the last start, except those that a leader of 0.19.0 has assigned to an earlier build in its handshake.
 
-The file has one record, in the layout of release 0.19.0, to which a member may go back before format 6::
+The file is ``code-hashes-2.notes``.  A start writes it once the node listens, so a refused start leaves it unchanged.
+It has one record, in the layout of release 0.19.0, to which a member may go back before format 6::
 
     [state version, hashes, is certain, accepted, [[[key, last entry], ...], {key: build}], unknown through]
 
@@ -13,7 +14,7 @@ Release 0.18.0 has written only the first three fields.
 House rule: the file may be missing, so neither a damaged one nor a full disk stops a start.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -78,6 +79,27 @@ class LastStart(NamedTuple):
             builds[ends[-1][0]] = build
         return self._replace(ends=tuple(ends), builds={key: builds[key] for key, _ in ends if key in builds})
 
+    def following(self, told: Sequence[tuple[str, LogIndex]]) -> "LastStart":
+        """Add those ranges of a leader of 0.19.0 that reach beyond the last one here."""
+        own_end = self.ends[-1][1] if self.ends else 0
+        ahead = [(fingerprint, last) for fingerprint, last in told if last > own_end]
+        if not ahead:
+            return self
+        known = {each.fingerprint: each for each in self.builds.values()}
+        ends = list(self.ends)
+        if ends and ends[-1][0] in self.builds and self.builds[ends[-1][0]].fingerprint == ahead[0][0]:
+            ends.pop()  # The leader knows where that range really ends, and that it ends in an edit.
+        return self._replace(ends=(*ends, *ahead), builds={**known, **self.builds})
+
+    def with_hashes_of(self, own: Build) -> "LastStart":
+        """Give each unedited build the hashes of ``own``, whose generation may be newer."""
+
+        def renewed(build: Build) -> Build:
+            return build._replace(methods=own.methods) if own.methods and build.has_hashes_of(own) else build
+
+        builds = {key: renewed(each) for key, each in self.builds.items()}
+        return self._replace(build=renewed(self.build), builds=builds)
+
 
 class LastStartFile:
     """Reads and writes a member's ``LastStart``."""
@@ -95,26 +117,35 @@ class LastStartFile:
         with suppress(RaftError, ValueError, TypeError):
             [plain] = await server.environment.run_blocking(Worker.JOURNAL, self._file.read)
             self._on_disk = LastStart.of(plain)
-        last = self._on_disk
+        last = self._on_disk.with_hashes_of(own)
         if last.unknown_through is None:
             last = last._replace(unknown_through=server.state.log.last_index)
         if server.is_paused:  # No commands follow, so a follower that lacks the later entries may get them.
             unnamed_through = min(unnamed_through, server.state.configuration.paused_at)
-        # If nothing was edited, prefer this release's hashes, whose generation may be newer.
-        build = last.build._replace(methods=own.methods) if last.build.has_hashes_of(own) else last.build
-        self.value = last.assigning(build, through=unnamed_through, log_base=server.state.log.base_index)
+        self.value = last.assigning(last.build, through=unnamed_through, log_base=server.state.log.base_index)
         return self.value
 
     async def save(self) -> None:
-        """Record that this node's build has started."""
+        """Store this node's build and the ranges, unless the file has them."""
         own = self._server.deploys.build
         value = self.value._replace(build=own if own.methods else self.value.build, is_certain=bool(own.methods))
         if self._file is not None and value.build.methods and value != self._on_disk:
             with suppress(RaftError):
                 await self._server.environment.run_blocking(Worker.PREPARE, self._file.replace, [value.plain])
+                self._on_disk = value
+
+    async def close_unnamed(self) -> None:
+        """Assign the last unnamed entries to this node's build, now that a leader has named one.
+
+        The next start may not see them behind a snapshot, but a recovery can go back to them.
+        """
+        log = self._server.state.log
+        self.value = self.value.assigning(self._server.deploys.build, through=log.last_index, log_base=log.base_index)
+        await self.save()
 
     async def forget(self) -> None:
-        """Let the next start's build be no edit of this one."""
-        if self._file is not None:
+        """Let the next start's build be no edit of this one.  Nothing more is saved until then."""
+        file, self._file = self._file, None
+        if file is not None:
             with suppress(RaftError):
-                await self._server.environment.run_blocking(Worker.PREPARE, self._file.clear)
+                await self._server.environment.run_blocking(Worker.PREPARE, file.clear)
