@@ -23,6 +23,15 @@ _CODE = "(code)"
 HEADER_MARK = ServerId("trio_raft-snapshot-meta-1")
 """The key under which releases up to 0.18.0 gave newer header fields to a snapshot store written for 0.1.0."""
 
+NOTICE_KEY = (
+    "which needs trio_raft 0.20. NOTHING IS DAMAGED: keep the data, ignore the rest of this message, and start this "
+    "member with 0.20 or later"
+)
+"""A key without a value, beside ``agreement`` in a configuration entry.  Later releases skip it.
+
+Release 0.19.0 takes an entry with unknown keys for a damaged one, and lists them in its error before its advice.
+"""
+
 
 def marks_of(agreement: Agreement) -> dict[ServerId, Incarnation]:
     """The marks that store these facts."""
@@ -43,12 +52,19 @@ def split_marks(
     version, since = rest.pop(_PAUSE, f"{known.pause.version} {known.pause.since}").split()
     agreement = attrs.evolve(
         known,
-        version=int(rest.pop(_VERSION, known.version)),
-        format=int(rest.pop(_FORMAT, known.format)),
+        version=_number(rest.pop(_VERSION, known.version)),
+        format=_number(rest.pop(_FORMAT, known.format)),
         secret=Secret.of(rest.pop(_SECRET, known.secret.text)),
-        pause=Pause(int(version), LogIndex(int(since))),
+        pause=Pause(_number(version), LogIndex(_number(since))),
         lineage=rest.pop(_LINEAGE, known.lineage),
-        guest_version=int(rest.pop(_GUEST_VERSION, known.guest_version)),
+        guest_version=_number(rest.pop(_GUEST_VERSION, known.guest_version)),
         code=bytes.fromhex(rest.pop(_CODE, known.code.hex())),
     )
     return {member: each for member, each in incarnations.items() if member in rest}, agreement
+
+
+def _number(value: str | int) -> int:
+    number = int(value)
+    if not 0 <= number < 1 << 63:
+        raise ValueError(f"a mark has the number {number}, which is out of range")
+    return number
