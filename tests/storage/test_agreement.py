@@ -1,19 +1,28 @@
 """What the members agree on is one record from format 6 on, and has the layouts of release 0.19.0 before that (C7)."""
 
 import json
-import pickle
 from random import Random
 
 import attrs
 import msgpack
 import pytest
 
+from trio_raft import IncompatibleVersion, recovery
 from trio_raft._calls.versions import agreement_in, naming_code, switch_to
 from trio_raft._storage.snapshot_format import HEADER, SnapshotEncoder, SnapshotParser
 from trio_raft._types.agreement import Agreement, Pause, Secret, decode_agreement, encode_agreement
 from trio_raft._types.configuration import decode_configuration, encode_configuration, with_pause
-from trio_raft._types.entry import EntryKind, make_entry
-from trio_raft.abc import Configuration, LogPosition, SnapshotMeta, StoredSnapshot, agreement_of, packed, with_agreement
+from trio_raft._types.entry import BadRecord, EntryKind, make_entry
+from trio_raft.abc import (
+    Configuration,
+    LogPosition,
+    SnapshotMeta,
+    StoredSnapshot,
+    agreement_of,
+    packed,
+    unpacked,
+    with_agreement,
+)
 
 MEMBERS = Configuration(("n1",), ("n2",), 7, {"n1": "a", "n2": "b"}, spares=("n2",))
 SECRET = Secret(1, "5e" * 32)
@@ -99,9 +108,14 @@ def test_a_configuration_entry_keeps_its_pause(pause, number):
     assert (b"(paused in version)" in data) == (pause.since > 0 and number < 6)
 
 
+def as_stored(meta):
+    return StoredSnapshot(meta, 0, "", "").meta
+
+
 @pytest.mark.parametrize("agreement", [OLD, NEW])
-def test_a_store_that_writes_all_fields_as_json_gets_no_new_one(agreement):
-    fields = json.loads(json.dumps(attrs.asdict(packed(meta_with(agreement)))))
+@pytest.mark.parametrize("saved", [lambda given: given, as_stored], ids=["given", "returned"])
+def test_a_store_that_writes_all_fields_as_json_gets_no_new_one(agreement, saved):
+    fields = json.loads(json.dumps(attrs.asdict(saved(packed(meta_with(agreement))))))
     names = (
         "cluster_id position configuration state_version time has_sessions upgraded lineage version_in_force "
         "guest_version has_second_format machine_format secret"
@@ -109,18 +123,39 @@ def test_a_store_that_writes_all_fields_as_json_gets_no_new_one(agreement):
     assert list(fields) == names.split()
     del fields["configuration"]["voter_sets"]
     meta = SnapshotMeta(**fields | {"configuration": Configuration(**fields["configuration"])})
-    assert agreement_of(StoredSnapshot(meta, 0, "", "").meta) == agreement
+    assert agreement_of(unpacked(as_stored(meta))) == agreement
 
 
 def test_a_store_that_keeps_only_the_first_fields_loses_nothing_that_the_node_needs():
     given = packed(meta_with(NEW))
     meta = SnapshotMeta(given.cluster_id, given.position, given.configuration, given.state_version)
-    assert agreement_of(StoredSnapshot(meta, 0, "", "").meta) == attrs.evolve(NEW, lineage="", guest_version=1)
+    assert agreement_of(unpacked(as_stored(meta))) == attrs.evolve(NEW, lineage="", guest_version=1)
 
 
-def test_a_snapshot_that_a_store_has_pickled_under_release_0_19_keeps_its_pause():
+def test_a_stored_snapshot_has_the_classes_and_marks_of_release_0_19():
+    """So a store that pickles it can be upgraded and go back, also in a pause."""
+    meta = as_stored(packed(meta_with(OLD)))
     marked = attrs.evolve(MEMBERS, incarnations={**MEMBERS.incarnations, "(paused in version)": "02 7"})
-    snapshot = StoredSnapshot(meta_with(NEW), 0, "", "")
-    assert pickle.loads(pickle.dumps(snapshot)) == snapshot
-    object.__setattr__(snapshot, "meta", SnapshotMeta("app", LogPosition(9, 1), marked, 2))
-    assert pickle.loads(pickle.dumps(snapshot)).meta.configuration == with_pause(MEMBERS, Pause(2, 7))
+    assert (type(meta), meta.configuration) == (SnapshotMeta, marked)
+    assert SECRET.digits not in repr(meta)
+
+
+@pytest.mark.parametrize("mark", ["2", "-2 7", f"2 {1 << 64}", "two 7"])
+def test_an_invalid_mark_of_a_pause_is_refused(mark):
+    data = encode_configuration(attrs.evolve(MEMBERS, incarnations={"(paused in version)": mark}))
+    with pytest.raises(BadRecord, match="no valid configuration"):
+        decode_configuration(entry_with(data, EntryKind.CONFIGURATION))
+
+
+def test_a_record_of_a_later_format_is_read_so_that_its_number_can_be_refused():
+    later = {"version": 1, "format": 7, "news": [1], "pause": {"version": 2, "since": 7, "reason": "a deploy"}}
+    assert decode_agreement(msgpack.packb(later)) == Agreement(version=1, format=7, pause=Pause(2, 7))
+
+
+def test_a_backup_of_a_later_format_is_not_restored(tmp_path):
+    """Its new header would lack the fields that this release does not know."""
+    backup = tmp_path / "backup"
+    backup.write_bytes(b"".join(SnapshotEncoder(meta_with(attrs.evolve(NEW, format=7))).encode([b"state"])))
+    with pytest.raises(IncompatibleVersion):
+        recovery.restore_snapshot(backup, to=tmp_path / "new", node_id="n1", cluster_id="new")
+    assert not list(tmp_path.rglob("*.snapshot"))
