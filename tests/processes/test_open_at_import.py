@@ -93,7 +93,7 @@ def test_refusal_within_the_limit_raises_at_the_open(tmp_path, opener):
     """Also if the replay holds the event loop for a part of that time."""
     done = killed(tmp_path, opener, source="settings", limit=5)(step=2, import_seconds=1.5)
     assert not done.stdout
-    assert "ReplayDiffers: Class would change" in done.stderr
+    assert "ReplayDiffers: Class was edited or is not deterministic" in done.stderr
 
 
 def test_long_import_blames_no_entry_and_a_later_refusal_stops_the_node(tmp_path):
@@ -108,4 +108,4 @@ noted.wait()
     assert "another thread is importing" in stall
     assert "reject" not in stall
     assert done.stdout == "opened\n"
-    assert "ReplayDiffers: Class would change" in done.stderr
+    assert "ReplayDiffers: Class was edited or is not deterministic" in done.stderr

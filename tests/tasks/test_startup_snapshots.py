@@ -92,7 +92,9 @@ async def test_state_beyond_the_log_is_refused() -> None:
     """A state machine that has applied more entries than the log has is refused (S8)."""
     snapshots = opened_store()
     save(snapshots, 25, 1)
-    with pytest.raises(ConfigurationError, match=r"has applied entry 31, but the log in /nowhere ends at 30.*Only if"):
+    with pytest.raises(
+        ConfigurationError, match=r"has applied entry 31, but the log in /nowhere ends at 30.*Check that"
+    ):
         await start(prepared(*CUT_AT_20), snapshots, in_memory(31))
 
 
