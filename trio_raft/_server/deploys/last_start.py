@@ -48,7 +48,8 @@ class LastStart(NamedTuple):
     def of(cls, plain: Any) -> "LastStart":
         """Rebuild the record that msgpack has decoded.  Raises ValueError and TypeError."""
         state_version, methods, is_certain, *later = plain
-        accepted, (ends, builds), unknown_through = later or ((), ((), {}), None)
+        absent: Any = (), ((), {}), None
+        accepted, (ends, builds), unknown_through = later or absent
         return cls(
             Build.of((state_version, methods, accepted)),
             is_certain,
