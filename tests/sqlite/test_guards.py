@@ -378,7 +378,8 @@ async def test_a_member_without_the_guard_waits_until_it_has_it(raft_cluster, mo
         [fenced] = [each for each in (await cluster.leader().status()).problems if each.code == "fenced"]
         assert "reject" not in fenced.remedy  # The others have applied the entry.
         [own] = [each for each in cluster.nodes[upgraded].statistics().problems if each.code == "fenced"]
-        assert own.remedy.endswith(f"reject {ticket.index} of term {ticket.term}")
+        assert "reject" not in own.remedy  # A member cannot know whether the others have.
+        assert own.remedy.startswith("Add the guard")
         await cluster.deploy(Guarded)
         for node in cluster.nodes.values():
             assert await node.query(Old.titles()) == ["first", "before", "during"]
