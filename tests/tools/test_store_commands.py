@@ -65,6 +65,10 @@ def test_variables_of_kubernetes_services_are_no_settings():
     assert config_of(PORT="tcp://x", PORT_7101_TCP_ADDR="x", PEERS_SERVICE_HOST="x", TOKEN="x") == config_of()
 
 
+def test_the_variable_that_traces_commands_is_no_unknown_setting():
+    assert config_of(TRACE_COMMANDS="1") == config_of()
+
+
 @pytest.mark.parametrize(
     ("variables", "words"),
     [
