@@ -114,6 +114,14 @@ def test_the_ranges_of_release_19_end_in_edits_and_may_have_only_a_fingerprint()
         assert expected == [each is not None for each in conflicts_in(last.ranges(own), own)]
 
 
+def test_a_leader_that_has_gone_back_to_release_19_may_tell_a_range_of_this_release():
+    told = LastStart().assigning(A, through=5, log_base=0).ends
+    last = LastStart(A).following(told).assigning(A, through=9, log_base=0)
+    unknown, own = last.ranges(A)
+    assert (unknown.last, own.last, own.build) == (5, 9, A)
+    assert A.conflict_with(unknown.build)
+
+
 def test_a_build_of_release_19_is_known_beside_the_newer_hashes():
     upgraded = A._replace(methods=both_generations(A.methods, Z.methods))
     reworded = A._replace(methods=both_generations(X.methods, Z.methods))

@@ -29,7 +29,10 @@ if TYPE_CHECKING:
     from trio_raft._server.raft.core.server import Server
 
 _OWN_KEY = "through "
-"""Begins the keys that this release writes.  Those of 0.19.0 are fingerprints, and it ends a range only at an edit."""
+"""Begins the keys that this release writes.  Those of 0.19.0 are fingerprints, and it ends a range only at an edit.
+
+A member that has gone back to 0.19.0 tells such keys to its followers, which then lack their builds.
+"""
 
 
 class LastStart(NamedTuple):
@@ -74,7 +77,7 @@ class LastStart(NamedTuple):
         ends = [(key, last) for key, last in self.ends if last >= log_base]
         builds = dict(self.builds)
         if build.methods and through > (ends[-1][1] if ends else 0):
-            if ends and ends[-1][0].startswith(_OWN_KEY) and builds[ends[-1][0]] == build:
+            if ends and ends[-1][0].startswith(_OWN_KEY) and builds.get(ends[-1][0]) == build:
                 ends.pop()
             ends.append((f"{_OWN_KEY}{through}", through))
             builds[ends[-1][0]] = build
