@@ -178,6 +178,14 @@ def test_a_rebuild_may_rename_one_of_two_parents_that_look_alike(place, holders)
     assert ("bob", "trial 2") in deployed(place(first, sql))
 
 
+def test_values_that_pass_to_another_parent_need_a_migration_after_the_rebuild():
+    shifted = "iif(id = 1, 'chief', 'editor')"
+    with pytest.raises(Handover):
+        deployed(database(roles(), rebuild(f"select id, {shifted} from roles")))
+    in_two = database(roles(), rebuild("select * from roles"), f"update roles set name = {shifted}")
+    assert deployed(in_two) == [("ada", "chief"), ("bob", "editor")]
+
+
 def test_turning_keys_off_for_a_script_allows_no_handover():
     with pytest.raises(Handover):
         deployed(database(roles(), f"pragma foreign_keys = off; {DELETE} {ADMIN} pragma foreign_keys = on"))
