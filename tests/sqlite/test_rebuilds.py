@@ -85,7 +85,7 @@ async def test_a_refused_rebuild_blames_no_commit(config, path, charged, caplog)
 
 async def test_a_rebuild_after_a_refactoring_names_that_cause_and_can_be_accepted(config, path, charged):
     path.unlink()
-    with pytest.raises(trio_raft.StateMachineError, match=f"accept_replay={charged} ") as refusal:
+    with pytest.raises(trio_raft.StateMachineError, match=rf"accept_replay={charged}\b") as refusal:
         await amounts_after_start(config, Refactored(path))
     says(other_causes(refusal.value), "harmless rewrite of SQL", "Copy the data directory", "accept_replay")
     assert await amounts_after_start(attrs.evolve(config, accept_replay=charged), Refactored(path)) == [(5,), (7,)]
