@@ -56,6 +56,25 @@ async def test_deleted_files_let_no_edit_replay_a_call(open_shop, size):
         assert await sales(cluster) == {0: 1}
 
 
+@pytest.mark.parametrize("program", ["class", "database"])
+async def test_a_new_term_lifts_no_refusal_before_the_stored_snapshot_is_restored(open_shop, program):
+    old, new = edit_of(program)
+    async with open_shop(old) as cluster:
+        await sell_without_n3(cluster, 1)
+        await restart(cluster, new, "n2", "n1")
+        leader = await cluster.wait_leader()
+        await start(cluster, new, "n3")
+        server = cluster.members["n3"].life.server
+        snapshots = server.snapshots
+        with trio.fail_after(10):
+            while snapshots.newest is None or snapshots.newest.position.index <= server.state.last_applied:  # noqa: ASYNC110
+                await trio.sleep(0.001)
+        assert server.trust.has_refused
+        await leader.transfer_leadership("n2" if leader.node_id == "n1" else "n1")
+        await trio.sleep(5)
+        assert await sales(cluster) == {0: 1, 1: 1}
+
+
 async def test_a_member_that_never_ran_the_replaced_build_knows_a_false_rollback(open_shop):
     """n3 holds the switch back.  n2 begins anew with a snapshot from after the last term of the replaced build."""
     async with open_shop() as cluster:
