@@ -83,7 +83,9 @@ class Kill:
 
     def take_now(self):
         with self.is_copying:
-            subprocess.run(["cp", "-a", f"{self.directory}/.", self.image], check=True)
+            # A snapshot's temporary database comes and goes in another thread, and a start only removes it.
+            paths = [path for path in self.directory.iterdir() if "-snapshot" not in path.name]
+            subprocess.run(["cp", "-a", *paths, self.image], check=True)
 
     def go_back(self):
         shutil.rmtree(self.directory)
