@@ -5,11 +5,12 @@ import shlex
 import shutil
 from contextlib import asynccontextmanager
 
+import attrs
 import pytest
 import trio
 
 import trio_raft
-from tests.advice.test_volumes import IDS, Ledger, Shop, joining, listed, open_site
+from tests.advice.test_volumes import IDS, LIMITS, Ledger, Shop, joining, listed, open_site
 from tests.support.extent import extent
 from tests.support.manual import blocks
 from trio_raft.__main__ import main
@@ -18,16 +19,17 @@ from trio_raft._types import lost_indexes
 __all__ = ["open_site"]
 
 NEW_IDS = ("n4", "n5", "n6")
+DEFAULT_WINDOW = trio_raft.Limits().pipeline_requests
 
 
 @pytest.fixture
-def two_sites(open_site, autojump_clock, monkeypatch):
+def two_sites(open_site, monkeypatch):
     monkeypatch.setattr(lost_indexes, "PLACEHOLDERS", 1)  # Writing all of them takes seconds.
 
     @asynccontextmanager
-    async def opened(kind=Ledger):
+    async def opened(kind=Ledger, window=DEFAULT_WINDOW):
         """Three voters that have acknowledged five writes, and the learner n4, which is 40 ms away from them."""
-        async with open_site(kind) as site:
+        async with open_site(kind, limits=attrs.evolve(LIMITS, pipeline_requests=window)) as site:
             await site.nodes["n1"].snapshot()
             for source, target in links_between_sites():
                 site.network.set_delay(source, target, 0.04)
@@ -71,7 +73,7 @@ def cut_the_link(site):
 
 
 @pytest.mark.parametrize("kind", extent([Ledger], [Ledger, Shop]))
-async def test_no_write_that_has_reached_the_learner_is_lost(two_sites, recover, kind):
+async def test_no_write_that_has_reached_the_learner_is_lost(two_sites, recover, autojump_clock, kind):
     async with two_sites(kind) as site:
         await site.sell("n1", 5)
         await trio.sleep(0.05)  # The learner has the last write, but does not know that it is committed.
@@ -79,8 +81,18 @@ async def test_no_write_that_has_reached_the_learner_is_lost(two_sites, recover,
         await site.require_whole(10, NEW_IDS)
 
 
+@pytest.mark.parametrize(("seconds", "kept"), [(0.05, 9), (0.13, 10)])
+async def test_a_burst_needs_a_round_trip_more(two_sites, recover, autojump_clock, seconds, kept):
+    """With four requests in flight, the fifth write waits for the learner's first reply."""
+    async with two_sites(window=4) as site:
+        await site.sell("n1", 5)
+        await trio.sleep(seconds)
+        await recover(site)
+        await site.require_whole(kept, NEW_IDS)
+
+
 @pytest.mark.soak
-async def test_writes_are_lost_if_the_link_fails_first(two_sites, recover):
+async def test_writes_are_lost_if_the_link_fails_first(two_sites, recover, autojump_clock):
     async with two_sites() as site:
         cut_the_link(site)
         await site.sell("n1", 5)
@@ -90,7 +102,7 @@ async def test_writes_are_lost_if_the_link_fails_first(two_sites, recover):
         await site.require_whole(5, NEW_IDS)
 
 
-async def test_a_write_through_the_learner_returns_only_once_it_is_safe(two_sites, recover):
+async def test_a_write_through_the_learner_returns_only_once_it_is_safe(two_sites, recover, autojump_clock):
     async with two_sites() as site:
         await site.sell("n4", 5)
         cut_the_link(site)
@@ -101,7 +113,7 @@ async def test_a_write_through_the_learner_returns_only_once_it_is_safe(two_site
 
 
 @pytest.mark.soak
-async def test_an_earlier_index_leaves_out_a_wrong_command(two_sites, recover):
+async def test_an_earlier_index_leaves_out_a_wrong_command(two_sites, recover, autojump_clock):
     async with two_sites() as site:
         await site.sell("n4", 5)
         await recover(site, wrong_entries=1)

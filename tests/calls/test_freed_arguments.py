@@ -384,7 +384,8 @@ UPLOADS = {
 
 @pytest.mark.parametrize("sent", UPLOADS.values(), ids=UPLOADS)
 @pytest.mark.usefixtures("without_collector")
-async def test_the_gateway_frees_a_request_that_it_gets_in_part(site, sent):
+async def test_the_gateway_frees_a_request_that_it_gets_in_part(site, mock_clock, sent):
+    mock_clock.rate = 1  # The gateway waits a while before it gives up on a half-closed connection.
     client = await site.connect(sent)
     await client.stream.send_eof()
     await client.rest()

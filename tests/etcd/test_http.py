@@ -164,7 +164,7 @@ async def site(mock_clock):
 # ---------------------------------------------------------------------------------------------- HTTP
 
 
-async def test_pipelined_requests_are_answered_in_order_until_a_malformed_one(site):
+async def test_pipelined_requests_are_answered_in_order_until_a_malformed_one(site, mock_clock):
     bodies = [b"%d" % number for number in range(300)]
     client = await site.connect(b"".join(post("/echo?a=b", each) for each in bodies) + b"\x1b[2J\r\n\r\n" + post())
     assert [await client.response() for _ in bodies] == [(200, each) for each in bodies]
@@ -187,7 +187,7 @@ UPGRADE = ("Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Setting
     ],
     ids=["chunks", "upgrade", "whole URL"],
 )
-async def test_forms_of_a_request(site, sent, size):
+async def test_forms_of_a_request(site, mock_clock, sent, size):
     client = await site.connect()
     for at in range(0, 2 * len(sent), size):
         await client.send((2 * sent)[at : at + size])
@@ -195,19 +195,19 @@ async def test_forms_of_a_request(site, sent, size):
     assert site.asked == 2 * [("POST", "/echo", b"{}")]
 
 
-async def test_client_that_expects_100_continue(site):
+async def test_client_that_expects_100_continue(site, mock_clock):
     client = await site.connect(post("/echo", b"{}", "Expect: 100-continue")[:-2])
     assert await client.response() == (100, b"")
     assert await client.ask(b"{}") == (200, b"{}")
 
 
-async def test_head_gets_no_body(site):
+async def test_head_gets_no_body(site, mock_clock):
     client = await site.connect(b"HEAD /large HTTP/1.1\r\nConnection: close\r\n\r\n")
     assert (await client.rest()).endswith(b"Content-Length: %d\r\n\r\n" % len(LARGE))
     assert site.asked == [("GET", "/large", b"")]
 
 
-async def test_each_message_of_a_stream_is_one_chunk_except_in_http_1_0(site):
+async def test_each_message_of_a_stream_is_one_chunk_except_in_http_1_0(site, mock_clock):
     site.go_on.set()
     client = await site.connect(post("/watch"))
     assert b"Transfer-Encoding: chunked" in await client.through(b"\r\n\r\n")
@@ -238,7 +238,7 @@ async def test_client_that_closes_only_its_own_side_gets_its_answer(site, mock_c
     assert (await client.response(), await client.rest()) == ((200, b"{}"), b"")
 
 
-async def test_fault_behind_the_server_is_logged_once_without_data(site, caplog):
+async def test_fault_behind_the_server_is_logged_once_without_data(site, mock_clock, caplog):
     client = await site.connect()
     assert [(await client.ask(post("/fault")))[0] for _ in range(3)] == 3 * [500]
     await client.send(post("/broken"))
@@ -247,7 +247,7 @@ async def test_fault_behind_the_server_is_logged_once_without_data(site, caplog)
     assert ("KeyError" in line, "secret" in line) == (True, False)
 
 
-async def test_grpc_client_is_told_why(site, caplog):
+async def test_grpc_client_is_told_why(site, mock_clock, caplog):
     grpc = h2.connection.H2Connection()
     grpc.initiate_connection()
     client = await site.connect(grpc.data_to_send())
@@ -282,7 +282,7 @@ async def test_grpc_client_is_told_why(site, caplog):
     ],
     ids=lambda each: each if isinstance(each, int) else "",
 )
-async def test_bad_request_is_refused_and_logged_once(site, caplog, sent, status):
+async def test_bad_request_is_refused_and_logged_once(site, mock_clock, caplog, sent, status):
     for _ in range(2):
         client = await site.connect(sent)
         found, body = await client.response()
@@ -323,7 +323,7 @@ def test_hosts_without_tls(host, on_loopback, beyond):
         pytest.param("a.test", "1.1", [], 403, id="public name"),
     ],
 )
-async def test_only_what_is_no_browser_may_name_an_upstream_block(site, host, version, headers, status):
+async def test_only_what_is_no_browser_may_name_an_upstream_block(site, mock_clock, host, version, headers, status):
     request = post("/echo", b"{}", *headers, version=version)
     assert (await site.ask(request.replace(b"127.0.0.1", host.encode())))[0] == status
 
@@ -332,7 +332,7 @@ async def test_only_what_is_no_browser_may_name_an_upstream_block(site, host, ve
 
 
 @pytest.mark.slow
-async def test_a_new_connection_does_not_wait_for_each_busy_stream(site):
+async def test_a_new_connection_does_not_wait_for_each_busy_stream(site, mock_clock):
     async def flood(send):
         nonlocal sent
         while True:
@@ -371,7 +371,7 @@ async def test_every_wait_for_a_client_ends(site, mock_clock, phase, sent):
     await until(lambda: not site.server.connections.open)
 
 
-async def test_idle_connections_give_way_and_streams_leave_room(site):
+async def test_idle_connections_give_way_and_streams_leave_room(site, mock_clock):
     site.limit_to(4)
     watches = [await site.connect(post("/watch")) for _ in range(3)]
     await until(lambda: site.waiting == 3)
@@ -387,7 +387,7 @@ async def test_idle_connections_give_way_and_streams_leave_room(site):
         await each.through(b"0\r\n\r\n")
 
 
-async def test_strangers_displace_each_other(site):
+async def test_strangers_displace_each_other(site, mock_clock):
     site.limit_to(4)
     known = [await site.connect() for _ in range(2)]
     await until(lambda: site.count(Phase.REQUEST) == 2)
@@ -398,7 +398,7 @@ async def test_strangers_displace_each_other(site):
     assert [await each.ask(post()) for each in known] == 2 * [(200, b"{}")]
 
 
-async def test_large_bodies_share_a_bound_that_small_ones_pass(site):
+async def test_large_bodies_share_a_bound_that_small_ones_pass(site, mock_clock):
     site.server.body_bytes.limit = MAX_BODY_BYTES
     largest = post("/echo", b"x" * MAX_BODY_BYTES)
     stalled = await site.connect(largest[:-1])
@@ -407,7 +407,7 @@ async def test_large_bodies_share_a_bound_that_small_ones_pass(site):
     assert [(await stalled.ask(each))[0] for each in (b"x", largest)] == [200, 200]
 
 
-async def test_reader_that_stalled_first_is_closed_when_too_much_is_unread(site, monkeypatch):
+async def test_reader_that_stalled_first_is_closed_when_too_much_is_unread(site, mock_clock, monkeypatch):
     monkeypatch.setattr(connections, "UNREAD_BYTES", len(LARGE) * 3 // 2)
     first = await site.connect(post("/large"))
     await until(lambda: site.count(Phase.READER))
@@ -415,7 +415,7 @@ async def test_reader_that_stalled_first_is_closed_when_too_much_is_unread(site,
     assert len(await first.rest()) < len(LARGE)
 
 
-async def test_flood_leaves_turns_to_other_tasks(site):
+async def test_flood_leaves_turns_to_other_tasks(site, mock_clock):
     clients = [await site.connect() for _ in range(100)]
     await until(lambda: site.count(Phase.REQUEST) == len(clients))
     for each in clients:
@@ -446,7 +446,7 @@ async def test_lack_of_descriptors_passes(site, mock_clock, caplog):
 # ---------------------------------------------------------------------------------------------- namespaces
 
 
-async def test_namespace_that_keeps_all_connections_busy_locks_nobody_out(site, caplog):
+async def test_namespace_that_keeps_all_connections_busy_locks_nobody_out(site, mock_clock, caplog):
     site.limit_to(8)
     for path in ["/watch"] * 6 + ["/slow"] * 2:
         await site.connect_as("leak", post(path))
@@ -462,7 +462,7 @@ async def test_namespace_that_keeps_all_connections_busy_locks_nobody_out(site, 
     assert site.waiting == 10
 
 
-async def test_idle_connections_of_the_largest_namespace_give_way_first(site):
+async def test_idle_connections_of_the_largest_namespace_give_way_first(site, mock_clock):
     site.limit_to(8)
     oldest = await site.connect_as("shop", post())
     leaked = [await site.connect_as("leak", post()) for _ in range(30)]
@@ -471,7 +471,7 @@ async def test_idle_connections_of_the_largest_namespace_give_way_first(site):
     assert site.server.connections.places.held == {"shop": 1, "leak": 7}
 
 
-async def test_stalled_bodies_of_one_namespace_leave_room_for_others(site):
+async def test_stalled_bodies_of_one_namespace_leave_room_for_others(site, mock_clock):
     site.server.body_bytes.limit = MAX_BODY_BYTES
     await site.connect_as("leak", post("/echo", b"x" * MAX_BODY_BYTES)[:-1])
     await until(lambda: site.server.body_bytes.used == MAX_BODY_BYTES - 1)
@@ -479,7 +479,7 @@ async def test_stalled_bodies_of_one_namespace_leave_room_for_others(site):
         assert (await site.ask(post("/echo", b"x" * 100_000)))[0] == status
 
 
-async def test_reader_of_the_namespace_with_most_unread_is_closed(site, monkeypatch):
+async def test_reader_of_the_namespace_with_most_unread_is_closed(site, mock_clock, monkeypatch):
     monkeypatch.setattr(connections, "UNREAD_BYTES", len(LARGE) * 7 // 2)
     first, second, *_ = [await site.connect_as(each, post("/large")) for each in ("shop", "leak", "leak", "leak")]
     await until(lambda: len(site.asked) == 4)
@@ -487,7 +487,7 @@ async def test_reader_of_the_namespace_with_most_unread_is_closed(site, monkeypa
     assert await first.response() == (200, LARGE)
 
 
-async def test_block_ends_a_watch_with_the_cause_and_refuses_until_it_is_lifted(site):
+async def test_block_ends_a_watch_with_the_cause_and_refuses_until_it_is_lifted(site, mock_clock):
     """Patroni would give up for good after the code 7."""
     watch, idle = await site.connect_as("leak", post("/watch")), await site.connect_as("leak", post())
     await watch.through(b"second")
