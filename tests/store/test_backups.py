@@ -7,6 +7,7 @@ import trio
 
 import trio_raft
 from trio_raft import recovery
+from trio_raft._errors import ReplayDiffers
 from trio_raft._storage import snapshot_format
 from trio_raft.store import HistoryGone, StoreMachine, use_store
 from trio_raft.store._machine import state
@@ -129,18 +130,60 @@ async def test_a_release_that_knows_no_erased_values_refuses_them(opened, tmp_pa
         assert state.ERASED_SECTION.encode() in b"".join(node.machine.snapshot())
 
 
-async def test_going_back_from_a_backup_passes_the_check_of_the_replay(opened, tmp_path):
-    """The digest that the node has recorded includes the erased values."""
-    async with opened("old", Till()) as (node, store):
+async def go_back_from_a_backup(opened, tmp_path, till):
+    """The digest that the node has recorded includes the values that the backup has erased."""
+    async with opened("old", till) as (node, store):
         await store.put("key", SECRET)
         await store.put("key", "present")
-        await store.propose(Till.add())
+        await store.propose(type(till).add())
         await back_up(node, tmp_path)
-        await store.propose(Till.add())
+        await store.propose(type(till).add())
     for path in (tmp_path / "old").glob("closing-?.notes"):
         path.unlink()
     last = (await trio.to_thread.run_sync(recovery.inspect_log, tmp_path / "old")).last.index
     target = {"to": tmp_path / "new", "node_id": "n1", "cluster_id": "new", "accept_data_loss": True}
     recovery.recover([tmp_path / "old"], **target, as_of=last, backup=tmp_path / "backup")
+
+
+async def test_going_back_from_a_backup_passes_the_check_of_the_replay(opened, tmp_path):
+    await go_back_from_a_backup(opened, tmp_path, Till())
+    async with opened("new", Till()) as (_, store):
+        assert await store.propose(Till.add()) == 3
+
+
+async def test_going_back_from_a_backup_refuses_a_class_whose_replay_differs(opened, tmp_path):
+    """No code hash covers the price."""
+    prices = [1]
+
+    class PricedTill(Till):
+        @trio_raft.command
+        def add(self) -> int:
+            self.total += prices[0]
+            return self.total
+
+    await go_back_from_a_backup(opened, tmp_path, PricedTill())
+    prices[0] = 100
+    with pytest.raises(ReplayDiffers, match="total is not what it was"):
+        async with opened("new", PricedTill()):
+            pass
+    prices[0] = 1
+    async with opened("new", PricedTill()) as (_, store):
+        assert await store.propose(PricedTill.add()) == 3
+
+
+async def test_going_back_from_a_backup_lets_a_class_drop_an_attribute(opened, tmp_path):
+    """The store's hash, which the record then lacks, must not pass for that attribute under a new name."""
+
+    class Later(Till):
+        adds: int = 0
+
+        @trio_raft.command
+        def add(self) -> int:
+            self.total += 1
+            self.adds = self.total - 1
+            return self.total
+
+    Later.__name__ = Later.__qualname__ = "Till"
+    await go_back_from_a_backup(opened, tmp_path, Later())
     async with opened("new", Till()) as (_, store):
         assert await store.propose(Till.add()) == 3

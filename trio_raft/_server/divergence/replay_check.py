@@ -23,7 +23,7 @@ from trio_raft._server.divergence.replay_record import RecordedState, ReplayReco
 from trio_raft._server.divergence.tolerated_differences import comparable_parts, log_skipped, skipped_attributes
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import LogIndex, LogPosition
-from trio_raft._values.digest_parts import Parts, changed_attributes
+from trio_raft._values.digest_parts import BESIDE, Parts, changed_attributes
 
 
 class ReplayCheck:
@@ -197,7 +197,7 @@ def _changed_under_new_names(before: Parts, now: Parts) -> list[str]:
     A class may drop data, as in a rollback of a deploy, or compute more.  Only both at once can hide a change.
     """
     lost = Counter(part.hash for key, part in before.items() if key not in now and not part.is_optional)
-    gained = [part for key, part in now.items() if key not in before]
+    gained = [part for key, part in now.items() if key not in before and key != BESIDE]  # A recovery may drop that.
     if lost <= Counter(part.hash for part in gained):
         return []
     return sorted({part.attribute for part in gained if not part.is_optional and part.hash not in lost})
