@@ -13,9 +13,16 @@ async def test_the_database_is_released_although_its_thread_had_no_turn_in_time(
     in_thread = MachineOpener._in_thread
 
     async def pause_once(*_):
-        monkeypatch.setattr(MachineOpener, "_in_thread", in_thread)
+        monkeypatch.setattr(MachineOpener, "_in_thread", without_further_pause)
         mock_clock.jump(2 * config.timeouts.close_timeout)
         await trio.sleep_forever()
+
+    async def without_further_pause(*arguments):
+        """The second attempt has only a moment, in which a busy machine may not run the thread."""
+        monkeypatch.setattr(MachineOpener, "_in_thread", in_thread)
+        mock_clock.rate = 0
+        await in_thread(*arguments)
+        mock_clock.rate = 1
 
     mock_clock.rate = 1
     first = Bank(path)  # Kept, because the garbage collector would release the file too.
