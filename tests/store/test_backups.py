@@ -127,6 +127,7 @@ async def test_a_release_that_knows_no_erased_values_refuses_them(opened, tmp_pa
             restore(tmp_path)
     restore(tmp_path)
     async with opened("new") as (node, _):
+        await node.barrier()  # A node may lead before it has restored its snapshot.
         assert state.ERASED_SECTION.encode() in b"".join(node.machine.snapshot())
 
 
