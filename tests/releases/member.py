@@ -97,8 +97,14 @@ class Member:
         self.is_awaited = False
 
     async def lead(self):
-        if await self.node.verify_leader() != self.node.node_id:
-            await self.node.transfer_leadership(self.node.node_id)
+        """A restarted member can know its leader before the leader has got its first answer."""
+        node = self.node
+        while await node.verify_leader() != node.node_id:
+            [age] = [each.last_contact_age for each in (await node.status()).members if each.id == node.node_id]
+            if age is not None and age < 0.5:
+                await node.transfer_leadership(node.node_id)
+                return
+            await trio.sleep(0.05)
 
     async def replace(self, old, new, address):
         await self.node.replace_member(old, new, address)
