@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from tests.deploys.test_unrestored_snapshots import until
-from tests.scenarios.test_edits import edit_of, open_shop, sales, sell, start
+from tests.scenarios.test_edits import WITH_EXPIRE, edit_of, open_shop, restart, sales, sell, start
 from tests.simulation.careless_shops import HOLD_SECONDS
 from trio_raft import RaftError
 
@@ -71,3 +71,60 @@ async def test_a_leader_without_old_calls_logs_what_has_waited(open_shop):
             assert server.state.log.last_index == server.leadership.no_op_index
             may_search.set()
         assert await sales(cluster) == {0: 1, 1: 1}
+
+
+@pytest.mark.parametrize("program", WITH_EXPIRE)
+async def test_a_change_of_members_during_the_search_keeps_the_log_time(open_shop, program):
+    """With a later time, the configuration would count as a call of the edited ``expire``."""
+    old, new = edit_of(program)
+    async with open_shop(old) as cluster:
+        await cluster.nodes["n3"].barrier()
+        await cluster.nodes["n3"].snapshot()
+        cluster.partition(["n1"], ["n2", "n3"])
+        cluster.nodes["n1"].submit_nowait(old.sell(1))
+        await trio.sleep(0.05)
+        await cluster.kill(*cluster.ids)
+        cluster.heal()
+        await start(cluster, new, "n3")
+        server = cluster.members["n3"].life.server
+        may_search = delay_search(server)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(start, cluster, new, "n1")
+            await until(lambda: server.leadership is not None)
+            await trio.sleep(0.1)
+            with trio.move_on_after(1):
+                await cluster.nodes["n3"].remove_member("n2")
+            assert not server.state.configuration.is_voter("n2")
+            may_search.set()
+        await start(cluster, old, "n1", "n3")
+        await trio.sleep(2 * HOLD_SECONDS)
+        for member in "n1", "n3":
+            assert await cluster.nodes[member].query(old.all()) == {0: 1, 1: 1}
+
+
+async def test_nothing_expires_between_a_trial_that_began_during_the_search_and_its_switch(open_shop):
+    """Otherwise the migration would pass its trial, and then fail on every member."""
+    old, _ = edit_of("database with expire")
+
+    class Later(old):
+        migrations = [
+            *old.migrations,
+            "create table held (price integer check (price is null)); insert into held select price from sales",
+        ]
+
+    Later.__name__ = Later.__qualname__ = old.__name__
+    async with open_shop(old) as cluster:
+        await restart(cluster, Later, "n3")
+        await restart(cluster, Later, "n2")
+        await trio.sleep(1)
+        may_search = delay_search(cluster.members["n3"].life.server)
+        await cluster.nodes["n1"].transfer_leadership("n2")
+        await (await cluster.wait_leader()).transfer_leadership("n3")
+        await trio.sleep(HOLD_SECONDS)
+        await restart(cluster, Later, "n1")
+        await trio.sleep(2)
+        may_search.set()
+        await trio.sleep(2)
+        assert await sales(cluster) == {0: 1}
+        versions = cluster.members["n3"].life.server.versions
+        assert versions.newest == versions.code.announced
