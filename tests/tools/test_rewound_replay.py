@@ -4,12 +4,14 @@ from itertools import pairwise
 
 import attrs
 import pytest
+import trio
 
 import trio_raft
 from tests.replicated.conftest import config, short_first_start
 from tests.replicated.deploys import DEARER, OLD, three_members
 from tests.tasks.test_outcome_checksums import record_of
 from tests.tools.test_rewind import go_back
+from trio_raft._server.divergence import recording
 from trio_raft._server.divergence.digests import Digest
 from trio_raft._server.divergence.replay_record import RecordedState
 from trio_raft._types.entry import LogPosition
@@ -110,6 +112,26 @@ async def test_an_ordinary_restart_checks_only_the_last_digest(config):
     await buy_with(config, FIRST, FIRST)
     await refusal(config, release(2))
     assert await total(config, release(2, most=2)) == 2
+
+
+async def test_a_close_records_the_digest_whose_write_it_has_cancelled(config, monkeypatch):
+    machine = FIRST()
+    is_writing = trio.Event()
+    write = recording.ReplayRecorder._write
+
+    async def write_too_late(recorder, note):
+        if machine.points and trio.lowlevel.current_task().name.endswith("recorded digests"):
+            is_writing.set()
+            await trio.sleep_forever()
+        return await write(recorder, note)
+
+    monkeypatch.setattr(recording, "RECORD_SECONDS", 0.01)
+    monkeypatch.setattr(recording.ReplayRecorder, "_write", write_too_late)
+    with trio.fail_after(60):
+        async with trio_raft.open_node(config, machine) as node:
+            await node.propose(FIRST.buy())
+            await is_writing.wait()
+    await refusal(config, release(2))
 
 
 @pytest.mark.slow

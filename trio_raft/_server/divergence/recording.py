@@ -121,11 +121,11 @@ class ReplayRecorder:
         server = self._server
         if index <= self._state_at or index < server.state.log.base_index:
             return
-        self._state_at = index
         seconds = server.digests.capture_seconds + server.digests.seconds
         self._digest_due_at = server.environment.clock.now() + seconds / DIGEST_SHARE
         if isinstance(digest, Digest):
             await self._write(RecordedState(self._position(index), digest, server.host.code_key).note())
+        self._state_at = index  # Only now, because a close that cancels the write must record this digest itself.
 
     def _position(self, index: LogIndex) -> LogPosition:
         return LogPosition(index, self._server.state.log.term_at(index))
