@@ -22,6 +22,7 @@ House rule: the notice travels on a control connection, because an older version
 Such a follower stays excluded for as long as this leader leads.
 """
 
+from trio_raft._server.raft.core.batch_waits import wait_for_batch
 from trio_raft._server.raft.core.follower_progress import Follower
 from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.raft.core.peers import connected
@@ -38,6 +39,7 @@ async def send_loss_notice(server: Server, leadership: Leadership, follower: Fol
     """
     progress = follower.progress
     async with connected(server, follower.id, Purpose.CONTROL, incarnation=follower.incarnation) as channel:
+        await wait_for_batch(server, leadership)
         if server.leadership is not leadership:
             return
         if not progress.readmission_index:

@@ -1,0 +1,247 @@
+"""This module runs one batch of accepted commands, and encodes its entries (``_types/entry.py`` has their layout).
+
+``expire`` runs where it does for any machine: when log time has reached ``next_expiry``, and after a command that has
+made something due.  It gets an entry of its own.
+
+House rules:
+
+* Each entry rests only on earlier ones.  So it does no harm if a next leader keeps only the beginning of a batch.
+* A session's command runs only if it is new.  Any other copy is logged without effects, and gets the stored outcome.
+* ``run`` changes nothing that the event loop or a reader can see (L2).
+"""
+
+from itertools import islice
+from typing import Any
+
+from trio_raft._calls.command_codec import names_in
+from trio_raft._calls.session_table import SessionForecast, checksum_of
+from trio_raft._calls.tickets import AcceptedTicket
+from trio_raft._errors import MethodFailed
+from trio_raft._server.evaluation.suspects import Suspects
+from trio_raft._server.machine.evaluator import MAX_EFFECTS_BYTES, Evaluator
+from trio_raft._server.machine.machine_thread import THREAD_SECONDS
+from trio_raft._server.raft.core.leadership import Leadership
+from trio_raft._server.raft.core.server import Server
+from trio_raft._types.entry import (
+    COMMAND_ID_BYTES,
+    MAX_NAME_BYTES,
+    Entry,
+    EntryKind,
+    LogIndex,
+    LogTime,
+    make_entry,
+    make_evaluated,
+    room_for_effects,
+    seconds_of,
+    split_session_command,
+)
+from trio_raft.abc import Committed
+
+EXPIRE = b"expire"
+"""The method's name in the entry of an expiry."""
+
+REST_AFTER_FAILED_EXPIRY = 10
+"""After a slow ``expire`` has failed, commands go on without it for this many times as long as it took."""
+
+MIN_PART_BYTES = 64 << 10
+"""The size of a part if ``limits.max_batch_bytes`` is smaller, and frames are not."""
+
+_SESSION_COMMAND = EntryKind.SESSION_COMMAND
+
+
+class Batch:
+    """Evaluates the first accepted commands, or only an expiry at ``time``.  Made on the event loop."""
+
+    def __init__(
+        self,
+        server: Server,
+        leadership: Leadership,
+        evaluator: Evaluator,
+        suspects: Suspects,
+        time: LogTime,
+        expiry_rests_until: float,
+    ) -> None:
+        limits = server.config.limits
+        self._server = server
+        self._leadership = leadership
+        self._evaluator = evaluator
+        self._suspects = suspects
+        self._sessions = SessionForecast(server.sessions)
+        self._stopwatch = server.environment.clock.stopwatch
+        self._is_alone = server.is_alone
+        self.after = server.state.log.last_index
+        """The entry on whose state this batch runs."""
+        self._version = server.versions.at(self.after)
+        self._time = time
+        """The log time of the next entry."""
+        accepted = islice(leadership.evaluation.accepted, max(limits.apply_batch_entries - 1, 1))
+        self._commands = [(each, leadership.time_for(each.time)) for each in accepted]
+        self._most_record_bytes = server.most_record_bytes
+        self._part_bytes = min(self._most_record_bytes, max(limits.max_batch_bytes, MIN_PART_BYTES))
+        self._room = limits.max_batch_bytes
+        self.entries: list[tuple[Entry, AcceptedTicket | None]] = []
+        """The entries to append, each with the accepted command that it logs, if any."""
+        self.seconds = 0.0
+        self.running: AcceptedTicket | None = None
+        """The command that is being evaluated."""
+        self.is_in_method = False
+        """Is a command or ``expire`` running?  Any thread may read this."""
+        self.expiry_rests_until = expiry_rests_until
+        """The log time, in seconds, before which no command waits for ``expire``."""
+        self.may_leave_overdue = False
+        """Did the batch have to end before it could look for an expiry?"""
+        self.has_met_suspect = False
+        """Has the batch ended before a command that another leader should try (``suspects.py``)?"""
+
+    def run(self) -> None:
+        """Fill ``entries``.  Runs in the machine's thread.  Raises StorageError."""
+        began = self._stopwatch()
+        with self._evaluator.batch():
+            if self._commands:
+                with self._suspects.watching():
+                    self._run_commands(until=began + THREAD_SECONDS)
+            elif self._evaluator.is_expiry_due(seconds_of(self._time)):
+                self._expire()
+            else:  # Only a session has expired.
+                term = self._leadership.term
+                entry = make_entry(index=self._next_index, term=term, kind=EntryKind.NO_OP, data=b"", time=self._time)
+                self.entries.append((entry, None))
+        self.seconds = self._stopwatch() - began
+
+    def _run_commands(self, *, until: float) -> None:
+        evaluator = self._evaluator
+        self._expire_before_commands()
+        for command, time in self._commands:
+            if time > self._time and evaluator.may_go_on:
+                self._time = time
+                if self._is_expiry_due():
+                    self._expire()
+            if not evaluator.may_go_on or not self._evaluate(command):
+                return
+            if self._room <= 0 or self._stopwatch() > until or self._server.leadership is not self._leadership:
+                return
+
+    def _expire_before_commands(self) -> None:
+        """Run a due expiry, unless the last entry is that very expiry.  It may leave something due, and end a batch."""
+        first, time = self._commands[0]
+        self._time = time
+        if not first.follows_expiry and self._is_expiry_due():
+            self._expire()
+            first.follows_expiry = not self._evaluator.may_go_on
+
+    # ------------------------------------------------------------------------------------ one entry
+
+    def _evaluate(self, command: AcceptedTicket) -> bool:
+        """Add the entry of a command, and that of an expiry which it has made due.  False if it must not run here."""
+        if command.kind is not _SESSION_COMMAND:
+            self._add_command(command, command.data, self._run(command, command.data))
+            return True
+        command_id, call = split_session_command(command.data)
+        is_new = self._sessions.is_new(command_id, self._time)
+        if not command_id.sequence:  # It opens or closes a session.
+            term = self._leadership.term
+            entry = make_entry(index=self._next_index, term=term, kind=command.kind, data=command.data, time=self._time)
+            self.entries.append((entry, command))
+        elif not is_new:
+            self._add_command(command, call, b"")
+        elif not self._suspects.has(command_id):
+            self._suspects.note_running(command_id)
+            effects = self._run(command, call)
+            self._suspects.note_returned()
+            self._add_command(command, call, effects)
+        elif not self._is_alone and self._suspects.leave_to_others(command_id):
+            self.has_met_suspect = True
+        else:
+            self._add_command(command, call, self._evaluator.refusal(self._error_for_suspect(call)))
+        return not self.has_met_suspect
+
+    def _run(self, command: AcceptedTicket, call: bytes) -> bytes:
+        self.running = command
+        self.is_in_method = True
+        effects = self._evaluator.command(self._next_entry(call), MAX_EFFECTS_BYTES)
+        self.is_in_method = False
+        self.running = None
+        return effects
+
+    def _error_for_suspect(self, call: bytes) -> MethodFailed:
+        text = (
+            f"{self._server.node_id} ended while it ran this command, and does not risk that again. The command had no "
+            f"effect. If it was not the cause, send it again as a new call"
+        )
+        return MethodFailed(name_of(call).decode(errors="replace"), "ProcessEnded", text)
+
+    def _add_command(self, command: AcceptedTicket, call: bytes, effects: bytes) -> None:
+        is_in_session = command.kind is _SESSION_COMMAND
+        data = command.data
+        if not self._server.host.logs_arguments:
+            data = data[:COMMAND_ID_BYTES] if is_in_session else b""
+        checksum = checksum_of(call) if is_in_session else 0
+        may_look = self._evaluator.may_go_on
+        self.may_leave_overdue = not may_look and self._evaluator.has_expiry
+        is_due = bool(effects) and may_look and self._is_expiry_due()
+        self._add(command, data, name_of(call), effects, checksum=checksum, is_continued=is_due)
+        if is_due:
+            self._expire()
+
+    def _is_expiry_due(self) -> bool:
+        seconds = seconds_of(self._time)
+        return seconds >= self.expiry_rests_until and self._evaluator.is_expiry_due(seconds)
+
+    def _expire(self) -> None:
+        began = self._stopwatch()
+        self.is_in_method = True
+        effects = self._evaluator.expiry(self._next_entry(None), MAX_EFFECTS_BYTES)
+        self.is_in_method = False
+        seconds = self._stopwatch() - began
+        if seconds > THREAD_SECONDS and self._server.host.is_expiry_held_up():
+            self.expiry_rests_until = seconds_of(self._time) + (1 + REST_AFTER_FAILED_EXPIRY) * seconds
+        self._add(None, b"", EXPIRE, effects)
+
+    def _add(
+        self,
+        command: AcceptedTicket | None,
+        data: bytes,
+        name: bytes,
+        effects: bytes,
+        *,
+        checksum: int = 0,
+        is_continued: bool = False,
+    ) -> None:
+        """Add an evaluated entry, after as many parts as its effects need (L5)."""
+        term = self._leadership.term
+        room = room_for_effects(self._most_record_bytes, len(data) + len(name))
+        step = room_for_effects(self._part_bytes, 0)
+        starts = range(0, len(effects) if len(effects) > room else 0, step)
+        for start in starts:
+            piece = effects[start : start + step]
+            part = make_evaluated(
+                self._next_index, term, EntryKind.NO_OP, self._time, b"", b"", piece, is_continued=True
+            )
+            self.entries.append((part, None))
+        entry = make_evaluated(
+            self._next_index,
+            term,
+            EntryKind.NO_OP if command is None else command.kind,
+            self._time,
+            data,
+            name,
+            b"" if starts else effects,
+            parts=len(starts),
+            checksum=checksum,
+            is_continued=is_continued,
+        )
+        self.entries.append((entry, command))
+        self._room -= len(entry.record) + len(starts) * step
+
+    @property
+    def _next_index(self) -> LogIndex:
+        return LogIndex(self.after + len(self.entries) + 1)
+
+    def _next_entry(self, call: bytes | None) -> Committed[Any]:
+        seed = self._server.host.seed
+        return Committed(self._next_index, self._leadership.term, call, seconds_of(self._time), self._version, seed)
+
+
+def name_of(call: bytes) -> bytes:
+    """The name of the method that an encoded command calls."""
+    return next(iter(names_in(call)), "a command").encode()[:MAX_NAME_BYTES]
