@@ -5,11 +5,12 @@ import trio
 
 from tests.golden.sample import SMALL_FILES, OwnLedger, Pay
 from trio_raft import Config, open_node, recovery
-from trio_raft.store import Conflict, StoreMachine, raw, use_store
+from trio_raft.store import Conflict, HistoryGone, StoreMachine, raw, use_store
 from trio_raft.store._client.schedules import list_schedules
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.schedules import OUTCOMES
+from trio_raft.store._machine.state import ERASED_SECTION
 from trio_raft.testing._world.network import MemoryNetwork
 
 SOURCES = ("snapshot and log", "log", "backup")
@@ -45,7 +46,12 @@ async def check_part(store, part, facts):
     assert jobs == dict(zip(facts["jobs"], [("taken", 2), ("second", 1), ("third", 1)], strict=True))
 
 
-async def check_format_2(store, part, facts):
+def is_erased(backup):
+    """Does this backup lack the overwritten values of its history, as those of 0.20.0 and later do?"""
+    return ERASED_SECTION.encode() in backup.read_bytes()
+
+
+async def check_format_2(store, part, facts, *, has_old_values):
     plain, key = raw.RawStore(store), f"{part}/raw"
     assert [each.key for each in (await store.list(part)).items] == [f"{part}/batched", key, f"{part}/ttl"]
     assert [(await store.get(f"{part}/{name}")).value for name in ("batched", "ttl")] == [20, 3]
@@ -65,7 +71,12 @@ async def check_format_2(store, part, facts):
     first = raw.Record(key, b"first", facts["created"], facts["created"], 1, 0)
     last = raw.Record(key, b"\xff", facts["created"], facts["modified"], 2, facts["lease"])
     assert (await plain.run(raw.Read(key))).records == [last]
-    assert (await plain.changes(key, since=facts["created"], previous=True)).items == [(first, None), (last, first)]
+    changes = plain.changes(key, since=facts["created"], previous=True)
+    if has_old_values:
+        assert (await changes).items == [(first, None), (last, first)]
+    else:
+        with pytest.raises(HistoryGone):
+            await changes
     assert (await plain.urls())[part] == "https://a.example:2379"
     assert (await plain.lease_info(facts["lease"], keys=True)).keys == [key]
     await plain.revoke(facts["lease"])
@@ -142,6 +153,7 @@ async def check_store(name, source, root, facts):
         directory, cluster_id = root / "restored", "restored"
         recovery.restore_snapshot(root / "backup", to=directory, node_id="n1", cluster_id=cluster_id)
         del facts["log"]
+    has_old_values = source != "backup" or not is_erased(root / "backup")
     config = Config(
         node_id="n1", cluster_id=cluster_id, members={"n1": "n1:7000"}, data_directory=directory, limits=SMALL_FILES
     )
@@ -154,7 +166,7 @@ async def check_store(name, source, root, facts):
             for part, known in facts.items():
                 await check_part(store, part, known)
                 if "format 2" in known:
-                    await check_format_2(store, f"2/{part}", known["format 2"])
+                    await check_format_2(store, f"2/{part}", known["format 2"], has_old_values=has_old_values)
                 if "format 3" in known:
                     await check_format_3(store, f"3-{part}", known["format 3"])
                 if "format 4" in known:

@@ -5,13 +5,12 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
-import pytest
 import trio
 
 import trio_raft
 from tests.golden import doubting_programs, habit_programs, program_checks, store_checks
 from tests.support.samples import unpack
-from trio_raft import recovery, testing
+from trio_raft import testing
 
 CHECKS = {
     # The archive's folder: (the check, its cases).
@@ -30,11 +29,7 @@ def main(archive):
         with tempfile.TemporaryDirectory(prefix=case, dir=archive.parent) as directory:
             root = Path(directory)
             facts = unpack(name, root, archive.parent)
-            if (archive.parent.name, case) == ("stores", "backup") and trio_raft.__version__.startswith("0.19."):
-                with pytest.raises(trio_raft.IncompatibleVersion):  # It knows no erased values.
-                    recovery.restore_snapshot(root / "backup", to=root / "new", node_id="n1", cluster_id="new")
-            else:
-                check(name, case, root, facts)
+            check(name, case, root, facts)
     sys.stdout.write(trio_raft.__file__)
 
 

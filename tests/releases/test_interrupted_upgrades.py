@@ -8,6 +8,7 @@ from tests.releases.member import until
 from tests.releases.test_class_upgrade import check_equal, wait_format
 from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, OLD, cluster, ports
 from tests.support.formats import RELEASED_FORMAT
+from trio_raft._formats import LATEST_FORMAT
 
 __all__ = ["cluster", "ports"]
 
@@ -47,7 +48,7 @@ async def test_the_leader_is_killed_at_each_step(cluster, program):
         await cluster.kill(name)
         await cluster.start(name, NEW)
         await cluster.restart(victim, releases[victim])  # At the last step, the switch is under way.
-    await wait_format(cluster, 6)
+    await wait_format(cluster, LATEST_FORMAT)
     await kill_all(cluster)
     await cluster.start_founders(NEW, NEW, NEW)
     await check_whole(cluster)
@@ -71,11 +72,11 @@ async def test_a_pause_outlasts_the_upgrade(cluster, program):
         await cluster.call(name, "snapshot")
         await check_paused()
     if program is not None:
-        await wait_format(cluster, 6)
+        await wait_format(cluster, LATEST_FORMAT)
     await cluster.call("n2", "resume")
     await cluster.wait_writes()
 
-    # A pause of this release stops the last one in format 6.  A hand-written machine can still go back.
+    # The last release cannot read the snapshot of a pause in the latest format.  A hand-written machine can go back.
     await cluster.call("n2", "pause")
     commands = await cluster.call("n2", "commands")
     await kill_all(cluster)
@@ -85,36 +86,3 @@ async def test_a_pause_outlasts_the_upgrade(cluster, program):
     await check_paused()
     await cluster.call("n1", "resume")
     await check_whole(cluster)
-
-
-@pytest.mark.soak
-async def test_the_last_release_passes_over_a_leaders_code_and_explains_a_pause_of_format_6(cluster):
-    cluster.keeps_log = True
-    await begin(cluster, Wallet)
-    await cluster.call("n1", "pause_and_resume")
-
-    # n3 goes back while it is down, so the leader names its code before the switch.
-    await cluster.restart("n1", NEW)
-    await cluster.call("n1", "lead")
-    await cluster.restart("n3", NEW)
-    await cluster.kill("n3")
-    await cluster.restart("n2", NEW)
-    await cluster.call("n2", "lead")
-    await cluster.call("n1", "lead")
-    await cluster.start("n3", OLD)
-    await cluster.call("n3", "wait_writes")
-    await cluster.call("n3", "wait_durable")
-    assert any(b"agreement " in each.read_bytes() for each in (cluster.root / "n3").rglob("*.segment"))
-    await kill_all(cluster)
-    await cluster.start_founders(OLD, OLD, OLD)
-    await check_whole(cluster)
-    await check_equal(cluster)
-
-    # No snapshot of format 6 stops the last release before it reads this configuration.
-    await kill_all(cluster)
-    await cluster.start_founders(NEW, NEW, NEW)
-    await wait_format(cluster, 6)
-    await cluster.call("n1", "begin", "remove_member", "n3")
-    await cluster.call("n1", "wait_durable")
-    await kill_all(cluster)
-    assert "needs trio_raft 0.20. NOTHING IS DAMAGED" in await cluster.failure_of("n1", OLD)

@@ -8,13 +8,14 @@ import trio
 
 import trio_raft
 from tests.golden.tokens import Vault, Wallet
-from tests.support.formats import held_at
+from tests.support.formats import RELEASED_FORMAT, held_at
 from tests.support.samples import opened
 from trio_raft import MembershipRefused, recovery
 from trio_raft.__main__ import main
 from trio_raft._formats import LATEST_FORMAT
 from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.handshake import Handshake
+from trio_raft._types.releases import RELEASE
 from trio_raft.testing import ClusterSettings, run, running_cluster
 
 PROGRAMS = pytest.mark.parametrize("program", [Wallet, Vault])
@@ -144,20 +145,22 @@ def offline_commands(directory, file, root):
 
 @pytest.fixture
 def old(monkeypatch):
-    """The ids of the nodes that pass for release 0.19.0.  Change an id's release only while its node is down."""
+    """The ids of the nodes that pass for the last release.  Change an id's release only while its node is down."""
     ids = set()
 
     def as_old(greet):
         def greeting(handshake, *arguments, **named):
             message = greet(handshake, *arguments, **named)
-            return attrs.evolve(message, release=19) if handshake.config.node_id in ids else message
+            return attrs.evolve(message, release=RELEASE - 1) if handshake.config.node_id in ids else message
 
         return greeting
 
     common_format = Server.common_format
     monkeypatch.setattr(Handshake, "hello", as_old(Handshake.hello))
     monkeypatch.setattr(Handshake, "answer", as_old(Handshake.answer))
-    monkeypatch.setattr(Server, "common_format", lambda s, lead: 5 if s.node_id in ids else common_format(s, lead))
+    monkeypatch.setattr(
+        Server, "common_format", lambda s, lead: RELEASED_FORMAT if s.node_id in ids else common_format(s, lead)
+    )
     return ids
 
 
@@ -175,9 +178,9 @@ async def restart_as(cluster, old, name, *, is_old):
 async def test_the_switch_waits_for_a_founder_even_while_it_is_down(raft_cluster, old):
     old.add("n3")
     async with raft_cluster(Wallet) as cluster:
-        assert await formats_soon(cluster) == {5}
+        assert await formats_soon(cluster) == {RELEASED_FORMAT}
         await cluster.kill("n3")
-        assert await formats_soon(cluster) == {5}
+        assert await formats_soon(cluster) == {RELEASED_FORMAT}
         await restart_as(cluster, old, "n3", is_old=False)
         assert await formats_soon(cluster) == {LATEST_FORMAT}
 
@@ -203,7 +206,7 @@ async def test_the_switch_waits_for_a_learner(raft_cluster, old):
     async with raft_cluster(Wallet) as cluster:
         await (await cluster.wait_leader()).add_member(await cluster.start_new(), "n4:1", voter=False)
         await restart_as(cluster, old, "n3", is_old=False)
-        assert await formats_soon(cluster) == {5}
+        assert await formats_soon(cluster) == {RELEASED_FORMAT}
         await restart_as(cluster, old, "n4", is_old=False)
         assert await formats_soon(cluster) == {LATEST_FORMAT}
 
@@ -212,15 +215,15 @@ async def test_the_switch_waits_for_a_learner(raft_cluster, old):
 async def test_the_switch_waits_for_a_member_that_has_gone_back_unseen(raft_cluster, old, keeps_commit_index):
     old.add("n2")
     async with raft_cluster(Wallet) as cluster:
-        assert await formats_soon(cluster) == {5}
+        assert await formats_soon(cluster) == {RELEASED_FORMAT}
         for member in cluster.members.values():
             member.drops_commit_index = not keeps_commit_index
         await cluster.kill("n1", "n2", "n3")
         old.symmetric_difference_update(["n2", "n3"])
         await cluster.restart("n1", "n2")
-        assert await formats_soon(cluster) == {5}
+        assert await formats_soon(cluster) == {RELEASED_FORMAT}
         await cluster.restart("n3")
-        assert await formats_soon(cluster) == {5}
+        assert await formats_soon(cluster) == {RELEASED_FORMAT}
 
 
 @pytest.mark.parametrize("keeps_commit_index", [True, False])

@@ -7,7 +7,7 @@ from tests.golden.doubting_programs import NAMES, SCENES
 from tests.golden.program_checks import format_of
 from tests.golden.programs import Basket, Chest, Crate, Hamper, OddBasket, OddShelf, Rack, Shelf
 from tests.golden.sample import Ledger, OwnLedger, Pay
-from tests.golden.store_checks import VALUES
+from tests.golden.store_checks import VALUES, is_erased
 from tests.support.releases import LAST
 from tests.support.samples import ARCHIVES, unpack
 from tests.tasks.conftest import without_syncs
@@ -192,7 +192,7 @@ def check_store_part(store, part, facts):
 
 @samples("stores")
 def test_store(name, tmp_path):
-    """The log alone gives the same whole state as the backup and the entries after it."""
+    """The log alone gives the same whole state as the backup and the entries after it, but for erased values."""
     facts = unpack_sample("stores", name, tmp_path)
     digests = []
     for backup in (None, tmp_path / "backup"):
@@ -205,4 +205,4 @@ def test_store(name, tmp_path):
         if own:
             assert [command for command, _ in own.lines] == [repr(Pay(len(part))) for part in facts]
         digests.append(store.state_digest())
-    assert digests[0] == digests[1]
+    assert (digests[0] != digests[1]) == is_erased(tmp_path / "backup")

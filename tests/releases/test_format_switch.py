@@ -1,4 +1,4 @@
-"""Real processes roll from 0.19.0 to format 6.  That release then stops, and prints no secret."""
+"""Real processes roll from the last release to the latest format.  That release then stops, and prints no secret."""
 
 import sys
 
@@ -10,6 +10,7 @@ from tests.releases.member import until
 from tests.releases.test_class_upgrade import check_equal, wait_format
 from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, OLD, cluster, ports
 from tests.replicated.test_secret import offline_commands
+from trio_raft._formats import LATEST_FORMAT
 
 __all__ = ["cluster", "ports"]
 
@@ -31,7 +32,7 @@ async def test_each_old_entry_keeps_its_outcome(cluster, python_of, program):
     cluster.program = "tests.releases.class_member"
     cluster.machine = program.__name__
     cluster.has_outages = True
-    cluster.keeps_log = True  # Otherwise each member takes a snapshot after the switch, and replays no old entry.
+    cluster.keeps_log = True  # So that a member can replay the old entries.
     await cluster.start_founders(OLD, OLD, OLD)
     parts = [await cluster.call("n1", "facts")]
     for name in FOUNDERS[:2]:
@@ -41,7 +42,7 @@ async def test_each_old_entry_keeps_its_outcome(cluster, python_of, program):
         assert parts[-1]["outcomes"] == parts[0]["outcomes"]
 
     await cluster.restart("n3", NEW)
-    await wait_format(cluster, 6)
+    await wait_format(cluster, LATEST_FORMAT)
     parts.append(await cluster.call("n3", "facts"))
     assert parts[-1]["outcomes"] == parts[0]["outcomes"]
     await rebuild(cluster, "n2")
@@ -61,7 +62,7 @@ async def test_each_old_entry_keeps_its_outcome(cluster, python_of, program):
     await cluster.close("n2")
     await cluster.kill("n3")
     printed = [await cluster.failure_of(name, OLD) for name in FOUNDERS]
-    assert all("needs trio_raft 0.20" in each or "IncompatibleVersion" in each for each in printed), printed
+    assert all("IncompatibleVersion" in each for each in printed), printed
     [file] = cluster.root.glob("n1/*.snapshot")
     for arguments in offline_commands(str(cluster.root / "n1"), str(file), cluster.root):
         command = [sys.executable, "-m", "trio_raft", *arguments]
