@@ -97,12 +97,17 @@ async def test_a_check_may_declare_that_it_always_refuses(raft_cluster):
         "def check(self, command): return abs(command.amount).__eq__(command.amount)",
         "def check(self, command) -> bool: return command.amount >= 0",
         "def check(self, command) -> 'bool | None': return False if command.amount < 0 else None",
+        "def check(self, command) -> bool: return 'x' * (command.amount + 1) and True",
+        "def check(self, command) -> bool: return command.amount + 1",
+        "def check(self, command) -> bool: return {0: True, 1: True}.get(command.amount)",
+        "def check(self, command) -> None | bool | ValueError: return [] if command.amount < 0 else None",
+        "@traced\n    def check(self, command) -> 'bool': return 'x' * (command.amount + 1)",
         "def check(self, command) -> Any: return command.amount >= 0 and command.amount",
         "@traced\n    def check(self, command): return not command.amount < 0",
         "def check(self, command) -> Exception | None: return trio_raft.Rejected() if command.amount < 0 else None",
     ],
 )
-async def test_only_false_or_an_exception_refuses_a_command(load, raft_cluster, method, is_beside_store):
+async def test_the_result_of_check_counts_as_it_is_declared(load, raft_cluster, method, is_beside_store):
     app = load("from typing import Any" + PRELUDE + method)
     async with raft_cluster((lambda: StoreMachine(app())) if is_beside_store else app, size=1) as cluster:
         node = await cluster.wait_leader()
@@ -111,6 +116,16 @@ async def test_only_false_or_an_exception_refuses_a_command(load, raft_cluster, 
             await caller.propose(app.add(1))
             with pytest.raises(trio_raft.Rejected):
                 await caller.propose(app.add(-1))
+
+
+async def test_a_check_that_forgets_to_return_true_is_told_so(raft_cluster):
+    class Forgetful(Counter):
+        def check(self, command) -> bool:
+            return False if command < 0 else None
+
+    async with raft_cluster(Forgetful, size=1) as cluster:
+        with pytest.raises(trio_raft.Rejected, match="returned None instead of True"):
+            await cluster.client().propose(1)
 
 
 def traced(method):
@@ -164,10 +179,11 @@ class Raising:
     "decorate",
     [raising, raising_and_returning, raising_in_a_helper, Raising, lambda method: traced(raising(traced(method)))],
 )
-async def test_a_decorator_may_turn_a_verdict_into_rejected(raft_cluster, decorate):
+@pytest.mark.parametrize("verdict", [bool, bool | str])
+async def test_a_decorator_may_turn_a_verdict_into_rejected(raft_cluster, decorate, verdict):
     class Own(Counter):
         @decorate
-        def check(self, command) -> bool | str:
+        def check(self, command) -> verdict:
             return command > 0
 
     await check_refuses_only_negative(raft_cluster, Own)
