@@ -26,6 +26,13 @@ class Shop(trio_raft.ReplicatedSQLite):
 {members}
 """
 CART = "class Cart:\n    def commit(self): pass\n    def execute(self): pass"
+EXPORT = """
+@trio_raft.query
+def export(self) -> None: self._export()
+def _export(self): self._save(OUT)
+def _save(self, conn): conn.commit()
+"""
+NEW_TABLE = "self.db.execute('create table u (n)')"
 KEY = "create table notes (user references users)"
 
 
@@ -73,6 +80,13 @@ def start(tmp_path, monkeypatch):
         ["with self.opened() as x: x.commit()", "", "@contextlib.contextmanager\ndef opened(self): yield self.db"],
         ["getattr(self, item)()", "", "@staticmethod\ndef save(conn): conn.commit()"],
         ["self.count()", "", "@trio_raft.query\ndef count(self) -> None: self.db.commit()"],
+        ["self._export()", "", EXPORT],
+        ["self.export()", "", EXPORT],
+        ["getattr(self, item)(self.db)", "", EXPORT],
+        ["save(self)", "def save(shop): shop._save(shop.db)", EXPORT],
+        ["db = sqlite3.connect(':memory:')\ndb = self.db\ndb.commit()"],
+        ["save(self.db)", "def save(db):\n    if not db: db = sqlite3.connect(':memory:')\n    db.commit()"],
+        ["out = sqlite3.connect(':memory:')\nwith out, self.db: pass"],
     ],
 )
 def test_a_commit_that_a_command_reaches_needs_a_choice(start, parts):
@@ -101,6 +115,12 @@ def test_a_commit_that_a_command_reaches_needs_a_choice(start, parts):
         [f"'''{KEY}'''\nself.db.execute('create table u ([references])')\nprint('it references no user')"],
         ["print('cannot create table: it references users (or roles)')"],
         ["print(f'Create table {item} failed: it references no user')"],
+        ["pass", "", EXPORT],
+        ["out = sqlite3.connect(':memory:')\nwith out: out.execute('create table t (n)')"],
+        ["with contextlib.closing(sqlite3.connect(':memory:')) as db: db.commit(); db.execute('commit')"],
+        [f"{NEW_TABLE}\nproblem = 'the text references an unknown page'"],
+        [f"{NEW_TABLE}\nif item: raise trio_raft.Rejected(f'the text references {{item}}')"],
+        [f"{NEW_TABLE}\nprint('the text references page(s)')"],
     ],
 )
 def test_other_code_needs_no_choice(start, parts):
@@ -116,6 +136,9 @@ def test_other_code_needs_no_choice(start, parts):
         ["""self.db.execute(f'alter table "{item}" add column u references users')"""],
         ["self.db.execute(f'create table u ({\",\".join(COLUMNS)})')", "COLUMNS = ['u references users (id)']"],
         ["self.db.execute(f'create table {item} {COLUMNS}')", "COLUMNS = '(n, u integer references users)'"],
+        ["self.db.execute(f'create table u ({COLUMN})')", "COLUMN = 'u text references users'"],
+        ["self.db.execute(f'create table u ({COLUMN})')", """COLUMN = 'u text references "users" not null'"""],
+        [f"self.trace('{KEY}')", "", "def trace(self, sql): self.db.execute(sql)"],
         ["sql = 'create table '\nsql += item\nsql += '(u, foreign key (u) references users)'"],
         ["self.db.execute('begin; create table $name (u references users)'.replace('$name', item))"],
         ["self.db.execute(self.SQL)", "", f"SQL = '{KEY}'"],
