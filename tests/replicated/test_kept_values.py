@@ -5,6 +5,8 @@ import inspect
 import logging
 import random
 import secrets
+import sys
+import textwrap
 import time
 import uuid
 from datetime import UTC, date, datetime
@@ -15,6 +17,7 @@ import pytest
 
 import trio_raft
 from trio_raft import ConfigurationError, Rejected, Replicated, ReplicatedSQLite, command
+from trio_raft._server.machine.lifetime import describe_machine
 from trio_raft.store import StoreMachine
 from trio_raft.testing import MachineCheckFailed, check_machine
 
@@ -320,3 +323,105 @@ async def test_a_single_node_that_was_stopped_gracefully_takes_the_corrected_cla
     async with trio_raft.open_node(config, Corrected()) as node:
         await node.wait_leader()
         assert await node.read(lambda shop: shop.last) == stored
+
+
+PROGRAM = """
+{imports}
+import logging, trio_raft
+COUNT = "select count(*) from t"
+PURGE = "with old as (select 1) delete from t"
+class App(trio_raft.{base}):
+    {state}
+    @trio_raft.command
+    def run(self) -> Any:
+{body}
+"""
+
+
+@pytest.fixture
+def check_source(load):
+    """Checks a class with this command as a start does.  It is a database if the command uses one."""
+
+    def check(body, imports="import time, uuid", others=()):
+        is_database = "self.db" in body
+        source = PROGRAM.format(
+            imports=f"{imports}\nfrom typing import Any",
+            base="ReplicatedSQLite" if is_database else "Replicated",
+            state="migrations = ['create table t (n)']" if is_database else "free: set[str] = set()",
+            body=textwrap.indent(body, " " * 8),
+        )
+        app = load(source, others)
+        describe_machine((app(":memory:") if is_database else app())._raft_host())
+
+    return check
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "self.publish('free', list(self.free))",
+        "names = [each.upper() for each in self.free]\nself.publish('free', {'names': names, 'at': self.entry.time})",
+        "self.publish('free', message=', '.join(self.free))",
+        "if time.time() > 1: logging.info('%s', self.db.execute('select count(*) from t').fetchone())",
+        "if time.time() > 1:\n    [[count]] = self.db.execute(COUNT)\n    logging.info('%s', count)",
+        "if time.time() > 1: print(self.db.execute(f'WITH a AS ({COUNT}) SELECT * FROM a').fetchall())",
+    ],
+)
+def test_a_message_may_have_any_order_and_a_clock_may_decide_about_a_logged_select(check_source, body):
+    check_source(body)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "self.publish('winner', self.free.pop())",
+        "self.publish('winner', next(iter(self.free)))",
+        "self.publish('winners', {'all': list(self.free), 'first': list(self.free)[:3]})",
+        "self.publish('free', [list(self.free), time.time()])",
+        "names = list(self.free)\nself.publish('free', names)\nreturn names",
+        "if time.time() > 1: self.publish('free', sorted(self.free))",
+        "if time.time() > 1: print(self.db.execute('delete from t returning n').fetchall())",
+        "if time.time() > 1: self.db.execute(PURGE)",
+        "if time.time() > 1: print(self.db.execute('select random()').fetchone())",
+        "if time.time() > 1: self.db.execute('insert into t values (?)', self.db.execute(COUNT).fetchone())",
+        "if time.time() > 1: return self.db.execute(COUNT).fetchone()",
+        "count = 0\nif time.time() > 1: [[count]] = self.db.execute(COUNT)\nreturn count",
+    ],
+)
+def test_their_wrong_mirror_images_are_refused(check_source, body):
+    with pytest.raises(ConfigurationError, match=r"App\.run keeps"):
+        check_source(body)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="these versions of UUID need Python 3.14")
+@pytest.mark.parametrize("version", [6, 7])
+def test_a_uuid_from_the_hosts_clock_is_refused_unless_it_is_only_logged(check_source, version):
+    check_source(f"logging.info('%s', uuid.uuid{version}())\nreturn str(uuid.uuid5(uuid.NAMESPACE_URL, 'a'))")
+    with pytest.raises(ConfigurationError, match=r"Use self\.entry\.uuid\(\)"):
+        check_source(f"self.free.add(uuid.uuid{version}().hex)")
+
+
+needs_lazy_import = pytest.mark.skipif(sys.version_info < (3, 15), reason="lazy import needs Python 3.15")
+
+
+@needs_lazy_import
+@pytest.mark.parametrize(
+    ("imports", "clock"),
+    [
+        ("lazy import time", "time.time()"),
+        ("lazy import datetime as dates", "dates.datetime.now()"),
+        ("lazy from datetime import datetime", "datetime.now()"),
+        ("import rules", "rules.time.time()"),
+        ("import rules\nlazy from rules import now", "now()"),
+    ],
+)
+def test_a_clock_behind_a_lazy_import_is_refused(check_source, imports, clock):
+    with pytest.raises(ConfigurationError, match="keeps the host's time"):
+        check_source(f"return str({clock})", imports, {"rules.py": "lazy import time\ndef now(): return time.time()"})
+
+
+@needs_lazy_import
+def test_the_check_neither_loads_a_lazy_module_of_the_program_nor_needs_one_to_exist(check_source):
+    imports = "lazy from rules import price\nlazy import pricing\nlazy from time import missing"
+    check_source("return price() + pricing.tax() + missing()", imports, {"rules.py": "def price(): return 1"})
+    assert "rules" not in sys.modules
