@@ -10,6 +10,7 @@ from typing import Any
 
 from trio_raft._calls.session_table import with_owner
 from trio_raft._errors import NoLeader, SessionExpired
+from trio_raft._runtime.decimals import with_copied_decimals
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.entry import CommandId, in_session, split_session_command
 from trio_raft._types.rights import Rights
@@ -32,7 +33,7 @@ class RightsGuard:
         """
         if problem := self._server.roster.why_blocked(self._rights.namespace):
             raise NoLeader(0.0, problem)
-        if self._machine.permits_client(self._rights.namespace, call) is not True:
+        if with_copied_decimals(self._machine.permits_client, self._rights.namespace, call) is not True:
             raise self._rights.denial()
 
     def in_own_session(self, data: bytes) -> bytes | None:

@@ -21,6 +21,7 @@ import attrs
 import trio
 
 from trio_raft._errors import one_line
+from trio_raft._runtime.decimals import with_copied_decimals
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.raft.core.server import Server
 from trio_raft._types.figure import MAX_SHARES, NEARLY_FULL, Figure, amount_text, percent_text, words_of
@@ -77,7 +78,7 @@ class Figures:
             return ()
         if self._server.machine_thread is None and self._is_rested():
             self._server.stalls.begin()
-            self._note(*self._call(self._log_time()))
+            self._note(*with_copied_decimals(self._call, self._log_time()))
         return self._last
 
     async def fresh(self) -> tuple[Figure, ...]:
@@ -112,7 +113,7 @@ class Figures:
         if (thread := self._server.machine_thread) is not None and self._is_rested():
             async with thread.turn:
                 if self._has_state():
-                    self._note(*await thread.run("status_figures", self._call, self._log_time()))
+                    self._note(*await thread.run("status_figures", with_copied_decimals, self._call, self._log_time()))
 
     def _has_state(self) -> bool:
         """May the state machine's gauges be reported now?
