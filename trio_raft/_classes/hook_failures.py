@@ -25,6 +25,7 @@ _EXPIRY_REMEDY = (
     "Correct the data by a command, or deploy a corrected hook. Commands go on meanwhile, but may find what should "
     "have expired"
 )
+_BLOCKED_REMEDY = f"{_EXPIRY_REMEDY}. In a deploy, go on to the next member although others still report this"
 _SWITCH_REMEDY = "Finish the migration by a command, or in the switch_version of a further version"
 
 
@@ -86,12 +87,16 @@ class HookFailures:
             return -math.inf
         return time + min(max(time - self._stuck_since, MIN_BACKOFF_SECONDS), MAX_BACKOFF_SECONDS)
 
-    def problems(self, member: ServerId) -> Iterator[Problem]:
-        """Yield the failures of hooks as problems for the member's status.
+    def problems(self, member: ServerId, *, awaits_switch: bool) -> Iterator[Problem]:
+        """Yield the failures of hooks as problems for the member's status.  Blocked expiry degrades the cluster.
 
-        They do not mark the cluster as degraded, because that would hold up the deploy that corrects the hook.
+        If the member ``awaits_switch`` to its code's version, its hooks may fail only because the state is still old.
+        The rest of the deploy ends that, and must not wait for it.
         """
-        if text := self.of_next_expiry or self.of_expire:
+        text = self.of_next_expiry or self.of_expire
+        if text and self.holds_up_expiry and not awaits_switch:
+            yield Problem("expiry_failed", member, text, _BLOCKED_REMEDY)
+        elif text:
             yield Problem("expiry_failed", member, text, _EXPIRY_REMEDY, degrades=False)
         if self.of_switch:
             yield Problem("migration_failed", member, self.of_switch, _SWITCH_REMEDY, degrades=False)
