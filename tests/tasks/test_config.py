@@ -221,7 +221,7 @@ A_TABLE = "(...) (Config.from_mapping takes plain tables)"
         ({"members": MEMBERS | {"n2": WRONG}}, "members.n2", AN_ADDRESS),
         ({"data_directory": None}, "data_directory", "the path of a directory"),
         ({"data_directory": b"/var/lib"}, "data_directory", "the path of a directory"),
-        ({"listen": None}, "listen", AN_ADDRESS),
+        ({"listen": False}, "listen", AN_ADDRESS),
         ({"listen": 7001}, "listen", AN_ADDRESS),
         ({"timeouts": {"heartbeat_timeout": 1.0}}, "timeouts", "trio_raft.Timeouts" + A_TABLE),
         ({"limits": None}, "limits", "trio_raft.Limits" + A_TABLE),
@@ -276,6 +276,7 @@ def test_config_two_members_with_one_address(first: str, second: str) -> None:
 def test_config_listens_where_its_peers_dial_unless_told() -> None:
     """A node listens at its own address in ``members``, unless ``listen`` names another."""
     assert make_config().listen_address == "127.0.0.1:7001"
+    assert make_config(listen=None) == make_config()
     assert make_config(listen="0.0.0.0:7001").listen_address == "0.0.0.0:7001"
 
 
