@@ -9,7 +9,9 @@ import contextlib
 import functools
 import inspect
 import itertools
+import os
 import secrets
+import socket
 import threading
 import time
 import traceback
@@ -310,9 +312,11 @@ async def test_a_watch_goes_on_after_a_timeout(store, style, name):
 
 
 @in_every_style
-async def test_a_semaphore_shows_its_holders(store, name):
-    async with store.lock(name, limit=2, value="a") as first, store.lock(name, limit=2, wait=False) as second:
-        assert await store.holders(name) == (Holder(first.token, "a"), Holder(second.token, None))
+async def test_a_semaphore_shows_its_holders(store, name, role):
+    """Without a value, a holder names its process, except where a test must repeat exactly."""
+    process = None if role == "memory" else {"host": socket.gethostname(), "pid": os.getpid()}
+    async with store.lock(name, limit=2, value=0) as first, store.lock(name, limit=2, wait=False) as second:
+        assert await store.holders(name) == (Holder(first.token, 0), Holder(second.token, process))
         assert first.token < second.token
         with pytest.raises(Conflict):
             await enter(store.lock(name, limit=2, wait=False))

@@ -86,6 +86,12 @@ async def test_locks_come_in_pages(raft_cluster):
             nursery.cancel_scope.cancel()
 
 
+async def test_a_simulated_holder_does_not_name_its_process(raft_cluster):
+    """The size of a message decides its timing, and a seed must repeat its run in another process."""
+    async with one_store(raft_cluster) as store, store.lock("lock") as lock:
+        assert await store.holders("lock") == (Holder(lock.token, None),)
+
+
 async def test_requeue_gives_a_failed_or_delayed_job_all_its_attempts_now(raft_cluster):
     async with one_store(raft_cluster) as store:
         job_id = await store.push("q", 1, delay=1000)

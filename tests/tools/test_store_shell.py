@@ -445,7 +445,7 @@ def test_token_ends_one_holder_of_a_semaphore(store, tool):
         result = tool("unlock", "two", "--token", ended.token, "--json")
         listed = tool("locks", "two", "--json")
     assert result.json["ended"] == [{"token": ended.token, "value": 7}]
-    holders = [{"token": kept.token, "value": None}]
+    holders = [{"token": kept.token, "value": {"host": socket.gethostname(), "pid": os.getpid()}}]
     assert listed.json["items"] == [{"name": "two", "limit": 2, "waiting": 0, "holders": holders}]
 
 

@@ -147,7 +147,7 @@ class Store(Generic[OwnT_co]):
         self, name: str, *, ttl: Duration = 10, limit: int = 1, value: Any = None, wait: bool = True
     ) -> AsyncBlocks[Lock]:
         """Wait for a lock, and hold it during a block, with a lease."""
-        packed = Packed(value, name)
+        packed = None if value is None else Packed(value, name)
 
         def enter() -> AbstractAsyncContextManager[Lock]:
             owner = self._portal.owner()

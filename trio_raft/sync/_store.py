@@ -204,7 +204,7 @@ class Store(Generic[OwnT_co]):
         timeout: Duration | None = None,
     ) -> Blocks[Lock]:
         """Wait for a lock, and hold it during a block, with a lease.  ``timeout`` is for the wait."""
-        packed = Packed(value, name)
+        packed = None if value is None else Packed(value, name)
         seconds = seconds_of(timeout)
 
         def enter() -> Blocks[Lock]:
