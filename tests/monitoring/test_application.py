@@ -136,7 +136,7 @@ async def test_read_only(raft_cluster):
         web = await web_of(cluster)
         for method in ("POST", "PUT", "DELETE"):
             refused = await web.request(method, "/status")
-            assert (refused.status_code, refused.headers["allow"]) == (405, "GET, HEAD")
+            assert (refused.status_code, refused.headers["allow"]) == (405, "GET, HEAD, OPTIONS")
         assert (await web.head("/livez")).headers["content-length"] == str(len((await web.get("/livez")).content))
         for path in ("/%2e%2e/__init__.py", "/page/index.html", "/alerts.yml", "/%00"):
             assert (await web.get(path)).status_code == 404

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import trio
@@ -231,3 +232,55 @@ async def test_a_node_whose_thread_hangs_gets_an_answer(tmp_path, monkeypatch):
     (tmp_path / "plain").mkdir()
     with plain_node(tmp_path / "plain") as node:
         await probe_during(node, asyncio.to_thread(node.read, hang))
+
+
+async def test_options_gets_the_answer_of_a_probe(raft_cluster):
+    """HAProxy checks with that method, and on the path ``/``, unless it is told otherwise."""
+
+    async def answers():
+        web = client_of(monitoring.application(leader))
+        return [(await web.options(path)).status_code for path in ("/", "/health", "/livez")]
+
+    async with raft_cluster(Notes) as cluster:
+        leader, _ = await leader_and_follower(cluster)
+        assert await answers() == [200, 200, 200]
+        await cluster.kill(*{*MEMBERS} - {leader.node_id})
+        assert await answers() == [503, 503, 200]
+
+
+async def codes_of_routes(node):
+    web = client_of(monitoring.application(node))
+    return [(await web.get(path)).status_code for path in ("/health", "/livez", "/readyz", "/metrics", "/status")]
+
+
+@with_asyncio.on_asyncio
+async def test_the_routes_answer_while_the_default_executor_is_full(tmp_path):
+    async def check(node):
+        may_end = threading.Event()
+        work = asyncio.get_running_loop().run_in_executor(None, may_end.wait)
+        try:
+            assert await asyncio.wait_for(codes_of_routes(node), with_asyncio.PATIENCE / 2) == [200] * 5
+        finally:
+            may_end.set()
+            await work
+
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    async with with_asyncio.cluster(tmp_path) as (node,):
+        await check(node)
+    assert await codes_of_routes(node) == [503] * 5
+    (tmp_path / "plain").mkdir()
+    with plain_node(tmp_path / "plain") as node:
+        await check(node)
+    assert await codes_of_routes(node) == [503] * 5
+
+
+async def test_the_routes_answer_while_trios_default_limiter_is_full(tmp_path):
+    config = trio_raft.Config(
+        node_id="n1", cluster_id="c", members={"n1": "127.0.0.1:1"}, listen="127.0.0.1:0", data_directory=tmp_path
+    )
+    limiter = trio.to_thread.current_default_thread_limiter()
+    limiter.total_tokens = 1
+    async with limiter, trio_raft.open_node(config, Notes()) as node:
+        with trio.fail_after(with_asyncio.PATIENCE):
+            await node.barrier()
+            assert await codes_of_routes(node) == [200] * 5
