@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import math
 import threading
 import time
 from contextlib import contextmanager
@@ -17,6 +18,7 @@ import trio_raft
 from tests.aio.support import PATIENCE, on_asyncio
 from tests.sync.support import in_thread
 from trio_raft import MachineResumed, MachineStalled, aio, sync
+from trio_raft._runtime.loop_pinger import LoopPinger
 
 pytestmark = pytest.mark.slow
 
@@ -449,6 +451,24 @@ def test_calls_without_a_timeout_end_when_the_close_gives_up(config):
         assert BEGUN.wait(PATIENCE)
         calls = [in_thread(each) for each in (node.statistics, node.session, lambda: node.submit_nowait(Graph.add()))]
     assert [type(call.exception(PATIENCE)) for call in calls] == [trio.ClosedResourceError] * 3
+
+
+def test_waiting_threads_sleep_until_the_close_gives_up(config, monkeypatch):
+    """Each look at the event loop takes the GIL from it, so a crowd of threads that kept looking would starve it."""
+    lookers = set()
+    is_held_for = LoopPinger.is_held_for
+
+    def look(pinger, seconds):
+        lookers.add(threading.current_thread())
+        return is_held_for(pinger, seconds)
+
+    with serving(config, Graph()) as node:
+        node.submit(Graph.climb())
+        assert BEGUN.wait(PATIENCE)
+        monkeypatch.setattr(LoopPinger, "is_held_for", look)
+        calls = [in_thread(lambda each=each: node.barrier(timeout=each)) for each in (None, 3600, 1e300, math.inf)]
+    assert [type(call.exception(PATIENCE)) for call in calls] == [trio.ClosedResourceError] * 4
+    assert lookers == {threading.current_thread()}
 
 
 @on_asyncio
