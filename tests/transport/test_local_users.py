@@ -5,18 +5,30 @@ import os
 import socket
 import struct
 import sys
+import threading
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
+import trio
 
+from tests.support.ports import held_ports
 from tests.support.users import needs_another_user
-from trio_raft._transport.local_users import is_other_user
+from trio_raft import Config, HandshakeRefused
+from trio_raft._transport import local_users
+from trio_raft._transport.local_users import is_other_user, without_blocking
+from trio_raft.store import connect_store, open_store
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the user")
 
 OTHER = 12345
 HOSTS = [("127.0.0.1", "127.0.0.1"), ("127.0.0.2", "127.0.0.2"), ("::1", "::1"), ("127.0.0.1", "::ffff:127.0.0.1")]
 """Where the server listens, and what the client dials.  Java dials IPv4 addresses in the last form."""
+
+
+@pytest.fixture(params=["netlink", "proc"])
+def each_way(request, fail_look_ups):
+    fail_look_ups(errno.EAFNOSUPPORT if request.param == "proc" else 0)
 
 
 @contextmanager
@@ -43,6 +55,7 @@ def connection(listening="127.0.0.1", dialled="127.0.0.1", *, user=None, device=
 
 
 @pytest.mark.parametrize("hosts", HOSTS)
+@pytest.mark.usefixtures("each_way")
 def test_the_own_user_is_no_other(hosts):
     with connection(*hosts) as (accepted, client):
         assert not is_other_user(accepted)
@@ -82,6 +95,7 @@ def test_a_caller_that_was_routed_to_loopback_is_another_user():
 
 @needs_another_user
 @pytest.mark.parametrize("hosts", HOSTS)
+@pytest.mark.usefixtures("each_way")
 def test_another_user_is_noticed(hosts):
     with connection(*hosts, user=OTHER) as (accepted, _):
         assert is_other_user(accepted)
@@ -89,6 +103,7 @@ def test_another_user_is_noticed(hosts):
 
 @needs_another_user
 @pytest.mark.parametrize(("caller", "expected"), [(0, False), (OTHER, False), (OTHER + 1, True)])
+@pytest.mark.usefixtures("each_way")
 def test_an_ordinary_user_serves_itself_and_root(monkeypatch, caller, expected):
     with connection(user=caller) as (accepted, _):
         monkeypatch.setattr(os, "geteuid", lambda: OTHER)
@@ -96,6 +111,7 @@ def test_an_ordinary_user_serves_itself_and_root(monkeypatch, caller, expected):
 
 
 @pytest.mark.parametrize("resets", [False, True])
+@pytest.mark.usefixtures("each_way")
 def test_a_caller_that_has_hung_up_has_no_user(resets):
     """The system shows such a socket as root's."""
     with connection() as (accepted, client):
@@ -107,16 +123,14 @@ def test_a_caller_that_has_hung_up_has_no_user(resets):
 
 @pytest.fixture
 def fail_look_ups(monkeypatch):
-    """Makes opening the kernel's socket fail with an error number."""
-    real = socket.socket
+    """Makes the requests through netlink fail with an error number."""
+    real = local_users._ask_kernel
 
     def fail(number):
-        def opening(family=socket.AF_INET, *others, **options):
-            if number and family == socket.AF_NETLINK:
-                raise OSError(number, os.strerror(number))
-            return real(family, *others, **options)
+        def refuse(*_):
+            raise OSError(number, os.strerror(number))
 
-        monkeypatch.setattr(socket, "socket", opening)
+        monkeypatch.setattr(local_users, "_ask_kernel", refuse if number else real)
 
     return fail
 
@@ -135,7 +149,61 @@ def test_a_shortage_admits_nobody_then_or_later(fail_look_ups, number):
             is_other_user(accepted)
 
 
-def test_a_system_that_never_tells_refuses_nobody(fail_look_ups):
+def test_without_netlink_a_routed_caller_is_another_user(fail_look_ups, monkeypatch, tmp_path):
+    """The table has the node's end of the connection, but not the caller's."""
+    with connection() as (accepted, client):
+        caller = local_users._as_in_table(socket.AF_INET, client.getsockname())
+        rows = Path(local_users._TABLES[socket.AF_INET]).read_text().splitlines(keepends=True)
+        (tmp_path / "tcp").write_text("".join(row for row in rows if row.split()[1] != caller))
+        monkeypatch.setitem(local_users._TABLES, socket.AF_INET, tmp_path / "tcp")
+        fail_look_ups(errno.EAFNOSUPPORT)
+        assert is_other_user(accepted)
+
+
+def test_a_system_that_never_tells_refuses_nobody(fail_look_ups, monkeypatch, tmp_path):
+    monkeypatch.setattr(local_users, "_TABLES", dict.fromkeys(local_users._TABLES, tmp_path / "missing"))
     with connection() as (accepted, _):
         fail_look_ups(errno.EAFNOSUPPORT)
         assert not is_other_user(accepted)
+
+
+async def test_only_a_slow_look_up_leaves_the_event_loop(fail_look_ups):
+    """It needs no token of Trio's default limiter, which the application may have taken."""
+    threads = []
+
+    def check():
+        answer = is_other_user(accepted)
+        threads.append(threading.current_thread())
+        return answer
+
+    limiter = trio.to_thread.current_default_thread_limiter()
+    limiter.total_tokens = 1
+    with connection() as (accepted, _), trio.fail_after(30):
+        async with limiter:
+            assert not await without_blocking(check)
+            fail_look_ups(errno.EPERM)
+            assert not await without_blocking(check)
+    assert [each is threading.current_thread() for each in threads] == [True, False]
+
+
+async def test_a_node_without_netlink_serves_only_its_own_user(tmp_path, monkeypatch, fail_look_ups):
+    read_table = local_users._read_table
+
+    def as_of_other_user(*place):
+        found = read_table(*place)
+        return found and found._replace(user=os.geteuid() + 1)
+
+    with held_ports() as [port]:
+        address = f"127.0.0.1:{port}"
+        config = Config(
+            node_id="n1", cluster_id="store", members={"n1": address}, data_directory=tmp_path, max_clients=2
+        )
+        async with open_store(config) as store:
+            await store.put("key", "secret")
+            fail_look_ups(errno.EAFNOSUPPORT)
+            async with connect_store([address]) as own:
+                assert (await own.get("key")).value == "secret"
+            monkeypatch.setattr(local_users, "_read_table", as_of_other_user)
+            with pytest.raises(HandshakeRefused, match="different users"):
+                async with connect_store([address]) as other:
+                    await other.get("key")
