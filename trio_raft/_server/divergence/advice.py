@@ -89,6 +89,12 @@ class Advisor:
         return sorted(name for name, each in self._reports.items() if each.condition == ApplyCondition.HALTED.value)
 
     @property
+    def _outvoted_stores(self) -> list[ServerId]:
+        """The fenced members of a plain store.  Only they report a trust, but no condition, which is a guard's."""
+        reports = self._reports
+        return sorted(name for name, each in reports.items() if trust_of(each) is Trust.WRONG and not each.condition)
+
+    @property
     def _has_store(self) -> bool:
         """Does the cluster have the store?  Then it cannot pause its writes, because the store's leases would end."""
         return any(each.store_format for each in self._reports.values())
@@ -175,6 +181,8 @@ class Advisor:
                 steps.append(f"If {' and '.join(silent)} cannot return, {_GO_BACK} ({_REFUSED_REPLAY})")
             elif any(each.is_tied for each in reports.values()):
                 steps.append(f"Only if {silent[0]} cannot return, first run trio-raft member remove {silent[0]}")
+        elif self._outvoted_stores:
+            steps = [next_step[0].upper() + next_step[1:]]
         else:
             steps = [f"Stop any deploy, delete nothing, and {next_step}"]
             if self._is_paused:
@@ -194,6 +202,8 @@ class Advisor:
     def _repair(self) -> str:
         """The step that makes the states equal."""
         reports = self._reports
+        if self._outvoted_stores:
+            return self._restart(self._outvoted_stores[0])
         if not all(each.can_be_replaced for each in reports.values()):
             return MANUAL_WAY
         chosen = [member for member, each in reports.items() if trust_of(each) is Trust.CHOSEN and not is_fenced(each)]
@@ -204,6 +214,13 @@ class Advisor:
         if any(each.condition == ApplyCondition.REFUSED.value and not each.has_refused for each in reports.values()):
             return f"wait for the repair. If it was interrupted, run {command}"
         return f"run {command}"
+
+    def _restart(self, member: ServerId) -> str:
+        """The step for a plain store.  It runs no code of the program, so probably only its memory is damaged."""
+        step = f"restart {member}, so that it rebuilds its state from its disk"
+        if not self._configuration.is_quorum([each for each in self._voters if each != member]):
+            step = f"wait until the other voters are a quorum without {member}, and only then {step}"
+        return f"{step}. Then run trio-raft verify on another member. Only if {member} is still fenced, {MANUAL_WAY}"
 
     def _for_halted(self, problem: Problem) -> str:
         """The member's own remedy, which leads with the guard.  It offers a rejection only if all have halted."""
