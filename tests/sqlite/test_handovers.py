@@ -178,12 +178,129 @@ def test_a_rebuild_may_rename_one_of_two_parents_that_look_alike(place, holders)
     assert ("bob", "trial 2") in deployed(place(first, sql))
 
 
-def test_values_that_pass_to_another_parent_need_a_migration_after_the_rebuild():
+def test_values_that_pass_to_another_parent_need_an_update_after_the_rebuild():
     shifted = "iif(id = 1, 'chief', 'editor')"
     with pytest.raises(Handover):
         deployed(database(roles(), rebuild(f"select id, {shifted} from roles")))
-    in_two = database(roles(), rebuild("select * from roles"), f"update roles set name = {shifted}")
-    assert deployed(in_two) == [("ada", "chief"), ("bob", "editor")]
+    steps = [rebuild("select * from roles"), f"update roles set name = {shifted}"]
+    for scripts in (steps, ["".join(steps)]):
+        assert deployed(database(roles(), *scripts)) == [("ada", "chief"), ("bob", "editor")]
+
+
+PLANS = """
+    pragma foreign_keys = on;
+    create table plans (code text primary key, price);
+    create table users (plan references plans);
+    insert into plans values ('basic', 10), ('pro', 20);
+    insert into users values ('basic'), ('pro');
+"""
+COPY_PLANS = """
+    create table new (code text primary key, price check (price > 0)); insert into new select * from plans;
+    drop table plans; alter table new rename to plans;
+"""
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        "update plans set price = 30 where code = 'pro'; update plans set price = 20 where code = 'basic'",
+        "update plans set price = price + 5; update plans set price = price + 5",
+        "alter table plans rename price to cents; update plans set cents = cents + 10",
+        "insert into plans select code, price + 10 from plans where true on conflict do update set price = price + 10",
+    ],
+)
+def test_an_unchanged_copy_may_be_updated(edit):
+    earlier = "update plans set price = price + 5; update plans set price = price - 5;"
+    refill = "delete from plans; insert into plans values ('basic', 10), ('pro', 20);"
+    for copy in (COPY_PLANS, earlier + COPY_PLANS, earlier + refill):
+        for kind in (in_script(PLANS, copy + edit), in_hook(PLANS, copy + edit), database(PLANS, copy, hook=edit)):
+            assert deployed(kind, "select * from plans order by code") == [("basic", 20), ("pro", 30)]
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        DELETE + ADMIN,
+        SWAP,
+        rebuild("select name from roles order by name desc", "name"),
+        rebuild("select 3 - id, name from roles"),
+    ],
+)
+def test_an_update_hides_no_handover(sql):
+    with pytest.raises(Handover):
+        deployed(database(roles(), f"{sql} update roles set name = upper(name) where id = 2"))
+
+
+@pytest.mark.parametrize("unique", ["", "unique"])
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        *((f"printf('%.{size}c', 'x') || 1", f"printf('%.{size}c', 'x') || 2") for size in (32, 63, 64, 1_000_000)),
+        ("cast(zeroblob(1000) || 1 as blob)", "cast(zeroblob(1000) || 2 as blob)"),
+        ("cast(x'ff00' || zeroblob(99) || 1 as text)", "cast(x'ff00' || zeroblob(99) || 2 as text)"),
+        ("null", "''"),
+    ],
+)
+def test_parents_are_compared_by_their_whole_values(old, new, unique):
+    first = roles().replace("text unique", unique).replace("'trial'", old)
+    again = "delete from roles where id = 2; insert into roles (name) values ({})"
+    with pytest.raises(Handover):
+        deployed(database(first, again.format(new)))
+    assert deployed(database(first, again.format(old)), "select count(*) from roles") == [(2,)]
+
+
+def test_parents_are_compared_by_all_their_columns():
+    first = roles().replace("name text unique", "".join(f"c{n}, " for n in range(150)) + "name")
+    first = first.replace("roles values", "roles (id, name) values")
+    with pytest.raises(Handover):
+        deployed(database(first, DELETE + ADMIN))
+    assert deployed(database(first, DELETE + ADMIN.replace("admin", "trial"))) == BEFORE
+
+
+@pytest.mark.parametrize("then", ["", rebuild("select * from roles")])
+def test_a_deleted_parent_has_moved_only_if_its_like_is_new(then):
+    first = roles("no action").replace("text unique", "text")
+    refill = "delete from roles where id = 2; insert into roles values (2, 'guest');"
+    assert ("bob", "guest") in deployed(database(f"{first} insert into roles values (0, 'trial')", refill + then))
+    with pytest.raises(Handover):
+        deployed(database(first, f"{refill} insert into roles values (0, 'trial'); {then}"))
+
+
+def test_a_new_column_may_refer_to_a_key_that_was_used_again():
+    script = (
+        f"delete from grants where role = 2; {DELETE} {ADMIN} alter table grants add boss references roles default 2"
+    )
+    assert deployed(database(roles(), script), "select name from grants join roles on id = boss") == [("admin",)]
+
+
+@pytest.mark.parametrize("other", ["", "create table tags (name unique on conflict replace);"])
+def test_the_work_for_one_deleted_parent_does_not_grow_with_the_table(other):
+    def steps_with(count):
+        steps = []
+        numbers = f"with n (i) as (select 3 union select i + 1 from n where i < {count}) select i, i from n"
+        kind = database(
+            f"{roles()} {other} insert into roles {numbers}", f"delete from grants where role = 2; {DELETE}"
+        )
+        with after_first_migration(kind) as (host, db):
+            sqlite3.Connection.set_progress_handler(db, lambda: steps.append(1), 100)
+            host.rehearse(Committed(3, 1, None, version=3), checks_all_keys=False)
+        return len(steps)
+
+    assert 0 < steps_with(3000) < 2 * steps_with(3)
+
+
+def test_a_change_of_the_schema_reads_no_other_table_again():
+    first = roles() + "".join(f"create table t{n} (id integer primary key, role references roles);" for n in range(20))
+
+    def reads_with(count):
+        kind = database(first, "".join(f"alter table t0 add x{n}; update t0 set role = 1;" for n in range(count)))
+        statements = []
+        with after_first_migration(kind) as (host, db):
+            sqlite3.Connection.set_trace_callback(db, statements.append)
+            host.rehearse(Committed(3, 1, None, version=3), checks_all_keys=False)
+        return sum("pragma_" in each and "'t19'" in each for each in statements)
+
+    assert 0 < reads_with(5) == reads_with(1)
 
 
 def test_turning_keys_off_for_a_script_allows_no_handover():

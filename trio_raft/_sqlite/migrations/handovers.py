@@ -1,9 +1,9 @@
 """This module refuses a switch that hands rows to another parent, and names the step that has left an orphan.
 
 Foreign keys do not act during a switch.  If a script deletes a parent row, and another row then gets its key, the old
-children belong to that row, and SQLite's check finds nothing wrong.  So the trial compares each parent row that had
-children with the row that has its key now (``key_log.py``): by another unique key, or else by all columns.  If the
-two differ:
+children belong to that row, and SQLite's check finds nothing wrong.  So the trial compares each parent row that was
+removed or moved with the row that has its key now (``key_log.py``): by another unique key, or else by all columns.  If
+the two differ:
 
     the present row has the key because                                    and it is
     SQLite chose its rowid, or an ``update`` moved either row              another parent
@@ -23,7 +23,8 @@ from typing import NamedTuple
 from trio_raft._log_text import with_log_text
 from trio_raft._sqlite.connections.scripts import quoted
 from trio_raft._sqlite.connections.write_connection import WriteConnection
-from trio_raft._sqlite.migrations.key_log import ALL, LOG, ForeignKey, KeyLog, content_of, key_of, listed
+from trio_raft._sqlite.migrations.key_log import ALL, GIVEN, LOG, KeyLog, content_of, key_of, listed
+from trio_raft._sqlite.migrations.key_tables import Columns, ForeignKey
 
 _OF_PARENT = f"{LOG} where name = ?1 and columns = ?2"
 _OF_CHILD = f"{LOG} where name = ?3 and columns = ?4"
@@ -80,18 +81,19 @@ class HandoverCheck:
             self._db.fail(error)
 
     def _require_same_parents(self, *, is_last: bool) -> None:
-        keys = [key for key in self._enforced_keys() if key.parent_columns]
-        for key in keys:
-            saved = f"select step, content from {_OF_PARENT} and kind = 'saved' order by step desc"
-            for step, shown in self._db.run(saved, _names_of(key)[:2]):
-                if self._is_handed_over(key, step, json.loads(shown)):
+        by_parent: dict[tuple[str, Columns], list[ForeignKey]] = {}
+        for key in self._enforced_keys():
+            if key.parent_columns:
+                by_parent.setdefault((key.parent, key.parent_columns), []).append(key)
+        for parent, keys in by_parent.items():
+            for step, shown in self._log.saved_steps(*parent).items():
+                if key := self._handed_over(keys, step, shown):
                     problem = f"{self._titles[step]} hands rows of {key.child} to another row of {key.parent}"
                     advice = "Keys do not cascade there, so delete those rows or update their key"
                     keep = "To keep a parent, update it, or copy its key"
                     raise with_log_text(Handover(f"{problem}, which gets their parent's key. {advice}. {keep}"))
-        if not is_last:
-            for key in keys:
-                self._forget_present_parents(key)
+            if not is_last:
+                self._forget_present_parents(keys[0])
 
     def uncascaded(self, tables: tuple[str, str] | None = None) -> Uncascaded | None:
         """Find orphans that an action of their key would have prevented; only of this child and parent, if given."""
@@ -105,26 +107,36 @@ class HandoverCheck:
         return None
 
     def _enforced_keys(self) -> list[ForeignKey]:
-        return self._log.tables().keys if self._db.has_foreign_keys and self._log.has_rows else []
+        return self._log.tables().all_keys() if self._db.has_foreign_keys and self._log.has_rows else []
 
-    def _is_handed_over(self, key: ForeignKey, step: int, shown: list[str]) -> bool:
-        """Is a parent that was saved in ``step``, with the columns ``shown``, now another one with old children?"""
+    def _handed_over(self, keys: list[ForeignKey], step: int, shown: Columns) -> ForeignKey | None:
+        """Find among the keys to one parent one whose old children have another parent than in ``step``."""
+        has_rows: dict[str, bool] = {}  # Most keys share their query, which reads all parents.
+        for key in keys:
+            if others := self._other_parents(key, step, shown):
+                if others not in has_rows:
+                    has_rows[others] = bool(self._db.run(f"{others} limit 1", [*_names_of(key), step]))
+                if has_rows[others] and self._has_old_children(key, step, others):
+                    return key
+        return None
+
+    def _has_old_children(self, key: ForeignKey, step: int, others: str) -> bool:
+        """Has a parent from the query ``others`` children whose key no statement has written from ``step`` on?"""
         names = _names_of(key)
         written = f"from {_OF_CHILD} and kind = 'set' and step >= ?5"
-        others = self._other_parents(key, step, shown)
-        if others is None or self._db.run(f"select 1 {written} and key = '{ALL}'", [*names, step]):
+        if self._db.run(f"select 1 {written} and key = '{ALL}'", [*names, step]):
             return False
         query = f"""
             with others as ({others}), found (value, children) as (
                 select {key_of("child", key.child_columns)}, count(*)
                 from main.{quoted(key.child)} as child cross join main.{quoted(key.parent)} as parent on {_refers(key)}
-                where exists (select 1 from others) and {key_of("parent", key.parent_columns)} in others group by 1
+                where {key_of("parent", key.parent_columns)} in others group by 1
             )
             select 1 from found where children > (select total(count) {written} and key = value) limit 1
         """
         return bool(self._db.run(query, [*names, step]))
 
-    def _other_parents(self, key: ForeignKey, step: int, shown: list[str]) -> str | None:
+    def _other_parents(self, key: ForeignKey, step: int, shown: Columns) -> str | None:
         """The query for the keys that have another parent than in ``step``; None if no row has got a key since."""
         chosen, replaced, restated = (self._has(kind, key, step) for kind in ("chosen", "replaced", "restated"))
         if chosen == replaced == restated == "false":
@@ -134,6 +146,10 @@ class HandoverCheck:
         content = content_of("parent", shown) if is_comparable else "null"
         parents = f"main.{quoted(key.parent)} as parent"
         saved = f"{_OF_PARENT} and kind = 'parent' and step = ?5"
+        arrived = parents
+        if "true" not in (replaced, restated):  # Rows that have stayed in place are not saved, and may look alike.
+            given = f"select key from {_OF_PARENT} and {GIVEN} and step >= ?5"
+            arrived = f"{parents} where {key_of('parent', key.parent_columns)} in ({given})"
         return f"""
             select old.key from {parents} cross join {LOG} as old
             on (old.name, old.columns, old.kind, old.step) = (?1, ?2, 'parent', ?5)
@@ -142,7 +158,7 @@ class HandoverCheck:
                 when old.content is {content} then {not shown} and {chosen}
                 when {chosen} or ({would_act} and {replaced}) then true
                 when {replaced} or {restated}
-                then old.content in (select {content} from {parents} group by 1 having count(*) = 1)
+                then old.content in (select {content} from {arrived} group by 1 having count(*) = 1)
                     and old.content in (select content from {saved} group by 1 having count(*) = 1)
             end
         """
@@ -160,10 +176,13 @@ class HandoverCheck:
 
     def _forget_present_parents(self, key: ForeignKey) -> None:
         """Keep only the saved parents whose key is vacant.  A later step may edit the others, and saves them again."""
-        present = f"select {key_of('parent', key.parent_columns)} from main.{quoted(key.parent)} as parent"
+        saved = f"{_OF_PARENT} and kind = 'parent'"
         names = _names_of(key)[:2]
-        if self._db.run(f"select 1 from {_OF_PARENT} and kind = 'parent' limit 1", names):
-            self._db.run(f"delete from {_OF_PARENT} and kind = 'parent' and key in ({present})", names)
+        if self._db.run(f"select 1 from {saved} limit 1", names):
+            its_key = key_of("parent", key.parent_columns)
+            is_saved = f"exists (select 1 from {saved} and key = {its_key})"
+            present = f"select {its_key} from main.{quoted(key.parent)} as parent where {is_saved}"
+            self._db.run(f"delete from {saved} and key in ({present})", names)
 
     def _last_step_with_lost_parent(self, key: ForeignKey) -> list[tuple[int | None]]:
         children = f"main.{quoted(key.child)} as child"
