@@ -77,6 +77,17 @@ def test_a_mistake_beside_them_still_fails(script):
         ("", "-- Down"),
         ("", "-- ROLLBACK SQL:"),
         ("", "-- revert\nbegin; commit;"),
+        ("", "-- Rollback: drop the table"),
+        ("", "-- Rollback: DROP TABLE u;"),
+        ("", "-- DOWN MIGRATION (run by hand if needed)"),
+        ("", "-- Down \u2014 remove u"),
+        ("", "-- Undo - the table goes"),
+        ("", "-- Rollback script for migration 003"),
+        ("", "-- 003_add_u (down)"),
+        ("", "-- ROLLBACK PROCEDURES\n-- Run these in reverse order"),
+        ("", "/* Rollback:\n   removes the table */"),
+        ("", "-- To roll back, run this\nbegin; commit;"),
+        ("", "-- Revert the changes above"),
     ],
 )
 @pytest.mark.parametrize("end", [";\n", ""])
@@ -88,6 +99,28 @@ def test_a_down_section_under_another_heading_is_refused_and_each_cure_works(up,
     assert migrated(script.replace(down, replacement)).rows(TABLES) == [("u",)]
     assert migrated(f"{beginning}\n{script}").rows(TABLES) == []
     assert migrated(script, keep).rows(TABLES) == []
+
+
+@pytest.mark.parametrize(
+    ("up", "down"),
+    [
+        ("create unique index if not exists `I` on c (p)", 'drop index if exists main."i"'),
+        ("create view v as select 1", "drop view v"),
+        ("alter table p add column name", "alter table p drop name"),
+        ("alter table p add column name", REBUILD),
+        (REBUILD, REBUILD.replace(" n ", " m ")),
+        ("alter table c rename to d", "alter table d rename to c"),
+        ("alter table p rename id to n", "alter table p rename column n to id"),
+        ("insert or ignore into p values (2)", "delete from p where id = 2"),
+        ("delete from c", "insert into c values (1)"),
+        ("update c set p = null", "update c set p = 1"),
+        ("drop table c", "create table c (p)"),
+    ],
+)
+def test_a_titled_heading_is_refused_above_any_kind_of_undoing(up, down):
+    with pytest.raises(MigrationFailed, match=r"down section.*line 2"):
+        migrated(FAMILY, f"{up};\n-- Rollback: as it was\n{down}").rows(TABLES)
+    assert migrated(FAMILY, f"{up};\n-- Then: as it was\n{down}").rows(TABLES)
 
 
 @pytest.mark.parametrize(
@@ -111,6 +144,16 @@ def test_a_down_section_before_any_change_is_refused(script):
         "create table v (n);\n-- Rollback:\n--   drop table v;\n\nalter table v rename to u;",
         "create table v (n);\n-- Downgrade: not supported\n-- Round down\n-- rollback;\nalter table v rename to u;",
         "begin; create table u (n);\n-- undo\nalter table u add undone; create index i on u (undone); commit;\n-- End",
+        "-- Rollback: drop the table\ncreate table u (n); create table v (n); drop table v",
+        "create table u (n);\n-- Undo: an earlier script has made v\ndrop table if exists v",
+        "create table u (n); create table v (n);\n-- Tear down: v was only a helper\ndrop table v",
+        "create table v (n);\n-- Rollback: not possible\ncreate table u as select * from v; drop table v",
+        "create table v (n);\n-- Rollback: drop table u;\ncreate table u as select * from v; drop table v",
+        "create table v (n);\n-- Reverse the order\ncreate table u as select -n from v; drop table v",
+        "create table u (n, m); update u set n = 1;\n-- Downgrade expired plans\nupdate u set n = 0",
+        "create table u (n, m); update u set n = 1;\n-- Downgrade: expired plans\nupdate u set m = 0",
+        "create table u (n); create temp table v (n);\n-- Undo: the helper\ndrop table v",
+        "create table v (n);\n-- A copy (for rollback)\ncreate table u as select * from v; drop table v",
         "create table v (n); -- undo\nalter table v rename to u;",
         "create table u (\n  -- upgrade\n  a,\n  -- downgrade\n  b default '\n-- undo\n');",
     ],
