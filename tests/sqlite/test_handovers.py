@@ -326,6 +326,8 @@ def test_a_handover_names_the_script_that_removed_the_parent(scripts, hook, culp
 def test_a_later_step_may_complete_or_edit_what_an_earlier_one_did():
     assert deployed(database(roles(), SWAP, hook="update grants set role = 3 - role")) == BEFORE
     assert BEFORE[:1] == deployed(database(roles(), DELETE, "delete from grants where role = 2", ADMIN))
+    back_by_a_detour = rebuild("select name from roles order by name desc", "name") + SWAP
+    assert deployed(database(roles(), "update roles set id = 3 where id = 1", back_by_a_detour)) == BEFORE
     restate = "replace into roles select * from roles"
     scripts = [restate, "update roles set name = 'x' where id = 2", restate]
     assert [BEFORE[0], ("bob", "x")] == deployed(database(roles(), *scripts))

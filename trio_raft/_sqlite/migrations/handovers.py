@@ -87,8 +87,8 @@ class HandoverCheck:
                 by_parent.setdefault((key.parent, key.parent_columns), []).append(key)
         for parent, keys in by_parent.items():
             for step, shown in self._log.saved_steps(*parent).items():
-                if key := self._handed_over(keys, step, shown):
-                    problem = f"{self._titles[step]} hands rows of {key.child} to another row of {key.parent}"
+                if lost := self._handed_over(keys, step, shown):
+                    problem = f"{self._titles[step]} hands rows of {lost.child} to another row of {lost.parent}"
                     advice = "Keys do not cascade there, so delete those rows or update their key"
                     keep = "To keep a parent, update it, or copy its key"
                     raise with_log_text(Handover(f"{problem}, which gets their parent's key. {advice}. {keep}"))
