@@ -3,6 +3,8 @@
 If a value is not plain JSON, this list names no class and has only the text, which is what earlier versions then show.
 Its one field holds the whole error, with the type of each value (``_values/untyped.py``).
 
+A ``MethodFailed`` that a database's leader has logged has one more field, with its traceback as text.
+
 House rule: a value that cannot be encoded becomes text.  The class and the other values still arrive.
 """
 
@@ -15,7 +17,7 @@ from typing import Any
 import msgpack
 
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._errors import Rejected, error_text, fields_of, made_from, one_line, text_of
+from trio_raft._errors import MethodFailed, Rejected, error_text, fields_of, made_from, one_line, text_of
 from trio_raft._values.classes import class_name, find_class
 from trio_raft._values.plain import Budget
 from trio_raft._values.untyped import untyped_shape
@@ -23,10 +25,26 @@ from trio_raft._values.untyped import untyped_shape
 _JSON = CommandCodec[Any](Any)
 _ENCODE = untyped_shape(find_class).encode
 
+_TRACEBACK = "_raft_traceback"
+_ORIGINAL = "_raft_original"
+"""The attribute with the bytes of an error that this program could not decode exactly."""
+
+
+class LeaderTraceback(Exception):
+    """Shows where a database's command has failed on the leader.  As a ``__cause__``, it travels with its error."""
+
+    def __str__(self) -> str:
+        return f"\n{self.args[0]}"
+
 
 def encode_rejection(error: Rejected, longest: float = math.inf) -> bytes:
     """Encode the error, replacing its largest values with short texts until it fits into ``longest`` bytes."""
     name, fields = class_name(type(error)), fields_of(error)
+    original: bytes = fields.pop(_ORIGINAL, b"")
+    if 0 < len(original) <= longest:
+        return original
+    if isinstance(error, MethodFailed) and type(error.__cause__) is LeaderTraceback:
+        fields[_TRACEBACK] = error.__cause__.args[0]
     with suppress(Exception):  # Encoding a value may run any code of the program.
         if len(data := _JSON.encode([*name, list(error.args), fields])) <= longest:
             return data
@@ -71,8 +89,20 @@ def decode_rejection(data: bytes) -> Rejected:
     return _made(kind, values[:count], dict(zip(names, values[count:], strict=True)), args)
 
 
+def decode_to_pass_on(data: bytes) -> Rejected:
+    """Decode a rejection so that encoding it gives ``data`` again, even if this program lacks one of its classes."""
+    error = decode_rejection(data)
+    if encode_rejection(error) != data:
+        vars(error)[_ORIGINAL] = data
+    return error
+
+
 def _made(kind: type[Rejected], args: list[Any], fields: dict[str, Any], texts: list[Any]) -> Rejected:
+    traceback = fields.pop(_TRACEBACK, None)
     try:
-        return made_from(kind, args, fields)
+        error = made_from(kind, args, fields)
     except (TypeError, ValueError):
         return Rejected(*texts)  # An ExceptionGroup cannot be made of errors that have become text.
+    if traceback is not None:
+        error.__cause__ = LeaderTraceback(traceback)
+    return error

@@ -1,12 +1,14 @@
 """This package implements ``ReplicatedSQLite``: replicated methods whose state is an SQLite database.
 
-The log holds calls of methods, not pages or rows.  Each member runs each command's SQL on its own file, so that SQL
-must do the same everywhere.
+From format 7 on, only the leader runs a command, and the log holds its SQL.  Earlier logs hold calls, which each member
+runs.  Either way, each member runs the SQL on its own file, so that SQL must do the same everywhere.
 
 * ``machine.py``: the class.  It can be imported in a Python without ``sqlite3``.
 * ``host.py``: connects it to a node.  ``storage.py``: the transactions that it offers the engine.
 * ``database.py``: opens and closes one member's file.
 * ``writer.py``: runs commands as savepoints in a shared transaction.
+* ``evaluator.py``: a leader's batch of commands.  ``method_runner.py`` runs one, and collects its effects.
+* ``effects.py``: the bytes of those effects.  ``applying.py`` applies them.
 * ``explicit_commits.py``: keeps what a failed command has committed.  ``commit_choice.py`` asks a class to choose that.
 * ``reached_code.py``: the source that the checks at a start read.  ``connection_names.py`` finds the connections in it.
 * ``results.py``: checks that a result fits its annotation.  ``result_codec.py`` encodes it.

@@ -10,6 +10,9 @@ class FormatError(ValueError, UnpackException): ...
 class StackError(ValueError, UnpackException): ...
 class ExtraData(ValueError): ...
 
+class ExtType:
+    def __init__(self, code: int, data: bytes) -> None: ...
+
 class Packer:
     def __init__(
         self,
@@ -49,6 +52,7 @@ def packb(
     strict_types: bool = False,
     datetime: bool = False,
     unicode_errors: str | None = None,
+    buf_size: int = ...,
 ) -> bytes: ...
 def unpackb(
     packed: bytes | bytearray | memoryview,
@@ -58,6 +62,7 @@ def unpackb(
     timestamp: int = 0,
     strict_map_key: bool = True,
     object_hook: Callable[[dict[Any, Any]], object] | None = None,
+    ext_hook: Callable[[int, bytes], object] = ...,
     unicode_errors: str | None = None,
     max_str_len: int = -1,
     max_bin_len: int = -1,

@@ -1,0 +1,61 @@
+"""This module applies the effects that a leader has logged (``effects.py``).
+
+House rule: that needs no command of the program's class, and none of its types.  Results and messages stay bytes until
+they reach a caller or a subscriber.
+"""
+
+import sqlite3
+from typing import Any
+
+from trio_raft._calls.method_results import RecordedResult
+from trio_raft._calls.outcome_codec import OutcomeCodec, is_rejection, rejection_in
+from trio_raft._calls.published import Published
+from trio_raft._errors import CannotApply, MethodFailed
+from trio_raft._runtime.topics import EVERY_TOPIC, applying
+from trio_raft._server.applying.outbox import COMMAND, MessageOutbox
+from trio_raft._sqlite.connections.player import RecordDiffers
+from trio_raft._sqlite.connections.transactions import Raised
+from trio_raft._sqlite.effects import Effects
+from trio_raft._sqlite.writer import Writer
+from trio_raft._types.entry import Recorded
+from trio_raft.abc import Committed
+
+
+def apply_effects(
+    writer: Writer, entry: Committed[Recorded], codec: OutcomeCodec[Any], outbox: MessageOutbox | None
+) -> object:
+    """Write, publish and notify as the leader has recorded.  Returns the recorded result, or raises the rejection.
+
+    Raises CannotApply if a statement goes otherwise here, and MethodFailed for a violated deferred foreign key.
+    """
+    outcome, record, messages, topics = Effects.decode(entry.command.effects)
+    result = _result_in(outcome, entry.command.name, codec)
+    if record is not None and entry.index > writer.applied:  # A leader may still have the writes of its dry run.
+        _write(writer, entry, record, result)
+    if messages and outbox is not None:
+        step = entry.index, COMMAND
+        outbox.steps[step] = [Published(topic, data, (*step, number)) for topic, data, number in messages]
+    for topic in (EVERY_TOPIC,) if topics is None else topics:
+        applying.get()(topic)
+    if isinstance(result, Raised):
+        try:
+            raise result.error
+        finally:
+            del result  # Its traceback has this frame: no cycle.
+    return result
+
+
+def _result_in(outcome: bytes, name: str, codec: OutcomeCodec[Any]) -> RecordedResult | Raised | None:
+    if not outcome or outcome == codec.of_none:
+        return None
+    return Raised(rejection_in(outcome)) if is_rejection(outcome) else RecordedResult(name, outcome, codec=codec)
+
+
+def _write(writer: Writer, entry: Committed[Recorded], record: bytes, result: object) -> None:
+    try:
+        writer.replay(entry, record, result)
+    except sqlite3.IntegrityError as error:  # From the commit, and so alike on all members.
+        raise MethodFailed(entry.command.name, type(error).__name__, str(error)) from None
+    except (RecordDiffers, sqlite3.Error) as error:
+        problem = f"the SQL of entry {entry.index} goes otherwise here than on the leader: {error}"
+        raise CannotApply(problem, "Give this member the leader's SQLite, functions and state") from None

@@ -1,0 +1,97 @@
+"""This module runs one command or expiry in a leader's dry run (``evaluator.py``), and collects its effects.
+
+House rule: beside what the method has written, returned, raised or published, the effects have none of its arguments.
+"""
+
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from trio_raft._calls.command_codec import names_in
+from trio_raft._calls.outcome_codec import OutcomeCodec
+from trio_raft._errors import MethodFailed, Rejected, StorageError, text_of, twin_of
+from trio_raft._runtime.topics import applying
+from trio_raft._server.applying.method_traceback import traceback_to_log
+from trio_raft._server.applying.outbox import MessageOutbox
+from trio_raft._server.raft.core.server import Server
+from trio_raft._sqlite.database import Database
+from trio_raft._sqlite.effects import Effects, recordable
+from trio_raft.abc import Committed
+
+if TYPE_CHECKING:
+    from trio_raft._sqlite.machine import ReplicatedSQLite
+
+
+class Run(NamedTuple):
+    """How a command has ended in a dry run."""
+
+    effects: Effects
+    error: Rejected | None
+    """What it has raised, with the original traceback."""
+
+
+class MethodRunner:
+    """Calls the program's methods so that nobody gets their messages or notifications.  Raises only StorageError."""
+
+    def __init__(self, server: Server, machine: "ReplicatedSQLite", database: Database) -> None:
+        self._server = server
+        self._machine = machine
+        self._database = database
+        self.outcomes: OutcomeCodec[Any] = machine.__raft_declaration__.outcome_codec
+        self._outbox = MessageOutbox(server.config)
+        self._topics: list[Hashable] = []
+
+    @contextmanager
+    def collecting(self) -> Iterator[None]:
+        """Collect what the block's methods publish and notify, in place of the node."""
+        server = self._server
+        applying.set(server.waiters.notify)
+        object.__setattr__(self._machine, "_raft_outbox", self._outbox)
+        server.waiters.recorded = self._topics
+        try:
+            yield
+        finally:
+            server.waiters.recorded = None
+            object.__setattr__(self._machine, "_raft_outbox", server.messages.outbox)
+
+    def command(self, entry: Committed[bytes]) -> Run:
+        machine: Any = self._machine
+        try:
+            call = self._server.codec.decode(entry.command)
+            decoded = Committed(entry.index, entry.term, call, entry.time, entry.version, entry._seed)  # noqa: SLF001
+            # Not the instance's ``apply``, which the simulator replaces to watch the committed entries.
+            result = type(machine).apply(machine, decoded)
+        except Rejected as error:
+            return Run(self._effects(entry, self.rejection(error)), error)
+        except StorageError:
+            raise
+        except Exception as error:  # No member differs if this one fails the command, even for lack of memory.
+            failure = failure_of(entry.command, error)
+            return Run(self._effects(entry, self.rejection(failure)), failure)
+        return Run(self._effects(entry, self.outcomes.encode(result)), None)
+
+    def expiry(self, entry: Committed[None]) -> Effects:
+        with self._outbox.expiring(entry.index, is_after_command=False):
+            self._server.host.try_expire(entry.time, entry.index, entry.term)
+        return self._effects(entry, b"")
+
+    def rejection(self, error: Rejected) -> bytes:
+        """Encode the outcome of a command that has raised ``error``, with the traceback if that is a bug."""
+        if isinstance(error, MethodFailed) and (cause := error.__cause__) is not None:
+            error = twin_of(error)
+            error.__cause__ = traceback_to_log(cause, may_quote=self._machine.logs_arguments)
+        return self.outcomes.encode_rejection(error)
+
+    def _effects(self, entry: Committed[Any], outcome: bytes) -> Effects:
+        record = self._database.take_record(entry)
+        messages = [(each.topic, each.data, each.position[2]) for each in self._outbox.take(entry.index)]
+        topics = () if record is None or not self._topics else recordable(self._topics)
+        self._topics.clear()
+        return Effects(outcome, record, messages, topics)
+
+
+def failure_of(call: bytes, error: Exception) -> MethodFailed:
+    """The rejection of an encoded command for an error that ``Replicated.apply`` has not turned into one."""
+    failure = MethodFailed(next(iter(names_in(call)), "a command"), type(error).__name__, text_of(error))
+    failure.__cause__ = error
+    return failure
