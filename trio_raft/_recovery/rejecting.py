@@ -5,6 +5,7 @@ House rule: this is the only tool that changes a data directory.  It replaces on
 
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import takewhile
 from pathlib import Path
 
 from trio_raft._errors import ConfigurationError, LogCorrupt, RecoveryRefused
@@ -14,7 +15,7 @@ from trio_raft._recovery.log import OpenLog, open_log
 from trio_raft._server.machine.rejected_entries import REJECTED_NOTES, note_of
 from trio_raft._server.notes import APPLIED_NOTES, CLOSING_NOTES, RECORD_NOTES, encode_notes
 from trio_raft._storage.files import OfflineFiles, ReportProgress, no_progress
-from trio_raft._types.entry import Entry, LogIndex, LogPosition, Term, has_command
+from trio_raft._types.entry import Entry, LogIndex, LogPosition, Term, has_command, is_evaluated, is_part, recorded_in
 
 
 def set_mark(
@@ -34,18 +35,33 @@ def set_mark(
     with open_log(files, directory, shared=False, progress=progress) as log:
         incarnation = log.identity.new_incarnation
         marks = read_marks(files, directory, incarnation)
+        resting = _resting_on(log, position)
         if undo:
             _require_removable(position, marks.pop(position, None))
+            marks = {each: is_used for each, is_used in marks.items() if is_used or each not in resting}
         elif position in marks:
             return False
         else:
             _require_command(log, position)
             _require_unapplied(files, log, position)
-            marks[position] = False
+            marks = dict.fromkeys([position, *sorted(resting)], False) | marks
         needed = {each: is_used for each, is_used in marks.items() if each.index > log.base.index}
         data = encode_notes([note_of(needed)], incarnation)
         write_file(files, directory / f"{REJECTED_NOTES}.notes", data, for_owner_of_directory=True)
     return True
+
+
+def _resting_on(log: OpenLog, position: LogPosition) -> set[LogPosition]:
+    """The later entries whose leader has run them on the writes of this one.  Without those, they would be wrong."""
+    entries = takewhile(lambda each: each.term == position.term, log.entries(position.index, log.last.index))
+    first = next(entries, None)
+    if first is None or first.index != position.index or not _has_effects(first):
+        return set()
+    return {LogPosition(each.index, each.term) for each in entries if _has_effects(each)}
+
+
+def _has_effects(entry: Entry) -> bool:
+    return is_evaluated(entry.record) and not is_part(entry.record) and recorded_in(entry.record).has_run
 
 
 def _require_removable(position: LogPosition, is_used: bool | None) -> None:
@@ -77,7 +93,7 @@ def _require_command(log: OpenLog, position: LogPosition) -> None:
             f"entry {entry.index} in {log.directory} is of term {entry.term}, not {position.term}. Take both numbers "
             f"from this member's error or status"
         )
-    if not has_command(entry.record):
+    if not has_command(entry.record) and not _has_effects(entry):
         raise RecoveryRefused(f"{_named(position)} is no command of the state machine, and only those can be rejected")
 
 
