@@ -9,6 +9,7 @@ import trio
 from tests.scenarios.test_edits import NEW, OLD, edit_of, open_shop, restart, sales, sell, sell_without_n3, start
 from tests.simulation.careless_deploys import delete_notes
 from tests.simulation.careless_shops import Sales
+from trio_raft._rules.log import Log
 from trio_raft._server.deploys.advice import finish_deploy
 from trio_raft._server.deploys.builds import Build, BuildRange, CodeHash, both_generations, conflicts_in
 from trio_raft._server.deploys.last_start import LastStart
@@ -94,6 +95,21 @@ async def test_a_member_that_never_ran_the_replaced_build_knows_a_false_rollback
         assert await sell(cluster, 2) == 1
         await trio.sleep(3)
         assert 2 not in cluster.machines["n2"].sales.values()
+
+
+async def test_a_start_looks_at_each_term_only_a_few_times(open_shop, monkeypatch):
+    terms = 40
+    async with open_shop(size=1) as cluster:
+        for _ in range(terms):
+            await start(cluster, OLD)
+            await cluster.wait_leader()
+        looks = []
+        end_of_term_at = Log.end_of_term_at
+        monkeypatch.setattr(Log, "end_of_term_at", lambda log, index: looks.append(index) or end_of_term_at(log, index))
+        await start(cluster, OLD)
+        assert await sales(cluster) == {0: 1}
+        assert len(set(looks)) > terms
+        assert max(map(looks.count, looks)) < terms / 2
 
 
 def build(code, version=1, branches=0, accepted=()):
