@@ -120,6 +120,41 @@ def test_a_text_that_may_have_an_effect_is_an_edit(code_of, source):
     assert refused(code_of(source), code_of(source.replace('"s"', '"d"').replace("'s'", "'d'"))) == "sell"
 
 
+OWN_FACTORY = "def get_logger(lines=None):\n    return Journal(lines) if isinstance(lines, list) else log"
+
+
+@pytest.mark.parametrize(
+    ("body", "members"),
+    [
+        ('get_logger(self.journal.lines).info("sodl")', ""),
+        ('audit = get_logger(lines=self.journal.lines)\naudit.info("sodl")', ""),
+        ('lines = self.journal.lines\nget_logger(lines).info("sodl")', ""),
+        ('get_logger(vars(self)["journal"].lines).info("sodl")', ""),
+        ('for order in self.orders:\n    order.get_logger().info("sodl")', ""),
+        ('self.orders[seat].get_logger().info("sodl")', ""),
+        ('self.audit.info("sodl")', "def __init__(self):\n    self.audit = get_logger(self.journal.lines)"),
+    ],
+)
+def test_a_text_for_an_own_logger_that_may_hold_state_is_an_edit(code_of, body, members):
+    source = shop(body, top=OWN_FACTORY, members=members)
+    assert refused(code_of(source), code_of(source.replace("sodl", "sold"))) == "sell"
+
+
+@pytest.mark.parametrize(
+    "factory",
+    [
+        "get_logger(__name__)",
+        "get_logger(type(self).__name__)",
+        'get_logger(f"seat {seat}")',
+        "logging.getLogger(self.journal.lines[0])",
+        'logging.LoggerAdapter(log, {"seat": seat})',
+    ],
+)
+def test_a_text_for_a_logger_that_cannot_change_the_state_is_no_edit(code_of, factory):
+    source = shop(f'audit = {factory}\naudit.info("sodl")', top=OWN_FACTORY)
+    assert refused(code_of(source), code_of(source.replace("sodl", "sold"))) == ""
+
+
 @pytest.mark.parametrize(
     ("old", "added"),
     [
