@@ -5,8 +5,7 @@ message here is never changed; a new field gets a new message.
 
 A server may also send the fields that have their default value.  ``*_all_fields.hex`` are such frames.
 
-Where this release sends a message in other bytes than the first one did, those are in ``*_sent.hex``.  Where release
-0.19.0 has sent yet others, those are in ``*_0_19.hex``.
+Where this release sends a message in other bytes than the first one did, those are in ``*_sent.hex``.
 """
 
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Real processes of 0.18.0, the newest release whose nodes the handshake refuses."""
+"""Real processes of 0.19.0, the newest release whose nodes the handshake refuses."""
 
 import subprocess
 import sys
@@ -15,11 +15,11 @@ __all__ = ["cluster", "ports"]
 
 pytestmark = pytest.mark.processes
 
-REFUSED = COMMITS["0.18.0"]
+REFUSED = COMMITS["0.19.0"]
 
 
 def names_both_ways(text):
-    phrases = ("before 0.19.0", "Stop all members, upgrade them", "first upgrade each to 0.19.0")
+    phrases = ("before 0.20.0", "Stop all members, upgrade them", "first upgrade each to 0.20.0")
     return all(phrase in text for phrase in phrases)
 
 

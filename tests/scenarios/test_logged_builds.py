@@ -2,7 +2,6 @@
 
 from collections import namedtuple
 
-import attrs
 import pytest
 import trio
 
@@ -14,7 +13,6 @@ from trio_raft._server.deploys.advice import finish_deploy
 from trio_raft._server.deploys.builds import Build, BuildRange, CodeHash, both_generations, conflicts_in
 from trio_raft._server.deploys.last_start import LastStart
 from trio_raft._server.deploys.logged_builds import LoggedBuilds
-from trio_raft._transport.handshake import Handshake
 
 __all__ = ["open_shop"]
 
@@ -149,14 +147,6 @@ def test_the_ranges_of_release_19_end_in_edits_and_may_have_only_a_fingerprint()
         assert expected == [each is not None for each in conflicts_in(last.ranges(own), own)]
 
 
-def test_a_leader_that_has_gone_back_to_release_19_may_tell_a_range_of_this_release():
-    told = LastStart().assigning(A, through=5, log_base=0).ends
-    last = LastStart(A).following(told).assigning(A, through=9, log_base=0)
-    unknown, own = last.ranges(A)
-    assert (unknown.last, own.last, own.build) == (5, 9, A)
-    assert A.conflict_with(unknown.build)
-
-
 def test_a_build_of_release_19_is_known_beside_the_newer_hashes():
     upgraded = A._replace(methods=both_generations(A.methods, Z.methods))
     reworded = A._replace(methods=both_generations(X.methods, Z.methods))
@@ -194,31 +184,6 @@ async def test_a_follower_gets_no_unnamed_call_of_an_earlier_build(unnamed, open
         await restart(cluster, new, "n2", "n1")
         await cluster.wait_leader()
         await start(cluster, new, "n3")
-        await trio.sleep(3)
-        assert await sales(cluster) == {0: 1, 1: 1}
-
-
-@pytest.mark.parametrize("program", ["class", "database"])
-@pytest.mark.parametrize("is_killed", [False, True])
-async def test_a_follower_runs_no_old_call_that_a_leader_of_release_19_sends(
-    unnamed, open_shop, monkeypatch, program, is_killed
-):
-    """That leader withholds nothing, but tells the ranges of earlier builds in its handshake."""
-    old, new = edit_of(program)
-    async with open_shop(old) as cluster:
-        await sell_without_n3(cluster, 1)
-        n1 = cluster.members["n1"].life.server
-        told = [(n1.deploys.build.fingerprint, n1.state.log.last_index)]
-        hello = Handshake.hello
-        monkeypatch.setattr(LoggedBuilds, "withheld_through", 0)
-        monkeypatch.setattr(Handshake, "hello", lambda *args, **kw: attrs.evolve(hello(*args, **kw), stretches=told))
-        await restart(cluster, new, "n2", "n1")
-        await cluster.wait_leader()
-        await start(cluster, new, "n3")
-        if is_killed:  # It has the call, but no snapshot yet.
-            while cluster.members["n3"].life.server.state.log.last_index < told[0][1]:  # noqa: ASYNC110
-                await trio.sleep(0.0001)
-            await start(cluster, new, "n3")
         await trio.sleep(3)
         assert await sales(cluster) == {0: 1, 1: 1}
 

@@ -5,7 +5,6 @@ import enum
 from collections import Counter, deque, namedtuple
 from datetime import date, datetime
 from decimal import Decimal
-from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -123,10 +122,3 @@ def test_declared_type_takes_wide_values_and_no_others(chat, kind, value):
     with pytest.raises(TypeError, match="message_type"):
         machine.publish("room", [value])
     assert repr(published(machine)) == repr([Message("room", value)])
-
-
-@both_chats
-def test_a_message_with_the_prefix_of_release_0_19_is_read(chat):
-    codec = new(chat)._raft_message_codec()
-    data = b"\xc1cls" + codec.encode(Post(NAIVE))
-    assert codec.decode(SimpleNamespace(topic="room", data=data, was_decoded=True)) == Message("room", Post(NAIVE))

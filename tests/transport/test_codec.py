@@ -147,7 +147,7 @@ def test_decode_golden_frame(file: str) -> None:
     data = golden(file)
     frame = decode(data)
     assert isinstance(frame, Frame)
-    expected = MESSAGES[file.removesuffix("_all_fields").removesuffix("_sent").removesuffix("_0_19")]
+    expected = MESSAGES[file.removesuffix("_all_fields").removesuffix("_sent")]
     if isinstance(expected, AppendEntries):
         assert isinstance(frame.message, AppendEntries)
         assert list(frame.message.entries) == list(expected.entries)

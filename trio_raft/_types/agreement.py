@@ -80,7 +80,7 @@ class Agreement:
 
     @property
     def is_typed(self) -> bool:
-        """Does this format store the facts as one record?  If not, a member may run release 0.19.0."""
+        """Does this format store the facts as one record?"""
         return rules_of(self.format).has_agreement
 
 

@@ -10,7 +10,6 @@ from trio_raft._server.deploys.last_start import LastStartFile
 from trio_raft._server.deploys.logged_builds import LoggedBuilds
 from trio_raft._server.deploys.old_calls import OldCallGuard
 from trio_raft._server.deploys.peers import Peers
-from trio_raft._types.messages import ServerId
 
 if TYPE_CHECKING:
     from trio_raft._server.raft.core.server import Server
@@ -43,15 +42,6 @@ class Deploys:
         if not self._server.state.log.last_index:  # This build has run nothing.
             await self.last_start.forget()
         raise self.error
-
-    async def on_leader(self, leader: ServerId) -> None:
-        """Before a leader's first entries: store what a leader of 0.19.0 has told about the builds behind them."""
-        known = self.last_start.value.following(self.peers.told_ranges.pop(leader, ()))
-        if known != self.last_start.value:
-            self.last_start.value = known
-            self.logged.assume(known.ranges(self.build), self.build)
-            self.old_calls.search_again()
-        await self.last_start.save()  # Also if an earlier connection has ended before the save.
 
     async def on_refused_replay(self, last: int) -> None:
         """The replay up to entry ``last`` differs.  If this build was only assumed to have logged it, it has not."""

@@ -2,10 +2,10 @@
 
 The file also has the builds behind *unnamed* entries, whose leader has not named its build in the log.  Those are the
 entries before format 6, and those of a class without hashes, or with too many.  Each start assigns the new ones to the
-build of the last start, except those that a leader of 0.19.0 has assigned to an earlier build in its handshake.
+build of the last start.
 
 The file is ``code-hashes-2.notes``.  A start writes it once the node listens, so a refused start leaves it unchanged.
-It has one record, in the layout of release 0.19.0, to which a member may go back before format 6::
+It has one record, in the layout of release 0.19.0::
 
     [state version, hashes, is certain, accepted, [[[key, last entry], ...], {key: build}], unknown through]
 
@@ -14,7 +14,7 @@ Release 0.18.0 has written only the first three fields.
 House rule: the file may be missing, so neither a damaged one nor a full disk stops a start.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -29,10 +29,7 @@ if TYPE_CHECKING:
     from trio_raft._server.raft.core.server import Server
 
 _OWN_KEY = "through "
-"""Begins the keys that this release writes.  Those of 0.19.0 are fingerprints, and it ends a range only at an edit.
-
-A member that has gone back to 0.19.0 tells such keys to its followers, which then lack their builds.
-"""
+"""Begins the keys that this release writes.  Those of 0.19.0 are fingerprints, and it ends a range only at an edit."""
 
 
 class LastStart(NamedTuple):
@@ -82,18 +79,6 @@ class LastStart(NamedTuple):
             ends.append((f"{_OWN_KEY}{through}", through))
             builds[ends[-1][0]] = build
         return self._replace(ends=tuple(ends), builds={key: builds[key] for key, _ in ends if key in builds})
-
-    def following(self, told: Sequence[tuple[str, LogIndex]]) -> "LastStart":
-        """Add those ranges of a leader of 0.19.0 that reach beyond the last one here."""
-        own_end = self.ends[-1][1] if self.ends else 0
-        ahead = [(fingerprint, last) for fingerprint, last in told if last > own_end]
-        if not ahead:
-            return self
-        known = {each.fingerprint: each for each in self.builds.values()}
-        ends = list(self.ends)
-        if ends and ends[-1][0] in self.builds and self.builds[ends[-1][0]].fingerprint == ahead[0][0]:
-            ends.pop()  # The leader knows where that range really ends, and that it ends in an edit.
-        return self._replace(ends=(*ends, *ahead), builds={**known, **self.builds})
 
     def with_hashes_of(self, own: Build) -> "LastStart":
         """Give each unedited build the hashes of ``own``, whose generation may be newer."""

@@ -4,7 +4,7 @@ Each reply to a member's handshake carries a build, and the dialling side judges
 leader with a conflicting build stops.  A pause may end only once no follower of the leader conflicts with it.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -13,8 +13,7 @@ import msgpack
 
 from trio_raft._server.deploys import advice
 from trio_raft._server.deploys.builds import Build, CodeConflict
-from trio_raft._types.entry import LogIndex
-from trio_raft._types.messages import Hello, HelloReply, Purpose, ServerId, StatusReply
+from trio_raft._types.messages import HelloReply, ServerId, StatusReply
 
 if TYPE_CHECKING:
     from trio_raft._server.raft.core.server import Server
@@ -28,14 +27,10 @@ class Peers:
         self._conflicts: dict[ServerId, CodeConflict | None] = {}
         self.conflicts_in_switch: dict[ServerId, CodeConflict | None] = {}
         """Those in ``switch_version``.  A leader switches no version beside such a follower."""
-        self.told_ranges: dict[ServerId, Sequence[tuple[str, LogIndex]]] = {}
-        """``Hello.stretches`` of each leader of 0.19.0.  They count once that leader has accepted this build."""
 
-    def with_code(self, reply: HelloReply, hello: Hello) -> HelloReply:
-        """Add to the ``reply`` to ``hello`` what the other member's ``objection`` needs."""
+    def with_code(self, reply: HelloReply) -> HelloReply:
+        """Add to ``reply`` what the other member's ``objection`` needs."""
         server = self._server
-        if hello.purpose == Purpose.REPLICATION.value:
-            self.told_ranges[hello.sender] = hello.stretches
         return attrs.evolve(
             reply,
             code=msgpack.packb(server.deploys.build.told),
