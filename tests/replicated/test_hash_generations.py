@@ -1,4 +1,4 @@
-"""What generation 3 of the code hashes counts, and how it meets generation 2, which is all that release 0.19.0 has."""
+"""What generation 3 of the code hashes counts, and how it meets generation 2, which release 0.19.0 has stored."""
 
 import sys
 import textwrap
@@ -6,7 +6,8 @@ import textwrap
 import pytest
 
 from tests.replicated.test_code_hashes import hashes_of
-from trio_raft._server.deploys.builds import Build
+from trio_raft._legacy.hash_generation_2 import renewed, translated
+from trio_raft._server.deploys.builds import Build, CodeHash
 
 SHOP = """
 import dataclasses, io, logging, sys, typing
@@ -44,18 +45,29 @@ def shop(body, *, top="", members=""):
     return SHOP.format(top=top, members=textwrap.indent(members, " " * 4), body=textwrap.indent(body, " " * 8))
 
 
+class Code(Build):
+    """A build with its ``hashes``."""
+
+
 @pytest.fixture
 def code_of(load):
     def code_of(source, files=None, *, version=1):
         hashes = hashes_of(load(source, files or {}))
-        assert hashes.why_none == ""
-        return Build(version, hashes.methods)
+        assert hashes.why_none == hashes.of_generation_2().why_none == ""
+        code = Code(version, hashes.methods)
+        code.hashes = hashes
+        return code
 
     return code_of
 
 
 def on_release_19(code):
-    return code._replace(methods={name: each for name, each in code.methods.items() if name.isidentifier()})
+    return Build.of((code.state_version, code.hashes.of_generation_2().methods, ()))
+
+
+def refused_after_release_19(old, new, accepted=()):
+    own = new.accepting(*accepted)
+    return refused(*translated([on_release_19(old)], own, new.hashes), own)
 
 
 def refused(one, other):
@@ -89,7 +101,7 @@ def test_the_text_of_a_logging_call_is_no_edit(code_of, body):
     files = {"logs.py": "import logging\naudit = logging.getLogger('audit')"}
     old, new = (code_of(shop(each), files) for each in (body, body.replace("sodl", "sold")))
     assert refused(old, new) == ""
-    assert refused(on_release_19(old), new) == "sell"
+    assert refused_after_release_19(old, new) == "sell"
 
 
 @pytest.mark.parametrize(
@@ -209,7 +221,7 @@ ORDER = "class Order:\n    def total(self):\n        return 111\n"
 def test_an_edit_that_generation_2_misses(code_of, source):
     old, new = code_of(source), code_of(source.replace("111", "222"))
     assert refused(old, new) == "sell"
-    assert refused(on_release_19(old), old) == refused(on_release_19(old), new) == ""
+    assert refused_after_release_19(old, old) == refused_after_release_19(old, new) == ""
 
 
 def test_a_constant_of_the_class_does_not_hide_a_built_in_in_a_method(code_of):
@@ -223,33 +235,47 @@ def test_a_module_of_the_program_with_a_standard_name_counts(code_of):
         patch.delitem(sys.modules, "sched", raising=False)
         old, new = (code_of(source, {"sched.py": f"RATE = {rate}"}) for rate in (1, 2))
     assert refused(old, new) == "sell"
-    assert refused(on_release_19(old), old) == ""
+    assert refused_after_release_19(old, old) == ""
 
 
 def test_the_standard_library_does_not_count(code_of):
     code = code_of(shop("import os.path, sched, math\nsched.scheduler(os.path.join, math.floor, io.StringIO)"))
-    assert code.methods.keys() - on_release_19(code).methods.keys() == {"#3"}
+    assert code.has_hashes_of(on_release_19(code))
 
 
 LOGGED = shop('log.info("sold")\nself.price(seat + 1)', members="max = 111\ndef price(self, seat, most=max): pass")
 
 
 def test_the_hashes_of_both_generations_are_frozen(code_of):
-    methods = code_of(LOGGED).methods
-    assert (methods["sell"].code, methods["sell#3"].code) == (266431395993029, 206417957860832)
+    code = code_of(LOGGED)
+    assert (on_release_19(code).methods["sell"].code, code.methods["sell"].code) == (266431395993029, 206417957860832)
 
 
-def test_an_edit_beside_release_19_is_refused_as_it_was(code_of):
+def test_release_20_has_stored_both_generations():
+    stored = {"sell": (2, 0), "sell#3": (3, 1), "take": (4, 0), "#3": (0, 0)}
+    build = Build.of((1, stored, ()))
+    assert build == Build(1, {"sell": CodeHash(3, 1), "take": CodeHash(4, 0)})
+    assert build.plain == (1, {"sell": (3, 1), "take": (4, 0), "#3": (0, 0)}, ())
+
+
+def test_only_an_unedited_build_of_release_19_is_renewed(code_of):
     old, new = code_of(LOGGED), code_of(LOGGED.replace("seat + 1", "seat + 2"))
-    assert refused(on_release_19(old), new) == "sell"
-    assert new.conflict_with(on_release_19(old)) == on_release_19(new).conflict_with(on_release_19(old))
+    assert renewed(on_release_19(old), old, old.hashes) == old
+    assert renewed(on_release_19(old), new, new.hashes) == on_release_19(old)
+    assert (refused_after_release_19(old, old), refused_after_release_19(old, new)) == ("", "sell")
+
+
+def test_a_test_of_the_version_that_generation_2_misses_is_no_new_branch(code_of):
+    source = shop("now = self.entry.version\nif now == 1: seat += 1")
+    assert refused_after_release_19(code_of(source), code_of(source.replace("+= 1", "+= 2"), version=2)) == "sell"
 
 
 def test_a_token_of_release_19_permits_its_edit_and_no_other(code_of):
-    harmless = LOGGED.replace("seat + 1", "1 + seat")
-    old, new = code_of(LOGGED), code_of(harmless)
+    old, new, other = (code_of(LOGGED.replace("seat + 1", each)) for each in ("seat + 1", "1 + seat", "seat + 2"))
     token = on_release_19(old).conflict_with(on_release_19(new)).token
     assert token != old.conflict_with(new).token
-    assert refused(old, new.accepting(token)) == ""
-    assert refused(new.accepting(token), code_of(harmless.replace("111", "222"))) == "sell"
-    assert refused(old.accepting(token), code_of(LOGGED.replace("seat + 1", "seat + 2"))) == "sell"
+    assert refused_after_release_19(old, new, [token]) == ""
+    assert refused_after_release_19(old, other, [token]) == "sell"
+
+    first, second = translated([on_release_19(old), on_release_19(new).accepting(token)], old, old.hashes)
+    assert refused(first, second) == refused(second, old) == ""

@@ -8,9 +8,10 @@ import trio
 from tests.scenarios.test_edits import NEW, OLD, edit_of, open_shop, restart, sales, sell, sell_without_n3, start
 from tests.simulation.careless_deploys import delete_notes
 from tests.simulation.careless_shops import Sales
+from trio_raft._legacy.hash_generation_2 import fingerprint
 from trio_raft._rules.log import Log
 from trio_raft._server.deploys.advice import finish_deploy
-from trio_raft._server.deploys.builds import Build, BuildRange, CodeHash, both_generations, conflicts_in
+from trio_raft._server.deploys.builds import Build, BuildRange, CodeHash, CodeHashes, conflicts_in
 from trio_raft._server.deploys.last_start import LastStart
 from trio_raft._server.deploys.logged_builds import LoggedBuilds
 
@@ -139,21 +140,19 @@ def test_a_build_may_run_the_calls_of_those_whose_behaviour_it_has(log, own, con
     assert conflicting == [each for each, conflict in zip(log, conflicts, strict=True) if conflict]
 
 
+def upgraded(old):
+    """The build ``old`` of release 0.19.0 with other hashes in generation 3, and its ``CodeHashes``."""
+    methods = {name: each._replace(code=each.code + 100) for name, each in old.methods.items()}
+    return old._replace(methods=methods), CodeHashes(methods, of_generation_2=lambda: CodeHashes(old.methods))
+
+
 def test_the_ranges_of_release_19_end_in_edits_and_may_have_only_a_fingerprint():
-    history = [[[Z.fingerprint, 5], [X.fingerprint, 9]], {Z.fingerprint: Z}]
-    last = LastStart.of([*A[:2], True, [], history, 0])
+    z, x = fingerprint(*upgraded(Z)), fingerprint(*upgraded(X))
+    last = LastStart.of([*A[:2], True, [], [[[z, 5], [x, 9]], {z: Z[:3]}], 0])
     assert LastStart.of(last.plain) == last
-    for own, expected in (B, [True, True]), (Z, [False, True]), (X, [True, False]):
-        assert expected == [each is not None for each in conflicts_in(last.ranges(own), own)]
-
-
-def test_a_build_of_release_19_is_known_beside_the_newer_hashes():
-    upgraded = A._replace(methods=both_generations(A.methods, Z.methods))
-    reworded = A._replace(methods=both_generations(X.methods, Z.methods))
-    only_named = LastStart(ends=((A.fingerprint, 5),))
-    assert conflicts_in(only_named.ranges(upgraded), upgraded) == [None]
-    stored = only_named._replace(builds={A.fingerprint: A}).with_hashes_of(upgraded)
-    assert conflicts_in(stored.ranges(reworded), reworded) == [None]
+    for old, expected in (B, [True, True]), (Z, [False, True]), (X, [True, False]):
+        own, hashes = upgraded(old)
+        assert expected == [each is not None for each in conflicts_in(last.unnamed.ranges(own, hashes), own)]
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,8 @@ module that calls into this package.
 
 * ``class_snapshots`` and ``shared_objects``: a class's snapshots in format 1.
 * ``fence_notes``: the fence of a member of 0.7.0.
+* ``hash_generation_2``: the code hashes of 0.18.0 and 0.19.0.
 * ``marks`` and ``switches``: what the members agree on, before format 6.  These are also still written.
 * ``triggers``: the entries that 0.7.0 has applied to a database.
+* ``unnamed_ranges``: which build has logged which entries, before format 6.
 """

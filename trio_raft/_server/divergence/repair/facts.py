@@ -10,7 +10,7 @@ import attrs
 from trio_raft._rules.log import Log
 from trio_raft._rules.repair import Facts
 from trio_raft._rules.trust import ApplyCondition, Finding, Trust
-from trio_raft._server.deploys.builds import comparable
+from trio_raft._server.deploys.builds import Build
 from trio_raft._server.divergence.advice import is_fenced, trust_of
 from trio_raft._server.divergence.digests import report_key
 from trio_raft._server.status.comparing import digests_at, finding_at, mixed_code, parts_at, scheme_of
@@ -126,5 +126,5 @@ def with_other_code(answers: Answers, source: ServerId) -> list[ServerId]:
 
 
 def _hashes_differ(one: StatusReply, other: StatusReply) -> bool:
-    own, others = comparable(one.code_hashes_2, other.code_hashes_2)
+    own, others = Build.in_report(one).methods, Build.in_report(other).methods
     return any(others.get(name, each) != each for name, each in own.items())
