@@ -17,8 +17,8 @@ from trio_raft._values.syntax_trees import definition_of
 MAX_CALL_DEPTH = 5
 """How many functions inside each other are read.  A deeper one counts as a change."""
 
-_LEVELS = {"trace", "debug", "info", "success", "warn", "warning", "error", "exception", "critical", "fatal"}
-_LOGGING = {*_LEVELS, "print", "pprint", "syslog", "msg"}
+_LOG_LEVELS = {"trace", "debug", "info", "success", "warn", "warning", "error", "exception", "critical", "fatal"}
+_HARMLESS = {*_LOG_LEVELS, "print", "pprint", "syslog", "msg"}
 _STREAMS = "sys.stdout.", "sys.stderr."
 _CHANGING = {"pop", "popitem", "popleft", "setdefault", "update", "append", "extend", "add", "remove", "clear", "sort"}
 _OF_COLLECTIONS = {name for kind in (dict, list, set, deque, Counter, OrderedDict) for name in dir(kind)}
@@ -73,7 +73,8 @@ class Effects:
         """May the call change the state?  It ``stands_alone`` if nothing uses its result."""
         path = ast.unparse(call.func)
         owner, _, name = path.rpartition(".")
-        is_logging = looks_like_logging(call) or (name == "log" and owner in self._globals)
+        is_log = name == "log" and (len(call.args) + len(call.keywords) > 1 or owner in self._globals)
+        is_logging = is_log or name in _HARMLESS or path.startswith(_STREAMS)
         if (is_logging and owner != "self") or owner in self._scratch or path in ("all", "any"):
             return False
         function = getattr(self._cls, name, None) if owner == "self" else self._globals.get(path)
@@ -110,14 +111,6 @@ class Effects:
                 yield self._may_change(node, stands_alone=False)
             elif isinstance(node, ast.stmt) and not hasattr(node, "body") and not isinstance(node, ast.Match):
                 yield self.has_effect(node)
-
-
-def looks_like_logging(call: ast.Call) -> bool:
-    """Has this call the name of one that logs or prints?  A method of the program may have such a name too."""
-    path = ast.unparse(call.func)
-    name = path.rpartition(".")[2]
-    has_level = name == "log" and len(call.args) + len(call.keywords) > 1
-    return has_level or name in _LOGGING or path.startswith(_STREAMS)
 
 
 def _scratch_variables(nodes: list[ast.AST]) -> set[str]:
