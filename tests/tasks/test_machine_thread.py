@@ -103,21 +103,14 @@ async def test_key_after_a_restart(config):
         assert await session.propose(1, key=key) == first
 
 
-async def test_connection_of_another_thread(config):
-    """A connection from the program's thread still serves ``applied_index``; in ``apply``, the error gives advice."""
-
-    class Early(Watched):
-        def applied_index(self):
-            return db.execute("select 0").fetchone()[0]
-
-        def apply(self, entry):
-            return self.applied_index()
-
-    with (
-        closing(sqlite3.connect(":memory:")) as db,
-        pytest.raises(trio_raft.StateMachineError, match="not in __init__"),
-    ):
-        async with trio_raft.open_node(config, Early()) as node:
+@pytest.mark.parametrize(
+    ("method", "error"), [("applied_index", trio_raft.ConfigurationError), ("apply", trio_raft.StateMachineError)]
+)
+async def test_connection_of_another_thread(config, method, error):
+    """The error says where to connect instead."""
+    early = type("Early", (Watched,), {method: lambda *_: db.execute("select 0").fetchone()[0]})
+    with closing(sqlite3.connect(":memory:")) as db, pytest.raises(error, match="not in __init__"):
+        async with trio_raft.open_node(config, early()) as node:
             await node.propose(1)
 
 

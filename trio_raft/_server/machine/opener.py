@@ -4,12 +4,13 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
-from trio_raft._errors import is_wrong_thread
+from trio_raft._errors import ConfigurationError, is_wrong_thread
 from trio_raft._runtime.environment import Environment, Worker, woke_late
 from trio_raft._server.machine.claims import release_machine
 from trio_raft._server.machine.directory_hold import DirectoryHold
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.machine.lifetime import problem_of
 from trio_raft._server.machine.stored_data import Claim
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import StateMachine
@@ -47,15 +48,13 @@ class MachineOpener:
         return index
 
     async def _ask_applied_index(self) -> LogIndex | None:
-        if not self._machine.runs_in_thread:
-            return self._machine.applied_index()
+        ask = self._machine.applied_index
         try:
-            index: LogIndex | None = await self._in_thread(self._machine.applied_index)
+            index: LogIndex | None = await self._in_thread(ask) if self._machine.runs_in_thread else ask()
         except Exception as error:
-            if not is_wrong_thread(error):
-                raise
-            # Earlier releases asked on the event loop, so a machine may use a connection from ``__init__`` for this.
-            return self._machine.applied_index()
+            if is_wrong_thread(error):
+                raise ConfigurationError("", f"applied_index has raised {problem_of(error)}") from error
+            raise
         return index
 
     async def end(self, is_busy: bool = False) -> None:
