@@ -1,4 +1,4 @@
-"""A program that never publishes sees its commands, and its own uses of the name ``publish``, as before."""
+"""A program that never publishes sees its commands as plain methods, and may use the name ``publish`` itself."""
 
 import inspect
 from types import SimpleNamespace
@@ -7,10 +7,10 @@ from unittest import mock
 import pytest
 
 import trio_raft
-from tests.corpus.programs.publish_switch import Blog
+from tests.corpus.programs.publish_switch import Blog, Visibility
 from tests.subscriptions.machines import LedgerDatabase
 from trio_raft import Message, command
-from trio_raft.testing import published
+from trio_raft.testing import check_machine, published
 
 
 class Counter(trio_raft.Replicated):
@@ -43,22 +43,44 @@ def test_command_that_a_test_adds_to_the_class(monkeypatch):
     assert Counter().peek() == 0
 
 
-def test_getattr_of_the_class_comes_first():
-    class Flags(trio_raft.Replicated):
-        flags: dict[str, bool] = {}
+class Flags(Counter):
+    flags: dict[str, bool] = {}
 
-        def __getattr__(self, name):
-            if name not in self.flags:
-                raise AttributeError(name)
-            return self.flags[name]
+    def __getattr__(self, name):
+        if name not in self.flags:
+            raise AttributeError(name)
+        return self.flags[name]
 
-    machine = Flags()
+
+class Hidden(Flags):
+    flags: dict[str, bool] = {"publish": False}
+
+
+class OwnFlag(Hidden):
+    publish = property(lambda self: self.flags["publish"])
+
+
+class Publishing(Hidden):
+    publish = trio_raft.Replicated.publish
+
+
+def test_a_hidden_value_of_getattr_is_refused():
+    with pytest.raises(trio_raft.ConfigurationError, match="define a property publish"):
+        check_machine(Hidden, [Hidden.add()])
+    for program in Flags, OwnFlag, Publishing:
+        check_machine(program, [program.add()])
+    assert OwnFlag().publish is False
+    machine = Publishing()
     machine.publish("a", 1)
     assert published(machine) == [Message("a", 1)]
-    machine.flags["publish"] = False
-    assert machine.publish is False
 
 
-def test_setter_of_a_later_mixin():
+@pytest.mark.parametrize("base", [trio_raft.Replicated, trio_raft.ReplicatedSQLite])
+def test_a_hidden_member_of_a_later_mixin_is_refused(base):
+    with pytest.raises(TypeError, match=r"hides Visibility\.publish\. List Visibility first"):
+        type("Later", (base, Visibility), {})
+
+
+def test_setter_of_a_mixin():
     blog = Blog()
     assert (blog.switch(True), vars(blog)) == ("public", {"status": "public"})

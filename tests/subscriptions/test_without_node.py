@@ -81,22 +81,17 @@ class Posting:
         return self.posts
 
 
-class Before(Posting, trio_raft.Replicated):
+class Blog(Posting, trio_raft.Replicated):
     pass
 
 
-class After(trio_raft.Replicated, Posting):
-    pass
-
-
-@pytest.mark.parametrize("blog", [Before, After])
 @simulated
-async def test_own_methods_with_the_new_names(blog):
-    assert blog().publish("first") == 1
-    async with running_cluster(blog, size=1) as cluster:
+async def test_own_methods_with_the_new_names():
+    assert Blog().publish("first") == 1
+    async with running_cluster(Blog, size=1) as cluster:
         node = await cluster.wait_leader()
-        async with node.subscribe(blog.message_type(), "posts") as updates:
-            assert await node.propose(blog.publish("hello")) == 1
+        async with node.subscribe(Blog.message_type(), "posts") as updates:
+            assert await node.propose(Blog.publish("hello")) == 1
             assert await drained(updates) == [State([]), Message("posts", "hello")]
 
 

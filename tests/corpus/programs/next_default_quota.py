@@ -1,6 +1,6 @@
 """Authors' quotas, whose default doubles in the second version, and flags that ``__getattr__`` gives by name.
 
-One author's quota equals the old default, and one flag is called ``publish``.
+One author's quota equals the old default, and a command reads one flag.
 """
 
 from collections import defaultdict
@@ -10,7 +10,7 @@ import trio_raft
 
 class Site(trio_raft.Replicated):
     quotas: defaultdict[str, int] = defaultdict(lambda: 100)
-    flags: dict[str, bool] = {"publish": False, "comment": True}
+    flags: dict[str, bool] = {"posting": False, "comment": True}
 
     def __getattr__(self, name):
         if name not in self.flags:
@@ -27,7 +27,7 @@ class Site(trio_raft.Replicated):
 
     @trio_raft.command
     def post(self, author: str) -> int:
-        if not self.publish:
+        if not self.posting:
             raise trio_raft.Rejected("publishing is off")
         self.quotas[author] -= 1
         return self.quotas[author]
@@ -45,7 +45,7 @@ def use():
     yield Site.grant("ada", 100)
     yield Site.grant("bob", 5)
     yield Site.post("bob")
-    yield Site.set_flag("publish", True)
+    yield Site.set_flag("posting", True)
     yield Site.post("bob")
 
 

@@ -1,4 +1,4 @@
-"""A blog's settings, whose mixin comes after ``Replicated`` and has a property ``publish`` with a setter."""
+"""A blog's settings, whose mixin has a property ``publish`` with a setter."""
 
 import trio_raft
 
@@ -15,7 +15,7 @@ class Visibility:
         self.status = "public" if is_on else "draft"
 
 
-class Blog(trio_raft.Replicated, Visibility):
+class Blog(Visibility, trio_raft.Replicated):
     @trio_raft.command
     def switch(self, is_on: bool) -> str:
         self.publish = is_on
