@@ -9,6 +9,7 @@ import pytest
 
 from trio_raft import IncompatibleVersion, recovery
 from trio_raft._calls.versions import agreement_in, naming_code, switch_to
+from trio_raft._formats import LATEST_FORMAT
 from trio_raft._storage.snapshot_format import HEADER, SnapshotEncoder, SnapshotParser
 from trio_raft._types.agreement import Agreement, Pause, Secret, decode_agreement, encode_agreement
 from trio_raft._types.configuration import decode_configuration, encode_configuration, with_pause
@@ -28,6 +29,7 @@ MEMBERS = Configuration(("n1",), ("n2",), 7, {"n1": "a", "n2": "b"}, spares=("n2
 SECRET = Secret(1, "5e" * 32)
 OLD = Agreement(version=2, format=5, secret=SECRET, pause=Pause(2, 7), lineage="one two", guest_version=3)
 NEW = attrs.evolve(OLD, format=6, code=b"\xff hashes")
+LATER = LATEST_FORMAT + 1
 
 
 def meta_with(agreement):
@@ -148,14 +150,14 @@ def test_an_invalid_mark_of_a_pause_is_refused(mark):
 
 
 def test_a_record_of_a_later_format_is_read_so_that_its_number_can_be_refused():
-    later = {"version": 1, "format": 7, "news": [1], "pause": {"version": 2, "since": 7, "reason": "a deploy"}}
-    assert decode_agreement(msgpack.packb(later)) == Agreement(version=1, format=7, pause=Pause(2, 7))
+    later = {"version": 1, "format": LATER, "news": [1], "pause": {"version": 2, "since": 7, "reason": "a deploy"}}
+    assert decode_agreement(msgpack.packb(later)) == Agreement(version=1, format=LATER, pause=Pause(2, 7))
 
 
 def test_a_backup_of_a_later_format_is_not_restored(tmp_path):
     """Its new header would lack the fields that this release does not know."""
     backup = tmp_path / "backup"
-    backup.write_bytes(b"".join(SnapshotEncoder(meta_with(attrs.evolve(NEW, format=7))).encode([b"state"])))
+    backup.write_bytes(b"".join(SnapshotEncoder(meta_with(attrs.evolve(NEW, format=LATER))).encode([b"state"])))
     with pytest.raises(IncompatibleVersion):
         recovery.restore_snapshot(backup, to=tmp_path / "new", node_id="n1", cluster_id="new")
     assert not list(tmp_path.rglob("*.snapshot"))
