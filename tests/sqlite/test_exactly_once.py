@@ -105,6 +105,7 @@ def kill(tmp_path, tmp_path_factory, monkeypatch):
 
 
 @pytest.mark.parametrize("error", [ImportError, OSError(errno.EIO, "I/O error"), MemoryError, SystemExit])
+@pytest.mark.usefixtures("in_format_6")
 async def test_a_command_at_which_a_member_stopped_is_applied_after_its_restart(one_node, path, error):
     is_mended = threading.Event()
 
@@ -193,6 +194,7 @@ class Buffered(trio_raft.StateMachine[int, None]):
     ("kind", "command", "count"),
     [(Ledger, Ledger.deposit(), "select n from balance"), (Buffered, 1, "select count(*) from entries")],
 )
+@pytest.mark.usefixtures("in_format_6")
 async def test_an_abandoned_command_keeps_the_directory_until_it_returns(config, path, kind, command, count):
     has_begun, may_end = threading.Event(), threading.Event()
 

@@ -5,7 +5,7 @@ import logging
 import os
 import shlex
 import shutil
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 
 import attrs
 import pytest
@@ -13,6 +13,7 @@ import trio
 
 import trio_raft
 from tests.replicated.conftest import config, short_first_start
+from tests.support.formats import held_at
 from trio_raft import (
     ConfigurationError,
     DirectoryInUse,
@@ -104,6 +105,14 @@ class Table(trio_raft.ReplicatedSQLite):
 
 
 KINDS = [Plain, Slow, Stored, Numbers, Table]
+
+
+@pytest.fixture(autouse=True)
+def _with_logged_calls(request):
+    """From format 7 on, a database's command that fails on its leader is not logged, and stops no node."""
+    is_database = "kind" in request.fixturenames and request.getfixturevalue("kind") is Table
+    with held_at(6) if is_database else nullcontext():
+        yield
 
 
 @asynccontextmanager

@@ -11,14 +11,15 @@ House rules:
 """
 
 from itertools import islice
-from typing import Any
+from typing import Any, NoReturn
 
 from trio_raft._calls.command_codec import names_in
 from trio_raft._calls.session_table import SessionForecast, checksum_of
 from trio_raft._calls.tickets import AcceptedTicket
-from trio_raft._errors import MethodFailed
+from trio_raft._errors import MethodFailed, StorageError
 from trio_raft._server.evaluation.suspects import Suspects
 from trio_raft._server.machine.evaluator import MAX_EFFECTS_BYTES, Evaluator
+from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._server.machine.machine_thread import THREAD_SECONDS
 from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.raft.core.server import Server
@@ -94,13 +95,13 @@ class Batch:
         """Has the batch ended before a command that another leader should try (``suspects.py``)?"""
 
     def run(self) -> None:
-        """Fill ``entries``.  Runs in the machine's thread.  Raises StorageError."""
+        """Fill ``entries``.  Runs in the machine's thread.  Raises StorageError and StateMachineError."""
         began = self._stopwatch()
         with self._evaluator.batch():
             if self._commands:
                 with self._suspects.watching():
                     self._run_commands(until=began + THREAD_SECONDS)
-            elif self._evaluator.is_expiry_due(seconds_of(self._time)):
+            elif self._is_expiry_due():
                 self._expire()
             else:  # Only a session has expired.
                 term = self._leadership.term
@@ -185,17 +186,31 @@ class Batch:
 
     def _is_expiry_due(self) -> bool:
         seconds = seconds_of(self._time)
-        return seconds >= self.expiry_rests_until and self._evaluator.is_expiry_due(seconds)
+        if self._commands and seconds < self.expiry_rests_until:
+            return False
+        try:
+            return self._evaluator.is_expiry_due(seconds)
+        except Exception as error:
+            self._fail_in_expiry(error)
 
     def _expire(self) -> None:
         began = self._stopwatch()
         self.is_in_method = True
-        effects = self._evaluator.expiry(self._next_entry(None), MAX_EFFECTS_BYTES)
+        try:
+            effects = self._evaluator.expiry(self._next_entry(None), MAX_EFFECTS_BYTES)
+        except Exception as error:
+            self._fail_in_expiry(error)
         self.is_in_method = False
         seconds = self._stopwatch() - began
         if seconds > THREAD_SECONDS and self._server.host.is_expiry_held_up():
             self.expiry_rests_until = seconds_of(self._time) + (1 + REST_AFTER_FAILED_EXPIRY) * seconds
         self._add(None, b"", EXPIRE, effects)
+
+    def _fail_in_expiry(self, error: Exception) -> NoReturn:
+        """Stop the node, because a hook has met a fault of this host, such as a missing module (X4)."""
+        if isinstance(error, StorageError):
+            raise error
+        raise machine_failure(error, self._next_index, self._leadership.term, "expiry at entry") from error
 
     def _add(
         self,

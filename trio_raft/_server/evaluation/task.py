@@ -35,7 +35,7 @@ class EvaluationTask:
         self._expiry_rests_until = 0.0
 
     async def run(self, leadership: Leadership) -> None:
-        """Run batches until the end of ``leadership`` cancels this.  Raises StorageError."""
+        """Run batches until the end of ``leadership`` cancels this.  Raises StorageError and StateMachineError."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stalls.run, leadership, name="evaluation watch")
             while True:
@@ -69,9 +69,13 @@ class EvaluationTask:
 
     def _release_reads(self, leadership: Leadership) -> None:
         """Let reads go on if no expiry is due, or if this leader may not run one."""
+        server = self._server
         gate = leadership.gate
-        is_in_vain = gate.is_in_trial or not self._server.may_evaluate(leadership)
-        if gate.awaits_expiry and (is_in_vain or self._is_log_applied()) and self._server.leadership is leadership:
+        if not gate.awaits_expiry or server.leadership is not leadership:
+            return
+        # In an earlier format, each member runs ``expire`` itself, and a busy leader's log is never all applied.
+        logs_calls = server.state.last_applied >= leadership.no_op_index and not server.host.records_effects
+        if self._is_log_applied() or logs_calls or gate.is_in_trial or not server.may_evaluate(leadership):
             gate.awaits_expiry = False
             leadership.read_lot.unpark_all()
             _note_idle(leadership)

@@ -6,6 +6,7 @@ Reading order:
 * ``journal`` writes those changes to disk, and ``reply_queue`` holds a follower's replies until they are durable.
 * ``proposals`` decides whether a command is appended, waits or is refused.  ``backlog`` bounds the work in the log.
 * ``leadership``, ``follower_progress`` and ``confirmations`` hold the state that ends with a leadership.
+* ``accepted`` holds the commands that a leader must run before it appends them, and ``batch_waits`` waits for those.
 * ``follower_work`` is the base of the classes that serve one follower.
 * ``switch_gate`` holds back a leader's callers around a switch of the machine's version.
 * ``election_timer`` says when to campaign, and ``candidacy`` remembers how the last round went.

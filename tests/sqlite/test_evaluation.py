@@ -1,0 +1,472 @@
+"""Only the leader runs a database's commands, and the log has their effects."""
+
+import os
+import threading
+import uuid
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+
+import attrs
+import pytest
+import trio
+
+import trio_raft
+from tests.sqlite import ledger
+from tests.sqlite.evaluation_mutants import EVALUATION_MUTANTS
+from tests.support.catching import check_some_seed_fails
+from tests.support.extent import seeds
+from trio_raft import LeadershipLost, MethodFailed, Rejected, command, query
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.evaluation import batch
+from trio_raft._sqlite.evaluator import DatabaseEvaluator
+from trio_raft.testing import ClusterSettings, SimulationFailed, run, running_cluster
+
+SETTINGS = ClusterSettings(heals=False, limits=ledger.LIMITS, snapshots=trio_raft.Snapshots(chunk_bytes=4096))
+SMALL_BATCHES = attrs.evolve(SETTINGS, limits=attrs.evolve(ledger.LIMITS, apply_batch_entries=3))
+
+runs = Counter()
+is_deadly = threading.Event()
+
+
+class Died(BaseException):
+    """Stands for the end of the process: the node stops in the middle of the command."""
+
+
+class Shop(trio_raft.ReplicatedSQLite):
+    migrations = ["create table sales (name unique on conflict rollback, body); create table holds (ends)"]
+
+    @command
+    def sell(self, name: str, size: int = 0) -> str:
+        runs[name] += 1
+        [(before,)] = self.db.execute("select count(*) from sales")
+        self.db.execute("insert into sales values (?, ?)", (name, os.urandom(size)))
+        if name == "deadly" and is_deadly.is_set():
+            raise Died
+        return f"{before} {uuid.uuid4()}"
+
+    @command
+    def hold(self, seconds: float) -> None:
+        self.db.execute("insert into holds values (?)", (self.entry.time + seconds,))
+
+    def next_expiry(self):
+        return self.db.execute("select min(ends) from holds").fetchone()[0]
+
+    def expire(self, time):
+        for _ in self.db.execute("delete from holds where ends <= ? returning 1", (time,)).fetchall():
+            self.db.execute("insert into sales values (null, ?)", (os.urandom(6000),))
+
+    @query
+    def names(self) -> list[str]:
+        return [name for (name,) in self.db.execute("select name from sales where name not null order by rowid")]
+
+    @query
+    def holds(self) -> int:
+        return self.db.execute("select count(*) from holds").fetchone()[0]
+
+
+@pytest.fixture(autouse=True)
+def _no_runs():
+    runs.clear()
+    is_deadly.clear()
+
+
+def simulated(story, *arguments, settings=SETTINGS):
+    """Run ``story(cluster, leader, *arguments)`` on a cluster that has its tables."""
+
+    async def main():
+        async with running_cluster(Shop, settings) as cluster:
+            leader = await cluster.wait_leader()
+            await leader.propose(Shop.sell("first"))
+            await trio.sleep(0.3)
+            await story(cluster, leader, *arguments)
+
+    run(main, seed=1)
+
+
+def followers(cluster, leader):
+    return [each for each in cluster.ids if each != leader.node_id]
+
+
+async def names_everywhere(cluster):
+    first, *others = [await cluster.nodes[each].query(Shop.names()) for each in cluster.configuration.members]
+    assert others == [first] * len(others)
+    return first
+
+
+# ------------------------------------------------------------------------------------ once, on the right state
+
+
+async def each_sees_the_one_before(cluster, leader):
+    tickets = []
+    for number in range(8):
+        tickets.append(await leader.submit(Shop.sell(str(number))))
+        await trio.sleep(0.0004)
+    assert [(await each.wait()).split()[0] for each in tickets] == [str(number + 1) for number in range(8)]
+    assert len(await names_everywhere(cluster)) == 9
+    assert set(runs.values()) == {1}
+
+
+def test_a_command_runs_once_on_the_state_before_its_entry():
+    """(L1)"""
+    simulated(each_sees_the_one_before)
+
+
+async def cut_off_leader(cluster, leader):
+    cluster.partition([leader.node_id])
+    ticket = await leader.submit(Shop.sell("lost"))
+    await cluster.until(lambda: runs["lost"], "the command runs")
+    waiting = await leader.submit(Shop.sell("waiting"))
+    assert await leader.query(Shop.names(), consistency="stale") == ["first"]
+    for each in (ticket, waiting):
+        with pytest.raises(LeadershipLost):
+            await each.wait()
+    await cluster.until(lambda: cluster.leader() not in (None, leader), "another member leads")
+    await cluster.leader().propose(Shop.sell("next"))
+    cluster.heal()
+    assert await names_everywhere(cluster) == ["first", "next"]
+
+
+def test_nobody_sees_the_run_of_a_deposed_leader_which_passes_no_own_command_on():
+    """(L2, L6)"""
+    simulated(cut_off_leader)
+
+
+async def begin_job(cluster, leader):
+    async with leader.leadership():
+        pass
+
+
+async def pause(cluster, leader):
+    await leader.pause_writes()
+    await leader.resume_writes()
+
+
+async def add_member(cluster, leader):
+    new = await cluster.start_new()
+    await leader.add_member(new, f"{new}:1")
+
+
+OTHER_ENTRIES = {
+    "job": begin_job,
+    "pause": pause,
+    "new member": add_member,
+    "verify": lambda cluster, leader: leader.verify(),
+    "transfer": lambda cluster, leader: leader.transfer_leadership(),
+    "step down": lambda cluster, leader: leader.step_down(),
+}
+
+
+async def beside_a_slow_command(cluster, leader, act):
+    cluster.workers[leader.node_id].stall(3, Worker.MACHINE)
+    ticket = await leader.submit(Shop.sell("slow"))
+    await trio.sleep(0.1)
+    await act(cluster, leader)
+    await ticket.wait()
+    assert runs["slow"] == 1
+
+
+@pytest.mark.parametrize("name", OTHER_ENTRIES)
+def test_another_entry_waits_for_a_running_command(name):
+    """(L3)"""
+    simulated(beside_a_slow_command, OTHER_ENTRIES[name])
+
+
+async def rollback_in_mid_batch(cluster, leader):
+    before, failed, after = [leader.submit_nowait(Shop.sell(name)) for name in ("before", "first", "after")]
+    with pytest.raises(MethodFailed, match="UNIQUE"):
+        await failed.wait()
+    assert [(await each.wait()).split()[0] for each in (before, after)] == ["1", "2"]
+    assert await names_everywhere(cluster) == ["first", "before", "after"]
+    assert runs == {"first": 2, "before": 1, "after": 1}
+
+
+def test_a_lost_transaction_makes_no_command_run_again():
+    """(L3)"""
+    simulated(rollback_in_mid_batch)
+
+
+async def repeat_a_key(cluster, leader):
+    async with leader.session() as session, trio.open_nursery() as nursery:
+        key = await session.new_key()
+        results = []
+
+        async def propose():
+            results.append(await session.propose(Shop.sell("keyed"), key=key))
+
+        nursery.start_soon(propose)
+        await propose()
+        await leader.transfer_leadership()
+        await propose()
+        with pytest.raises(trio_raft.SessionExpired, match="two different commands"):
+            await session.propose(Shop.sell("other"), key=key)
+    assert results == [results[0]] * 3
+    assert runs == {"first": 1, "keyed": 1}
+
+
+def test_a_copy_does_not_run_whether_in_the_same_batch_or_at_the_next_leader():
+    """(L4)"""
+    simulated(repeat_a_key)
+
+
+def test_a_ticket_shows_no_index_before_its_command_has_run():
+    async def story(cluster, leader):
+        ticket = await leader.submit(Shop.sell("next"))
+        with pytest.raises(RuntimeError, match="no log index until it has run"):
+            await leader.wait_applied(ticket.index)
+        assert "unknown" in repr(ticket)
+        await ticket.wait()
+        assert ticket.index == leader.last_applied
+
+    simulated(story)
+
+
+# ------------------------------------------------------------------------------------ large and slow commands
+
+
+async def large_command(cluster, leader):
+    before = leader.last_applied
+    await cluster.nodes[followers(cluster, leader)[0]].propose(Shop.sell("large", 100_000))
+    assert leader.last_applied > before + 100_000 // ledger.LIMITS.max_frame_body
+    await cluster.restart(*cluster.ids)
+    await cluster.wait_leader()
+    assert await names_everywhere(cluster) == ["first", "large"]
+    assert runs["large"] == 1
+
+
+def test_effects_span_entries():
+    """(L5)"""
+    simulated(large_command)
+
+
+def test_the_parts_of_a_leader_that_dies_have_no_effect():
+    """(L5)"""
+
+    async def story(cluster, leader):
+        before = leader.last_applied
+        follower = next(each for each in cluster.servers() if each.node_id != leader.node_id)
+        leader.submit_nowait(Shop.sell("large", 200_000))
+        while follower.state.commit_index < before + 3:  # noqa: ASYNC110
+            await trio.sleep(0.0002)
+        await cluster.crash(leader.node_id)
+        await (await cluster.wait_leader()).propose(Shop.sell("next", 20_000))
+        await cluster.start(leader.node_id)
+        assert await names_everywhere(cluster) == ["first", "next"]
+
+    simulated(story)
+
+
+def test_effects_beyond_the_limit_are_rejected_or_reported(monkeypatch):
+    async def story(cluster, leader):
+        tickets = [leader.submit_nowait(Shop.sell(*each)) for each in [("before", 0), ("huge", 9000), ("after", 0)]]
+        with pytest.raises(Rejected):
+            await tickets[1].wait()
+        await leader.propose(Shop.hold(0))
+        assert await names_everywhere(cluster) == ["first", "before", "after"]
+        assert "expiry_failed" in [each.code for each in (await leader.status()).problems]
+
+    monkeypatch.setattr(batch, "MAX_EFFECTS_BYTES", 5000)
+    simulated(story)
+
+
+async def stalled_batch(cluster, leader, stalled, is_in_method):
+    """Returns whether the leader has stayed.  A simulated method takes no time, so the batch is told that one runs."""
+    cluster.workers[leader.node_id].stall(25, *stalled)
+    ticket = await leader.submit(Shop.sell("slow"))
+    await trio.sleep(0.1)
+    [server] = [each for each in cluster.servers() if each.node_id == leader.node_id]
+    server.evaluates.__self__._stalls.batch.is_in_method = is_in_method
+    with suppress(LeadershipLost):
+        await ticket.wait()
+    return leader.role == "leader"
+
+
+async def hung_disk(cluster, leader):
+    assert not await stalled_batch(cluster, leader, [Worker.MACHINE, Worker.CERTIFICATES], is_in_method=True)
+
+
+def test_a_leader_hands_over_if_the_disk_of_its_database_hangs_in_a_method():
+    """(E13)"""
+    simulated(hung_disk)
+
+
+@pytest.mark.parametrize("is_in_method", [False, True])
+def test_only_a_slow_method_keeps_its_leader(is_in_method):
+    """(E13)"""
+
+    async def story(cluster, leader):
+        assert await stalled_batch(cluster, leader, [Worker.MACHINE], is_in_method) == is_in_method
+
+    simulated(story)
+
+
+# ------------------------------------------------------------------------------------ closes, pauses and transfers
+
+
+async def close(cluster, leader):
+    await cluster.deploy(Shop, leader.node_id, orderly=True)
+
+
+async def only_pause(cluster, leader):
+    await leader.pause_writes()
+
+
+async def submit_before(cluster, leader, act):
+    names = [str(number) for number in range(20)]
+    for name in names:
+        leader.submit_nowait(Shop.sell(name))
+    await act(cluster, leader)
+    assert await (await cluster.wait_leader()).query(Shop.names()) == ["first", *names]
+    assert set(runs.values()) == {1}
+
+
+@pytest.mark.parametrize("act", [close, only_pause, OTHER_ENTRIES["transfer"]], ids=["close", "pause", "transfer"])
+def test_what_was_submitted_is_logged_first(act):
+    """(L6)"""
+    simulated(submit_before, act, settings=SMALL_BATCHES)
+
+
+# ------------------------------------------------------------------------------------ deadly commands
+
+
+async def die_and_repeat(one_node, path):
+    is_deadly.set()
+    with pytest.raises((Died, BaseExceptionGroup)):
+        async with one_node(Shop(path)) as node, node.session() as session:
+            key = await session.new_key()
+            with pytest.raises(MethodFailed, match="it has stopped n1, and had no effect"):
+                await session.propose(Shop.sell("deadly"), key=key)
+            await trio.sleep_forever()
+    is_deadly.clear()
+    async with one_node(Shop(path)) as node, node.session() as session:
+        await session.propose(Shop.sell("other"))
+        with suppress(MethodFailed):
+            await session.propose(Shop.sell("deadly"), key=key)
+        return await node.query(Shop.names())
+
+
+async def test_a_member_refuses_the_command_during_which_it_has_died_but_not_a_new_call(one_node, path):
+    """(L7)"""
+    assert await die_and_repeat(one_node, path) == ["other"]
+    assert runs["deadly"] == 1
+    async with one_node(Shop(path)) as node, node.session() as session:
+        await session.propose(Shop.sell("deadly"))
+
+
+def test_a_leader_leaves_a_suspect_to_another_member():
+    """A kill may have ended the process during an innocent command (L7)."""
+
+    async def story(cluster, leader):
+        [server] = [each for each in cluster.servers() if each.node_id == leader.node_id]
+        server.evaluates.__self__._suspects.has = lambda _command_id: True
+        async with leader.session() as session:
+            await session.propose(Shop.sell("innocent"))
+        assert leader.role != "leader"
+        assert runs["innocent"] == 1
+
+    simulated(story)
+
+
+async def test_the_mutant_without_a_note_runs_a_deadly_command_again(one_node, path):
+    with EVALUATION_MUTANTS["running-command-not-noted"].applied():
+        assert await die_and_repeat(one_node, path) == ["other", "deadly"]
+
+
+# ------------------------------------------------------------------------------------ expiry
+
+
+async def read_after_outage(cluster, leader):
+    await leader.propose(Shop.hold(5))
+    await cluster.kill(*cluster.ids)
+    await trio.sleep(10)
+    await cluster.start()
+
+    async def read(node):
+        holds = None
+        while holds is None:
+            with suppress(trio_raft.NoLeader):
+                holds = await node.query(Shop.holds())
+        assert holds == 0
+
+    async with trio.open_nursery() as nursery:
+        for node in cluster.nodes.values():
+            nursery.start_soon(read, node)
+
+
+def test_the_first_read_after_an_outage_sees_nothing_overdue():
+    """(L8)"""
+    simulated(read_after_outage)
+
+
+async def read_after_overdue_hold(cluster, leader):
+    follower = cluster.nodes[followers(cluster, leader)[0]]
+    for node in (leader, follower):
+        await node.propose(Shop.hold(-1))
+        assert await node.query(Shop.holds(), consistency="stale") == 0
+
+
+ONE_ENTRY_A_BATCH = attrs.evolve(SETTINGS, limits=attrs.evolve(ledger.LIMITS, apply_batch_entries=1))
+
+
+def test_a_command_is_applied_together_with_the_expiry_that_it_has_made_due():
+    """(L8)"""
+    simulated(read_after_overdue_hold, settings=ONE_ENTRY_A_BATCH)
+
+
+def test_an_idle_leader_runs_an_expiry_and_probes_no_disk(monkeypatch):
+    async def story(cluster, leader):
+        await leader.propose(Shop.hold(1))
+        before = leader.last_applied
+        await trio.sleep(0.9)
+        assert (await leader.query(Shop.holds()), leader.last_applied) == (1, before)
+        await trio.sleep(0.4)
+        assert await leader.query(Shop.holds()) == 0
+        before = leader.last_applied
+        await trio.sleep(6)
+        assert leader.last_applied == before
+
+    monkeypatch.setattr(DatabaseEvaluator, "probe_disk", pytest.fail)
+    simulated(story)
+
+
+# ------------------------------------------------------------------------------------ faults and mutants
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(2, 20))
+def test_a_ledger_loses_and_doubles_nothing(seed):
+    """(L1, L2, L4, L5)"""
+    counts = ledger.run_seed(seed)
+    assert counts["acknowledged"] > 0
+
+
+CAUGHT_BY = {
+    "batch-on-unapplied-log": partial(simulated, each_sees_the_one_before),
+    "void-batch-adopted": partial(simulated, cut_off_leader),
+    "entry-voids-batch": partial(simulated, beside_a_slow_command, begin_job),
+    "lost-batch-not-mended": partial(simulated, rollback_in_mid_batch),
+    "copy-runs-again": partial(simulated, repeat_a_key),
+    "group-applied-in-pieces": partial(simulated, large_command),
+    "accepted-commands-dropped": partial(simulated, submit_before, only_pause, settings=SMALL_BATCHES),
+    "reads-before-expiry": partial(simulated, read_after_outage),
+    "expiry-apart-from-command": partial(simulated, read_after_overdue_hold, settings=ONE_ENTRY_A_BATCH),
+    "stalled-batch-excused": partial(simulated, hung_disk),
+}
+"""For each mutant, the story of a test above.  ``running-command-not-noted`` needs a real node."""
+
+
+def test_each_mutant_has_a_test():
+    assert {*CAUGHT_BY, "running-command-not-noted"} == EVALUATION_MUTANTS.keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", CAUGHT_BY)
+def test_a_story_catches_a_mutant(name):
+    with EVALUATION_MUTANTS[name].applied(), pytest.raises((AssertionError, SimulationFailed, ExceptionGroup)):
+        CAUGHT_BY[name]()
+
+
+@pytest.mark.soak
+def test_the_ledger_catches_a_group_that_is_applied_in_pieces():
+    with EVALUATION_MUTANTS["group-applied-in-pieces"].applied():
+        check_some_seed_fails(ledger.run_seed, range(5), match=r"\(L5\)")
