@@ -41,6 +41,7 @@ NOTES = """
 
 class Bank(trio_raft.ReplicatedSQLite):
     migrations = [SCHEMA]
+    logs_arguments = True  # The checks compare the rows with the logged transfers.
 
     @command
     def transfer(self, receipt: int, source: int, target: int, amount: int) -> str:

@@ -29,10 +29,6 @@ runs = Counter()
 is_deadly = threading.Event()
 
 
-class Died(BaseException):
-    """Stands for the end of the process: the node stops in the middle of the command."""
-
-
 class Shop(trio_raft.ReplicatedSQLite):
     migrations = ["create table sales (name unique on conflict rollback, body); create table holds (ends)"]
 
@@ -42,7 +38,7 @@ class Shop(trio_raft.ReplicatedSQLite):
         [(before,)] = self.db.execute("select count(*) from sales")
         self.db.execute("insert into sales values (?, ?)", (name, os.urandom(size)))
         if name == "deadly" and is_deadly.is_set():
-            raise Died
+            raise SystemExit
         return f"{before} {uuid.uuid4()}"
 
     @command
@@ -125,6 +121,18 @@ async def cut_off_leader(cluster, leader):
     await cluster.leader().propose(Shop.sell("next"))
     cluster.heal()
     assert await names_everywhere(cluster) == ["first", "next"]
+
+
+def test_a_simulated_machine_shows_only_committed_rows():
+    """(L2)"""
+
+    async def story(cluster, leader):
+        cluster.partition([leader.node_id])
+        await leader.submit(Shop.sell("lost"))
+        await cluster.until(lambda: runs["lost"], "the command runs")
+        assert cluster.machines[leader.node_id].names() == ["first"]
+
+    simulated(story)
 
 
 def test_nobody_sees_the_run_of_a_deposed_leader_which_passes_no_own_command_on():
@@ -331,7 +339,7 @@ def test_what_was_submitted_is_logged_first(act):
 
 async def die_and_repeat(one_node, path):
     is_deadly.set()
-    with pytest.raises((Died, BaseExceptionGroup)):
+    with pytest.raises(SystemExit):
         async with one_node(Shop(path)) as node, node.session() as session:
             key = await session.new_key()
             with pytest.raises(MethodFailed, match="it has stopped n1, and had no effect"):

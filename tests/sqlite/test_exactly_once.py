@@ -124,6 +124,7 @@ async def test_a_command_at_which_a_member_stopped_is_applied_after_its_restart(
     assert await balance_after_start(one_node, path, Sick) == 3
 
 
+@pytest.mark.usefixtures("in_format_6")
 async def test_an_expiry_at_which_a_member_stopped_runs_after_its_restart(one_node, path):
     class Expiring(Ledger):
         module = "not_installed"

@@ -147,9 +147,8 @@ class Batch:
             self._add_command(command, call, b"")
         elif not self._suspects.has(command_id):
             self._suspects.note_running(command_id)
-            effects = self._run(command, call)
-            self._suspects.note_returned()
-            self._add_command(command, call, effects)
+            self._add_command(command, call, self._run(command, call))
+            self._suspects.note_returned()  # Only now, because the expiry that it has made due may be the cause.
         elif not self._is_alone and self._suspects.leave_to_others(command_id):
             self.has_met_suspect = True
         else:
