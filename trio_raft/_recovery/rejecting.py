@@ -44,20 +44,20 @@ def set_mark(
         else:
             _require_command(log, position)
             _require_unapplied(files, log, position)
-            marks = dict.fromkeys([position, *sorted(resting)], False) | marks
+            marks = {position: False} | resting | marks
         needed = {each: is_used for each, is_used in marks.items() if each.index > log.base.index}
         data = encode_notes([note_of(needed)], incarnation)
         write_file(files, directory / f"{REJECTED_NOTES}.notes", data, for_owner_of_directory=True)
     return True
 
 
-def _resting_on(log: OpenLog, position: LogPosition) -> set[LogPosition]:
-    """The later entries whose leader has run them on the writes of this one.  Without those, they would be wrong."""
+def _resting_on(log: OpenLog, position: LogPosition) -> dict[LogPosition, bool]:
+    """New marks for the later entries that their leader has run on this one's writes, and that are wrong without."""
     entries = takewhile(lambda each: each.term == position.term, log.entries(position.index, log.last.index))
     first = next(entries, None)
     if first is None or first.index != position.index or not _has_effects(first):
-        return set()
-    return {LogPosition(each.index, each.term) for each in entries if _has_effects(each)}
+        return {}
+    return {LogPosition(each.index, each.term): False for each in entries if _has_effects(each)}
 
 
 def _has_effects(entry: Entry) -> bool:
