@@ -37,6 +37,7 @@ class Values(trio_raft.Replicated):
 
 class Rows(trio_raft.ReplicatedSQLite):
     migrations = ["create table rows (key integer primary key, value blob)"]
+    logs_arguments = True
 
     @trio_raft.command
     def put(self, key: int, value: bytes) -> None:

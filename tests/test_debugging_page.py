@@ -36,6 +36,7 @@ class Shop(trio_raft.Replicated):
 
 class Bank(trio_raft.ReplicatedSQLite):
     migrations = ["create table accounts (name, cents)"]
+    logs_arguments = True
 
     @trio_raft.command
     def open(self, name: str) -> None:
@@ -137,10 +138,12 @@ def test_a_rehearsal_times_the_migration_and_counts_what_it_has_checked(recipe, 
     assert summary == "checked 2 of 2 commands"
 
 
-@pytest.mark.parametrize(
-    ("bank", "cause"),
-    [(with_migration("create unique index one on accounts (cents)"), "UNIQUE"), (ChangedBank, "another outcome")],
-)
-def test_a_rehearsal_raises_for_a_wrong_deploy(recipe, bank, cause):
-    with pytest.raises(trio_raft.StateMachineError, match=cause):
-        recipe("Rehearse a deploy", bank)
+def test_a_rehearsal_raises_for_a_migration_that_fails(recipe):
+    with pytest.raises(trio_raft.StateMachineError, match="UNIQUE"):
+        recipe("Rehearse a deploy", with_migration("create unique index one on accounts (cents)"))
+
+
+def test_a_rehearsal_prints_where_a_changed_command_differs(recipe):
+    first, _, summary = recipe("Rehearse a deploy", ChangedBank)[-3:]
+    assert re.search(r"the log has .*\(\?, 0\).* but the replay has .*\(\?, 100\)", first)
+    assert summary == "checked 0 of 2 commands"

@@ -7,8 +7,10 @@ import pytest
 import trio
 
 import trio_raft
+from tests.support.formats import held_at
 from tests.support.ports import held_ports
 from tests.support.without_descriptors import no_descriptors
+from trio_raft._formats import LATEST_FORMAT
 from trio_raft._sqlite.connections import descriptors
 from trio_raft._sqlite.queries import reads
 from trio_raft._sqlite.storage import DatabaseStorage
@@ -64,8 +66,8 @@ def short_pauses(monkeypatch, short_first_start):
 
 
 @asynccontextmanager
-async def lone_node(directory):
-    with held_ports() as [port]:
+async def lone_node(directory, number=LATEST_FORMAT):
+    with held_ports() as [port], held_at(number):
         members = {"n1": f"127.0.0.1:{port}"}
         config = trio_raft.Config(node_id="n1", cluster_id="test", members=members, data_directory=directory / "n1")
         async with trio_raft.open_node(config, Counters(directory / "state.db")) as node:
@@ -102,8 +104,10 @@ async def test_expiry_waits_for_a_temporary_file(tmp_path, caplog):
         assert await node.query(Counters.state()) == ([0], 1)
 
 
-async def test_close_ends_the_wait(tmp_path, caplog):
-    async with lone_node(tmp_path) as node:
+@pytest.mark.parametrize(("number", "state"), [(6, ([0, 1, 2], 1)), (7, ([0], 0))])
+async def test_close_ends_the_wait(tmp_path, caplog, number, state):
+    """From format 7 on, a command that cannot run is not logged."""
+    async with lone_node(tmp_path, number) as node:
         await node.propose(Counters.add([0]))
         with no_descriptors():
             node.submit_nowait(Counters.add([1]))
@@ -111,7 +115,7 @@ async def test_close_ends_the_wait(tmp_path, caplog):
             await until_it_waits(caplog)
             await node.aclose()
     async with lone_node(tmp_path) as node:
-        assert await node.query(Counters.state()) == ([0, 1, 2], 1)
+        assert await node.query(Counters.state()) == state
 
 
 async def test_query_waits_for_a_connection(tmp_path, monkeypatch):

@@ -520,14 +520,15 @@ async def test_a_change_of_the_choice_is_an_edit(raft_cluster):
 
 
 async def test_a_changed_choice_does_not_replay_logged_commands(one_node, path):
-    async with one_node(choosing(False)(path)) as node:
-        await node.propose(CommitsAtTheEnd.add())
-    for file in path.parent.glob("n1.db*"):
-        file.unlink()
-    (path.parent / "n1" / "replay.notes").unlink()
-    with pytest.raises(ConfigurationError, match="explicit_commits"):
-        async with one_node(choosing(True)(path)):
-            pass
+    with held_at(6):
+        async with one_node(choosing(False)(path)) as node:
+            await node.propose(CommitsAtTheEnd.add())
+        for file in path.parent.glob("n1.db*"):
+            file.unlink()
+        (path.parent / "n1" / "replay.notes").unlink()
+        with pytest.raises(ConfigurationError, match="explicit_commits"):
+            async with one_node(choosing(True)(path)):
+                pass
 
 
 def test_the_setting_must_be_a_bool():

@@ -81,9 +81,17 @@ async def test_a_query_may_read_the_data_version(one_node, path):
         assert len(await node.query(Sql.rows("pragma data_version"))) == 1
 
 
-@pytest.mark.parametrize("deferral", [f"explain {DEFER}", f"{DEFER}; select 1"])
-def test_a_deferral_that_is_only_compiled_acts_on_cached_statements_too(deferral):
+def test_a_failed_deferral_fails_its_command_because_it_has_acted_already():
+    with pytest.raises(sqlite3.ProgrammingError, match="one statement at a time"):
+        with_migrations(KEYS)(":memory:").careless([f"{DEFER}; select 1"])
+
+
+@pytest.mark.parametrize(
+    ("deferral", "number"), [(f"explain {DEFER}", 7), (f"explain {DEFER}", 6), (f"{DEFER}; select 1", 6)]
+)
+def test_a_deferral_that_is_only_compiled_acts_on_cached_statements_too(deferral, number):
     machine = with_migrations(KEYS)(":memory:")
+    machine.db.format = number
     machine.careless([ORPHAN])
     machine.careless([deferral, ORPHAN, "insert into parents values (7)"])
     assert machine.rows("select * from children") == [(7,)]

@@ -77,6 +77,7 @@ class ChangedShop(Shop):
 
 class Bank(trio_raft.ReplicatedSQLite):
     migrations = ["create table accounts (name primary key, cents check (cents >= 0), at, luck, until)"]
+    logs_arguments = True
 
     @trio_raft.command
     def put(self, name: str, cents: int) -> int:

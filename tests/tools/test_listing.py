@@ -18,6 +18,7 @@ import trio
 import trio_raft
 from tests.replicated.conftest import config, short_first_start
 from tests.storage.support import append
+from tests.support.formats import held_at
 from tests.tools.support import contents, flip, start_of, with_node
 from trio_raft.__main__ import main
 from trio_raft._cli.offline import calls, commands, search
@@ -114,9 +115,10 @@ async def test_calls_of_a_class_are_found_beside_its_node_and_after_its_stop(con
 
 
 async def test_calls_of_a_database_are_found(config, find, tmp_path):
-    async with trio_raft.open_node(config, Ledger(tmp_path / "ledger.db")) as node:
-        await node.propose(Ledger.charge(57))
-        assert find(config.data_directory, "cents=57") == ["charge(cents=57)"]
+    with held_at(6):
+        async with trio_raft.open_node(config, Ledger(tmp_path / "ledger.db")) as node:
+            await node.propose(Ledger.charge(57))
+            assert find(config.data_directory, "cents=57") == ["charge(cents=57)"]
 
 
 async def test_a_store_shows_its_values_and_the_calls_of_its_class(config, find):
