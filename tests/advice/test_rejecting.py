@@ -14,6 +14,7 @@ from tests.replicated.conftest import SMALL_LOG, short_first_start, until_releas
 from tests.replicated.doubts import WITH_LOG, income, lead, ledger, left_in_doubt, pay, problems
 from tests.scenarios.test_cluster_identity import grow_and_wipe, wipe
 from tests.sqlite.test_guards import Old, Unguarded
+from tests.support.formats import held_at
 from tests.support.ports import held_ports
 from tests.support.scenario import running_scenario
 from trio_raft import ConfigurationError, MachineStalled, RecoveryRefused
@@ -76,6 +77,7 @@ async def assert_all_have(cluster, amount):
 # ------------------------------------------------------------------------------------------------ a hung command
 
 
+@held_at(6)
 async def test_a_call_that_is_slow_on_all_members_is_awaited(raft_cluster):
     async with raft_cluster(Ledger, WITH_LOG) as cluster:
         await hang(cluster, *cluster.ids)
@@ -94,6 +96,7 @@ async def test_a_member_that_hangs_alone_is_only_restarted(raft_cluster):
         await assert_all_have(cluster, 11)
 
 
+@held_at(6)
 async def test_an_entry_that_hangs_all_members_is_rejected(raft_cluster):
     async with raft_cluster(Ledger, WITH_LOG) as cluster:
         ticket = await hang(cluster, *cluster.ids)
@@ -163,6 +166,7 @@ async def test_members_that_cannot_undo_a_rejection_are_replaced_one_at_a_time(r
 
 
 @pytest.mark.parametrize("halted", [["n1"], ["n1", "n2", "n3"]])
+@held_at(6)
 async def test_only_status_offers_to_reject_the_entry_of_a_halted_member(raft_cluster, halted):
     async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
         cluster.expect_divergence()

@@ -9,17 +9,19 @@ is deployed too, and a row makes it fail.  In the end, the operator deletes that
 * In the end, all members have the same ledger, with every acknowledged call and nothing of a rejected one.
 
 The simulator itself checks that nobody is fenced, and that all members treat each command of a session alike.
+A database stays in format 6, because later its leader fails such a command, and no member stops.
 """
 
 import sys
 from collections import Counter
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import trio
 
 from tests.simulation.hotel_runs import HotelRun, ledger_of
 from tests.simulation.hotels import HOTEL, INN
 from tests.store.simulated import main
+from tests.support.formats import held_at
 from trio_raft import RaftError, StateMachineError, StorageError, StorageFull
 from trio_raft.testing import run
 
@@ -264,7 +266,9 @@ class PoisonRun(HotelRun):
 
 def run_seed(seed):
     """Raises SimulationFailed and AssertionError.  Returns how often each thing happened."""
-    return run(PoisonRun(seed).run, seed=seed)
+    poison_run = PoisonRun(seed)
+    with nullcontext() if poison_run.kind == "a class" else held_at(6):
+        return run(poison_run.run, seed=seed)
 
 
 if __name__ == "__main__":

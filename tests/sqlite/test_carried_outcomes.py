@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 
 from tests.sqlite.machines import plain_rows
-from tests.sqlite.power_cuts import BATCHES, LONG, Orders, after_each_write, run_batch
+from tests.sqlite.power_cuts import BATCHES, LONG, WAYS, Orders, after_each_write, run_batch
 from tests.sqlite.test_exactly_once import kill
 from tests.support.formats import held_at
 from trio_raft import StorageFull
@@ -17,8 +17,10 @@ __all__ = ["kill"]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("batch", BATCHES)
-def test_each_outcome_survives_a_power_cut_at_any_point_and_a_second_one(batch):
-    assert run_batch(batch, seed=0) > 2
+@pytest.mark.parametrize("way", WAYS)
+def test_each_outcome_survives_a_power_cut_at_any_point_and_a_second_one(batch, way):
+    """Only calls commit in mid-batch for a rollback or an expiry, and so have more points."""
+    assert run_batch(batch, 0, way) > (2 if way == "as calls" else 0)
 
 
 class Later(Orders):

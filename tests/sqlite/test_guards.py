@@ -362,6 +362,7 @@ async def test_a_key_error_that_names_a_later_column_halts_nobody(raft_cluster):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("in_format_6")
 async def test_a_member_without_the_guard_waits_until_it_has_it(raft_cluster, monkeypatch):
     # A simulated member has no directory to run that command on.
     monkeypatch.setattr(RejectedEntries, "command_for", lambda _, index, term: f"reject {index} of term {term}")
@@ -401,6 +402,7 @@ async def test_a_new_command_without_a_guard_is_rejected_until_the_switch(raft_c
         await (await cluster.wait_leader()).propose(WithNewCommand.tag("late"))
 
 
+@pytest.mark.usefixtures("in_format_6")
 async def test_a_rebuild_without_the_guard_stops_and_names_it(one_node, config, path):
     async with one_node(Old(path)) as node:
         await node.propose(Old.add("before"))
@@ -449,6 +451,7 @@ async def test_a_migration_that_adds_a_forgotten_table_halts_nobody(raft_cluster
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("in_format_6")
 async def test_a_leader_that_halts_hands_over_at_once_and_the_status_says_to_stop(raft_cluster):
     async with raft_cluster(Old) as cluster:
         cluster.expect_divergence()

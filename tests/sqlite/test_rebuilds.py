@@ -38,8 +38,8 @@ class Refactored(Fees):
 
 
 @pytest.fixture
-async def charged(one_node, path):
-    """The index of the last command, which ends the log."""
+async def charged(one_node, path, in_format_6):
+    """The index of the last call, which ends the log."""
     async with one_node(Fees(path)) as node:
         await node.wait_applied(3)  # The record of its migrations follows the leader's no-op and the switch.
         await node.propose(Fees.charge(5))
@@ -91,6 +91,7 @@ async def test_a_rebuild_after_a_refactoring_names_that_cause_and_can_be_accepte
     assert await amounts_after_start(attrs.evolve(config, accept_replay=charged), Refactored(path)) == [(5,), (7,)]
 
 
+@pytest.mark.usefixtures("in_format_6")
 async def test_a_rebuild_that_meets_another_order_in_a_parameter_names_sorted(one_node, config, path):
     order = ["red", "green"]  # As a set has it in one process.
 
@@ -186,6 +187,7 @@ async def test_a_later_migration_is_followed_by_a_snapshot_and_the_first_is_not(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("in_format_6")
 async def test_a_member_whose_class_writes_other_rows_is_fenced(raft_cluster):
     async with raft_cluster(Fees, USUAL_SNAPSHOTS) as cluster:
         cluster.expect_divergence()

@@ -16,6 +16,7 @@ import trio
 
 import trio_raft
 from tests.aio.support import PATIENCE, on_asyncio
+from tests.support.formats import held_at
 from tests.sync.support import in_thread
 from trio_raft import MachineResumed, MachineStalled, aio, sync
 from trio_raft._runtime.loop_pinger import LoopPinger
@@ -147,7 +148,7 @@ def error_of(function, *arguments, **options):
     ],
 )
 def test_a_hung_command_is_named_and_the_close_gives_up(config, tmp_path, caplog, make, command, method):
-    with serving(config, make(tmp_path)) as node:
+    with held_at(6), serving(config, make(tmp_path)) as node:
         term = node.term
         ticket = node.submit(command)
         [stall] = logged(caplog)
@@ -157,6 +158,17 @@ def test_a_hung_command_is_named_and_the_close_gives_up(config, tmp_path, caplog
         assert stall.reject_command == f"trio-raft reject {config.data_directory} --index {ticket.index} --term {term}"
         assert str(stall) in (config.data_directory / "trio-raft.stalled").read_text()
     assert [(each.is_abandoned, each.method) for each in logged(caplog)] == [(False, method), (True, method)]
+    assert isinstance(waiting.exception(PATIENCE), trio_raft.OutcomeUnknown)
+
+
+def test_a_hung_command_that_is_not_logged_yet_is_named_without_an_entry(config, tmp_path, caplog):
+    with serving(config, Folders(tmp_path / "folders.db")) as node:
+        ticket = node.submit(Folders.climb())
+        [stall] = logged(caplog)
+        waiting = in_thread(ticket.wait)
+        assert (stall.method, stall.index, stall.reject_command) == ("Folders.climb", None, "")
+        [problem] = [each for each in node.status().problems if each.code == "machine_stalled"]
+        assert "It is not logged yet" in problem.remedy
     assert isinstance(waiting.exception(PATIENCE), trio_raft.OutcomeUnknown)
 
 

@@ -93,6 +93,7 @@ class Numbers(trio_raft.Replicated):
 
 class Table(trio_raft.ReplicatedSQLite):
     migrations = ("create table numbers (number integer)",)
+    logs_arguments = True
 
     @command
     def add(self, number: int) -> None:
