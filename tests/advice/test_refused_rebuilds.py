@@ -19,6 +19,8 @@ __all__ = ["config", "short_first_start"]
 
 RUNBOOK = Path(__file__).parents[2] / "docs" / "runbook.md"
 
+NO_SNAPSHOTS = trio_raft.Snapshots(threshold_entries=0, threshold_bytes=0, interval=0)
+
 
 def shop(price):
     class Shop(trio_raft.ReplicatedSQLite):
@@ -115,6 +117,7 @@ async def test_obeying_a_refused_rebuild_gives_the_right_rows(config, cause):
 
 
 async def test_each_code_in_turn_rebuilds_the_database_across_two_unpaused_deploys(config):
+    config = attrs.evolve(config, snapshots=NO_SNAPSHOTS)
     for code in FIRST, SECOND, THIRD:
         await serve(config, code, 1, 2)
     remove_database(config)

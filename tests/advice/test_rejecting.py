@@ -278,7 +278,7 @@ async def test_all_members_rebuild_a_missing_database_by_each_way_of_the_error(c
         with pytest.raises(ConfigurationError) as refusal:
             await pay_on_all([config])
         await until_released(config)
-        says(refusal.value, "mount it and copy", "earlier versions", "accept_replay", "'A refused rebuild'")
+        says(refusal.value, "mount it", "earlier versions", "accept_replay", "'A refused rebuild'")
         if is_lost:
             accepted.append(int(re.search(r"accept_replay=(\d+)", str(refusal.value))[1]))
         else:

@@ -59,6 +59,12 @@ def founders():
     return ("n1",)
 
 
+without_snapshots = pytest.mark.parametrize(
+    "snapshots", [trio_raft.Snapshots(threshold_entries=0, threshold_bytes=0, interval=0)], ids=["no snapshots"]
+)
+"""Otherwise a database takes a snapshot after each edit, and its rebuild spans no deploy."""
+
+
 @pytest.fixture
 def snapshots():
     return trio_raft.Snapshots()

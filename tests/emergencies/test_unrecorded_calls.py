@@ -6,7 +6,7 @@ import trio
 
 from tests.deploys.members import RECORDING_SECONDS
 from tests.emergencies import messages
-from tests.emergencies.conftest import both_kinds, three_members
+from tests.emergencies.conftest import both_kinds, three_members, without_snapshots
 from tests.emergencies.shops import CODES, EDITED, OLD
 
 HARMLESS, BRANCH, WITHOUT_BRANCH = CODES[2], CODES[4], CODES[5]
@@ -62,6 +62,7 @@ async def test_a_recovery_from_before_two_deploys_takes_the_code_of_that_time(sh
 
 @pytest.mark.parametrize("is_database", [True])
 @pytest.mark.parametrize("has_served", [False, True])
+@without_snapshots
 async def test_a_rebuild_runs_no_unrecorded_call_with_edited_code(shop, autojump_clock, has_served):
     await shop.order(1)
     await shop.order_in_a_gap(2)

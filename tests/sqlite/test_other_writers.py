@@ -1,5 +1,7 @@
 """A node stops if another program writes to its database, but lets it read.  A start undoes such a write."""
 
+import _sqlite3
+import ctypes
 import resource
 import shutil
 import sqlite3
@@ -13,6 +15,28 @@ import trio_raft
 from tests.sqlite.machines import Bank, plain_rows
 from trio_raft._sqlite.tools.vacuuming import vacuum
 from trio_raft._storage.files import no_progress
+
+FCNTL_PERSIST_WAL = 10
+
+
+@pytest.fixture(params=["usual", "keeps its wal"])
+def sqlite_build(request):
+    """The second is like the SQLite of macOS, whose last connection leaves the -wal and the -shm."""
+    if request.param == "usual":
+        yield
+        return
+    library = ctypes.CDLL(getattr(_sqlite3, "__file__", None))
+    if not hasattr(library, "sqlite3_auto_extension"):
+        pytest.skip("this Python hides the functions of its SQLite")
+
+    @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_void_p)
+    def keep_wal(db, _error, _routines):
+        library.sqlite3_file_control(ctypes.c_void_p(db), b"main", FCNTL_PERSIST_WAL, ctypes.byref(ctypes.c_int(1)))
+        return 0
+
+    library.sqlite3_auto_extension(keep_wal)
+    yield
+    library.sqlite3_cancel_auto_extension(keep_wal)
 
 
 async def in_other_program(path, *statements):
@@ -52,7 +76,7 @@ EDIT = "update accounts set balance = 99"
 
 
 @pytest.mark.parametrize("script", [EDIT, f"pragma journal_mode = delete; {EDIT}", "drop table accounts", "vacuum"])
-async def test_an_edit_of_a_stopped_node_s_file_is_undone(one_node, path, script, caplog):
+async def test_an_edit_of_a_stopped_node_s_file_is_undone(one_node, path, script, caplog, sqlite_build):
     async with one_node(Bank(path)) as node:
         await open_first_account(node)
     with closing(sqlite3.connect(path)) as db:
@@ -65,7 +89,32 @@ async def test_an_edit_of_a_stopped_node_s_file_is_undone(one_node, path, script
     assert "by another program while this node was stopped" in caplog.text
 
 
-async def test_a_stopped_node_s_file_may_be_read_touched_moved_and_shrunk(one_node, path, caplog):
+@pytest.mark.parametrize("edit", [EDIT, ""])
+@pytest.mark.parametrize("way", ["backup", "dump"])
+async def test_a_copy_that_sqlite_has_made_gives_the_rows_of_the_log(one_node, path, way, edit):
+    async with one_node(Bank(path)) as node:
+        await open_first_account(node)
+    with closing(sqlite3.connect(path)) as db, closing(sqlite3.connect(f"{path}.copy")) as copy:
+        if way == "backup":
+            db.backup(copy)
+        else:
+            copy.executescript("\n".join(db.iterdump()))
+        copy.executescript(edit)
+    shutil.move(f"{path}.copy", path)
+    async with one_node(Bank(path)) as node:
+        assert await node.query(Bank.balances()) == {"ada": 10}
+
+
+async def test_an_edit_is_undone_after_a_close_that_has_found_the_wal_empty(one_node, path, sqlite_build):
+    async with one_node(Bank(path)) as node:
+        await open_first_account(node)
+        await in_other_program(path, "pragma wal_checkpoint(truncate)")
+    plain_rows(path, EDIT)
+    async with one_node(Bank(path)) as node:
+        assert await node.query(Bank.balances()) == {"ada": 10}
+
+
+async def test_a_stopped_node_s_file_may_be_read_touched_moved_and_shrunk(one_node, path, caplog, sqlite_build):
     def move():
         shutil.copyfile(path, f"{path}.copy")
         shutil.move(f"{path}.copy", path)
@@ -79,13 +128,7 @@ async def test_a_stopped_node_s_file_may_be_read_touched_moved_and_shrunk(one_no
         with closing(sqlite3.connect(path)) as db:
             db.executescript(f"begin; {EDIT}; rollback")
 
-    def move_by_backup():
-        with closing(sqlite3.connect(path)) as db, closing(sqlite3.connect(f"{path}.copy")) as copy:
-            db.execute("pragma journal_mode = wal")
-            db.backup(copy)
-        shutil.move(f"{path}.copy", path)
-
-    steps = [path.touch, move, read_without_node, begin_and_roll_back, move_by_backup]
+    steps = [path.touch, move, read_without_node, begin_and_roll_back]
     steps += [lambda: plain_rows(path, "select * from accounts"), lambda: vacuum(path, Bank, no_progress)]
     for number, step in enumerate(steps):
         async with one_node(Bank(path)) as node:
@@ -97,7 +140,7 @@ async def test_a_stopped_node_s_file_may_be_read_touched_moved_and_shrunk(one_no
     assert "builds it again" not in caplog.text
 
 
-async def test_a_node_starts_and_stops_during_a_long_read(one_node, path, caplog):
+async def test_a_node_starts_and_stops_during_a_long_read(one_node, path, caplog, sqlite_build):
     async with one_node(Bank(path)) as node:
         await open_first_account(node)
     with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as reader:

@@ -5,7 +5,7 @@ must do the same everywhere.
 
 * ``machine.py``: the class.  It can be imported in a Python without ``sqlite3``.
 * ``host.py``: connects it to a node.  ``storage.py``: the transactions that it offers the engine.
-* ``database.py``: opens and closes one member's file.
+* ``database.py``: opens and closes one member's file.  ``old_file.py`` keeps a copy of it during a rebuild.
 * ``writer.py``: runs commands as savepoints in a shared transaction.
 * ``explicit_commits.py``: keeps what a failed command has committed.  ``commit_choice.py`` asks a class to choose that.
 * ``reached_code.py``: the source that the checks at a start read.  ``connection_names.py`` finds the connections in it.

@@ -169,8 +169,8 @@ class ReplayCheck:
         if storage is not None and self._is_rebuild:
             # The record has gaps, so wrong code may have stored rows before it was refused.
             text = (
-                f"{error.finding}. The half-rebuilt database {storage.path} may hold wrong rows. Before you start the "
-                f"earlier code or set accept_replay={self.last}, follow docs/runbook.md, 'A refused rebuild'."
+                f"{error.finding}. The rebuild has failed, and {storage.path} may hold wrong rows. Before you start "
+                f"the earlier code or set accept_replay={self.last}, follow docs/runbook.md, 'A refused rebuild'."
             )
             error.args = (text,)
         elif storage is not None:

@@ -83,7 +83,6 @@ def error_of(refusal: RefusedReplay) -> ConfigurationError:
     """The error that stops a node which refuses to rebuild its database, and cannot get a leader's state instead."""
     return ConfigurationError(
         "",
-        f"{refusal.finding}. If its volume is unmounted, mount it and copy the file, which the next start empties. "
-        f"Start the earlier versions once. Before you set accept_replay={refusal.last} instead, read "
-        "docs/runbook.md, 'A refused rebuild'",
+        f"{refusal.finding}. If its volume is unmounted, mount it. Start the earlier versions once. Before you set "
+        f"accept_replay={refusal.last} instead, read docs/runbook.md, 'A refused rebuild'",
     )

@@ -14,6 +14,7 @@ from trio_raft._sqlite.connections.connection import Connection
 from trio_raft._sqlite.connections.own_tables import read_label
 from trio_raft._sqlite.file import compaction, seal
 from trio_raft._sqlite.file.integrity import passes
+from trio_raft._sqlite.file.owned_file import wal_bytes
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft._sqlite.tools import offline
 from trio_raft._storage.files import ReportProgress
@@ -38,6 +39,7 @@ def vacuum(path: Path, kind: type[ReplicatedSQLite], progress: ReportProgress) -
         _require_closed(path)
         before = path.stat().st_size
         with seal.keeping(path), offline.connected(path, machine.connection_opened) as db:
+            db.run("pragma journal_size_limit = 0")  # Frames that the SQLite of macOS keeps would look like an edit.
             _require_suitable(db)
             with snapshots.temporary(path, snapshots.COMPACTED) as compacted:
                 offline.compact(db, compacted, progress)
@@ -51,8 +53,7 @@ def _require_closed(path: Path) -> None:
     SQLite would copy that log into the file, and only the node may do that (``file/owned_file.py``).
     """
     with offline.locked(path, "Stop its member first"):
-        wal = Path(f"{path.resolve()}-wal")
-        if wal.exists() and wal.stat().st_size:
+        if wal_bytes(path):
             raise RecoveryRefused(f"{path} was not closed, and still has a -wal. Start its member, and stop it again")
 
 
