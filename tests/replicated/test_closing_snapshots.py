@@ -1,6 +1,7 @@
 """A large state at a close: its memory, slow and hung disks, a program's own log store, and a kill at each step."""
 
 import errno
+import itertools
 import math
 import shutil
 import sqlite3
@@ -179,6 +180,61 @@ async def test_a_hung_log_ends_the_close_after_close_timeout(raft_cluster, hung_
         cluster.workers["n1"].stall(math.inf)
         node.submit_nowait(0)
         await trio.sleep(hung_for)
+        seconds, [reason] = await close(cluster, node)
+        assert seconds < CLOSE_SECONDS + 1
+        assert "made no progress" in reason
+        assert await total_after_restart(cluster) == 5
+
+
+@pytest.mark.parametrize("in_thread", [False, True])
+@pytest.mark.parametrize("seconds", [0.89 * CLOSE_SECONDS, 1.2 * STALL_SECONDS])
+async def test_a_stall_of_the_process_at_any_step_of_a_close_keeps_the_snapshot(
+    raft_cluster, monkeypatch, in_thread, seconds
+):
+    """The stall begins with each call of a worker in turn.  The last command is still on its way to the disk (K2)."""
+    machine = type("Till", (till(0),), {"runs_in_thread": in_thread})
+    async with raft_cluster(machine, ALONE) as cluster:
+        for step in itertools.count():
+            node = await with_five(cluster)
+            with monkeypatch.context() as patch:
+                async with trio.open_nursery() as nursery:
+                    calls = stall_at_call(cluster, nursery, patch, step, seconds)
+                    node.submit_nowait(1)
+                    _, failures = await close(cluster, node)
+            assert failures == [], step
+            last_index = node.statistics().last_index
+            assert await total_after_restart(cluster) == 6 * (step + 1)
+            assert events_of(cluster.nodes["n1"], trio_raft.StateRestored)[0].index == last_index, step
+            if next(calls) <= step:
+                break
+    assert step > 5
+
+
+def stall_at_call(cluster, nursery, monkeypatch, step, seconds):
+    """Pause the node's process when it makes that call of a worker.  Returns the counter of the calls."""
+    calls = itertools.count()
+    workers = cluster.workers["n1"]
+    run_blocking = type(workers).__call__
+
+    async def stall():
+        cluster.pause("n1")
+        await trio.sleep(seconds)
+        cluster.resume("n1")
+
+    async def counting(self, *arguments):
+        if next(calls) == step:
+            nursery.start_soon(stall)
+        return await run_blocking(self, *arguments)
+
+    monkeypatch.setattr(type(workers), "__call__", counting)
+    return calls
+
+
+async def test_a_command_that_hangs_in_its_thread_ends_the_close(raft_cluster):
+    async with raft_cluster(type("Till", (till(0),), {"runs_in_thread": True}), ALONE) as cluster:
+        node = await with_five(cluster)
+        cluster.workers["n1"].stall(math.inf, Worker.MACHINE)
+        node.submit_nowait(0)
         seconds, [reason] = await close(cluster, node)
         assert seconds < CLOSE_SECONDS + 1
         assert "made no progress" in reason
