@@ -48,6 +48,7 @@ class Setup:
         self.store = store
         self.machine = Saving()
         server.host = host_of(self.machine)
+        server.host.newest_format = 1  # So the no-op has no bytes that count towards a threshold.
         self.applier = Applier(server, server.host, CommandCodec[bytes](bytes))
         self.snapshotter = SnapshotTaker(server, self.machine)
         self.recorder: Recorder = record(server)

@@ -59,7 +59,13 @@ class SecondLedger(ComparedLedger):
             self.lines = self.lines["lines"]
 
 
-MACHINES = {each.__name__: each for each in (ComparedLedger, SecondLedger)}
+class TokenLedger(ComparedLedger):
+    def apply(self, entry):
+        self.lines.append([repr(entry.command), str(entry.uuid())])
+        return entry.command
+
+
+MACHINES = {each.__name__: each for each in (ComparedLedger, SecondLedger, TokenLedger)}
 
 
 async def until(condition):
@@ -136,6 +142,10 @@ class Member:
 
     async def snapshot(self):
         await self.node.snapshot()
+
+    async def has_secret(self):
+        await self.node.barrier()
+        return bool((await self.node.snapshot()).meta.secret)
 
     async def pay(self):
         """A command that must be restored exactly, without its converter."""

@@ -1,6 +1,7 @@
 """From format 5 on, random values depend on a secret.  The cluster switches once all members know that format."""
 
 import logging
+from contextlib import ExitStack, nullcontext
 
 import attrs
 import pytest
@@ -12,10 +13,11 @@ from tests.support.formats import RELEASED_FORMAT, held_at
 from tests.support.samples import opened
 from trio_raft import MembershipRefused, recovery
 from trio_raft.__main__ import main
-from trio_raft._formats import LATEST_FORMAT
+from trio_raft._formats import HAND_WRITTEN_FORMAT, LATEST_FORMAT
 from trio_raft._server.raft.core.server import Server
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.releases import RELEASE
+from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings, run, running_cluster
 
 PROGRAMS = pytest.mark.parametrize("program", [Wallet, Vault])
@@ -57,6 +59,69 @@ async def test_a_member_gets_the_secret_with_a_snapshot(raft_cluster, program):
         await trio.sleep(5)
         first, *others = [await node.read(program.contents) for node in cluster.nodes.values()]
         assert others == [first] * 2
+
+
+class Tokens(trio_raft.StateMachine[str, str]):
+    """A hand-written machine without snapshots."""
+
+    def __init__(self):
+        self.tokens = []
+
+    def __eq__(self, other):
+        return self.tokens == other.tokens
+
+    __hash__ = None
+
+    def apply(self, entry):
+        self.tokens.append(str(entry.uuid()))
+        return self.tokens[-1]
+
+
+class SavedTokens(Tokens):
+    def snapshot(self):
+        return [" ".join(self.tokens).encode()]
+
+    def restore(self, state):
+        self.tokens = b"".join(state).decode().split()
+
+
+@pytest.mark.parametrize("is_beside_store", [False, True])
+def test_a_hand_written_machines_first_token_follows_from_the_secret(monkeypatch, is_beside_store):
+    async def drawn(digits):
+        monkeypatch.setattr("trio_raft._calls.versions.secret_digits", lambda _: digits * 64)
+        async with running_cluster((lambda: StoreMachine(Tokens())) if is_beside_store else Tokens, size=1) as cluster:
+            node = await cluster.wait_leader()
+            async with use_store(node) if is_beside_store else nullcontext(node) as caller:
+                return await caller.propose("login")
+
+    first, second, other = [run(drawn, digits, seed=0) for digits in "aab"]
+    assert first == second != other
+
+
+@pytest.mark.parametrize("program", [Tokens, SavedTokens])
+async def test_a_hand_written_machine_keeps_its_tokens_from_before_and_after_the_secret(raft_cluster, program):
+    settings = ClusterSettings(snapshots=trio_raft.Snapshots(trailing_entries=0, pinned_entries=0))
+    with ExitStack() as earlier_release:
+        earlier_release.enter_context(held_at(1))
+        async with raft_cluster(program, settings=settings) as cluster:
+            given = [await cluster.client().propose("before")]
+            earlier_release.close()
+            await cluster.restart(*cluster.ids)
+            assert await formats_soon(cluster) == {HAND_WRITTEN_FORMAT}
+            given.append(await cluster.client().propose("after"))
+            if program is SavedTokens:
+                await (await cluster.wait_leader()).snapshot()
+            await cluster.restart("n3", disk="wiped")
+            await trio.sleep(5)
+            await cluster.restart(*cluster.ids)
+            given.append(await cluster.client().propose("after a restart"))
+            await trio.sleep(3)
+            assert [each.tokens for each in cluster.machines.values()] == [given] * 3
+
+
+async def test_a_plain_store_has_no_secret(raft_cluster):
+    async with raft_cluster(StoreMachine, size=1) as cluster:
+        assert await formats_soon(cluster) == {1}
 
 
 async def test_the_change_feed_gives_each_entry_the_values_that_it_had(one_node):

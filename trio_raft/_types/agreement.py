@@ -11,8 +11,8 @@ From format 6 on, these facts travel as one record, a msgpack map without the fi
 A pause must count from the moment it is appended, and a start must find it without reading the log.  Raft and every
 ``LogStore`` do that for configurations only.
 
-Earlier formats have the layouts in ``_legacy/switches.py`` and ``_legacy/marks.py``.  So do a plain store and a
-hand-written state machine, which stay in format 1.
+Earlier formats have the layouts in ``_legacy/switches.py`` and ``_legacy/marks.py``.  So does a plain store, which
+stays in format 1.
 
 House rule: no message shows the secret.
 """
@@ -68,7 +68,7 @@ class Agreement:
     version: int = 0
     """The state version in force; 0 in an entry that is no switch."""
     format: int = FIRST_FORMAT
-    """The format of a class or a database."""
+    """The format of the program's state machine."""
     secret: Secret = Secret()
     pause: Pause = Pause()
     lineage: str = ""
