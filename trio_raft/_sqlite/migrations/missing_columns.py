@@ -87,7 +87,7 @@ def _is_column(db: Connection, term: re.Match[str]) -> bool:
         with db.trusted():
             db.prepare(f"{term.string[: term.start('name')]}`{name}`{term.string[term.end('name') :]}")
     except sqlite3.OperationalError as error:
-        if not str(error).startswith("no such column"):
+        if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:  # The statement has just run, so only the name can be wrong.
             raise
         return False
     return True
