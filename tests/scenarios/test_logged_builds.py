@@ -2,18 +2,18 @@
 
 from collections import namedtuple
 
-import attrs
 import pytest
 import trio
 
 from tests.scenarios.test_edits import NEW, OLD, edit_of, open_shop, restart, sales, sell, sell_without_n3, start
 from tests.simulation.careless_deploys import delete_notes
 from tests.simulation.careless_shops import Sales
+from trio_raft._legacy.hash_generation_2 import fingerprint
+from trio_raft._rules.log import Log
 from trio_raft._server.deploys.advice import finish_deploy
-from trio_raft._server.deploys.builds import Build, BuildRange, CodeHash, both_generations, conflicts_in
+from trio_raft._server.deploys.builds import Build, BuildRange, CodeHash, CodeHashes, conflicts_in
 from trio_raft._server.deploys.last_start import LastStart
 from trio_raft._server.deploys.logged_builds import LoggedBuilds
-from trio_raft._transport.handshake import Handshake
 
 __all__ = ["open_shop"]
 
@@ -96,6 +96,21 @@ async def test_a_member_that_never_ran_the_replaced_build_knows_a_false_rollback
         assert 2 not in cluster.machines["n2"].sales.values()
 
 
+async def test_a_start_looks_at_each_term_only_a_few_times(open_shop, monkeypatch):
+    terms = 40
+    async with open_shop(size=1) as cluster:
+        for _ in range(terms):
+            await start(cluster, OLD)
+            await cluster.wait_leader()
+        looks = []
+        end_of_term_at = Log.end_of_term_at
+        monkeypatch.setattr(Log, "end_of_term_at", lambda log, index: looks.append(index) or end_of_term_at(log, index))
+        await start(cluster, OLD)
+        assert await sales(cluster) == {0: 1}
+        assert len(set(looks)) > terms
+        assert max(map(looks.count, looks)) < terms / 2
+
+
 def build(code, version=1, branches=0, accepted=()):
     return Build(version, {"sell": CodeHash(code, branches)}, accepted)
 
@@ -125,29 +140,19 @@ def test_a_build_may_run_the_calls_of_those_whose_behaviour_it_has(log, own, con
     assert conflicting == [each for each, conflict in zip(log, conflicts, strict=True) if conflict]
 
 
+def upgraded(old):
+    """The build ``old`` of release 0.19.0 with other hashes in generation 3, and its ``CodeHashes``."""
+    methods = {name: each._replace(code=each.code + 100) for name, each in old.methods.items()}
+    return old._replace(methods=methods), CodeHashes(methods, of_generation_2=lambda: CodeHashes(old.methods))
+
+
 def test_the_ranges_of_release_19_end_in_edits_and_may_have_only_a_fingerprint():
-    history = [[[Z.fingerprint, 5], [X.fingerprint, 9]], {Z.fingerprint: Z}]
-    last = LastStart.of([*A[:2], True, [], history, 0])
+    z, x = fingerprint(*upgraded(Z)), fingerprint(*upgraded(X))
+    last = LastStart.of([*A[:2], True, [], [[[z, 5], [x, 9]], {z: Z[:3]}], 0])
     assert LastStart.of(last.plain) == last
-    for own, expected in (B, [True, True]), (Z, [False, True]), (X, [True, False]):
-        assert expected == [each is not None for each in conflicts_in(last.ranges(own), own)]
-
-
-def test_a_leader_that_has_gone_back_to_release_19_may_tell_a_range_of_this_release():
-    told = LastStart().assigning(A, through=5, log_base=0).ends
-    last = LastStart(A).following(told).assigning(A, through=9, log_base=0)
-    unknown, own = last.ranges(A)
-    assert (unknown.last, own.last, own.build) == (5, 9, A)
-    assert A.conflict_with(unknown.build)
-
-
-def test_a_build_of_release_19_is_known_beside_the_newer_hashes():
-    upgraded = A._replace(methods=both_generations(A.methods, Z.methods))
-    reworded = A._replace(methods=both_generations(X.methods, Z.methods))
-    only_named = LastStart(ends=((A.fingerprint, 5),))
-    assert conflicts_in(only_named.ranges(upgraded), upgraded) == [None]
-    stored = only_named._replace(builds={A.fingerprint: A}).with_hashes_of(upgraded)
-    assert conflicts_in(stored.ranges(reworded), reworded) == [None]
+    for old, expected in (B, [True, True]), (Z, [False, True]), (X, [True, False]):
+        own, hashes = upgraded(old)
+        assert expected == [each is not None for each in conflicts_in(last.unnamed.ranges(own, hashes), own)]
 
 
 @pytest.mark.parametrize(
@@ -178,31 +183,6 @@ async def test_a_follower_gets_no_unnamed_call_of_an_earlier_build(unnamed, open
         await restart(cluster, new, "n2", "n1")
         await cluster.wait_leader()
         await start(cluster, new, "n3")
-        await trio.sleep(3)
-        assert await sales(cluster) == {0: 1, 1: 1}
-
-
-@pytest.mark.parametrize("program", ["class", "database"])
-@pytest.mark.parametrize("is_killed", [False, True])
-async def test_a_follower_runs_no_old_call_that_a_leader_of_release_19_sends(
-    unnamed, open_shop, monkeypatch, program, is_killed
-):
-    """That leader withholds nothing, but tells the ranges of earlier builds in its handshake."""
-    old, new = edit_of(program)
-    async with open_shop(old) as cluster:
-        await sell_without_n3(cluster, 1)
-        n1 = cluster.members["n1"].life.server
-        told = [(n1.deploys.build.fingerprint, n1.state.log.last_index)]
-        hello = Handshake.hello
-        monkeypatch.setattr(LoggedBuilds, "withheld_through", 0)
-        monkeypatch.setattr(Handshake, "hello", lambda *args, **kw: attrs.evolve(hello(*args, **kw), stretches=told))
-        await restart(cluster, new, "n2", "n1")
-        await cluster.wait_leader()
-        await start(cluster, new, "n3")
-        if is_killed:  # It has the call, but no snapshot yet.
-            while cluster.members["n3"].life.server.state.log.last_index < told[0][1]:  # noqa: ASYNC110
-                await trio.sleep(0.0001)
-            await start(cluster, new, "n3")
         await trio.sleep(3)
         assert await sales(cluster) == {0: 1, 1: 1}
 

@@ -5,7 +5,7 @@ runs.  Either way, each member runs the SQL on its own file, so that SQL must do
 
 * ``machine.py``: the class.  It can be imported in a Python without ``sqlite3``.
 * ``host.py``: connects it to a node.  ``storage.py``: the transactions that it offers the engine.
-* ``database.py``: opens and closes one member's file.
+* ``database.py``: opens and closes one member's file.  ``old_file.py`` keeps a copy of it during a rebuild.
 * ``writer.py``: runs commands as savepoints in a shared transaction.
 * ``evaluator.py``: a leader's batch of commands.  ``method_runner.py`` runs one, and collects its effects.
 * ``effects.py``: the bytes of those effects.  ``applying.py`` applies them.
