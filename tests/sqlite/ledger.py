@@ -197,6 +197,7 @@ async def operate(cluster, fault, leader, victim):
     elif fault == "remove member" and len(cluster.configuration.voters) > 2:
         cluster.expect_failure(victim, trio_raft.Removed)
         await leader.remove_member(victim)
+        await cluster.until(lambda: cluster.leader() not in (None, cluster.nodes[victim]), "a member leads")
     else:
         new = await cluster.start_new()
         await leader.add_member(new, f"{new}:1")

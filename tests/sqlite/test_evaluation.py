@@ -31,6 +31,7 @@ is_deadly = threading.Event()
 
 class Shop(trio_raft.ReplicatedSQLite):
     migrations = ["create table sales (name unique on conflict rollback, body); create table holds (ends)"]
+    logs_arguments = True
 
     @command
     def sell(self, name: str, size: int = 0) -> str:
@@ -359,6 +360,8 @@ async def test_a_member_refuses_the_command_during_which_it_has_died_but_not_a_n
     assert runs["deadly"] == 1
     async with one_node(Shop(path)) as node, node.session() as session:
         await session.propose(Shop.sell("deadly"))
+        changes = aiter(node.changes(after=0))
+        assert [(await anext(changes)).command for _ in range(2)] == [Shop.sell("other"), Shop.sell("deadly")]
 
 
 def test_a_leader_leaves_a_suspect_to_another_member():

@@ -32,7 +32,7 @@ def whole_in(log: OpenLog, entry: Entry) -> Recorded | None:
 def evaluated_text(entry: Entry, recorded: Recorded, *, is_whole: bool = False) -> str:
     """Format the method and the SQL of an evaluated entry, cut unless ``is_whole``."""
     room = sys.maxsize if is_whole else MAX_CALL_CHARS
-    texts = [call_text(entry, is_whole=is_whole) or one_line(recorded.name)]
+    texts = [call_text(entry, is_whole=is_whole) or one_line(recorded.name) or "a command"]
     if not recorded.has_run:
         return f"{texts[0]} (skipped)"
     with suppress(*MALFORMED, StopIteration):

@@ -152,7 +152,9 @@ class Batch:
         elif not self._is_alone and self._suspects.leave_to_others(command_id):
             self.has_met_suspect = True
         else:
-            self._add_command(command, call, self._evaluator.refusal(self._error_for_suspect(call)))
+            # Logged, so that no later copy runs.  But without the call, which no reader of the log should run.
+            effects = self._evaluator.refusal(self._error_for_suspect(call))
+            self._add(command, command.data[:COMMAND_ID_BYTES], b"", effects, checksum=checksum_of(call))
         return not self.has_met_suspect
 
     def _run(self, command: AcceptedTicket, call: bytes) -> bytes:
