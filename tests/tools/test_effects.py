@@ -75,13 +75,13 @@ async def test_the_log_shows_and_finds_a_method_and_its_sql(tmp_path, listed):
     def found(text):
         return [entry["call"] for entry in listed(directory, "--find", text)]
 
-    tea = "add: insert into notes values (?, ?) -- ('Tea\\x1b[2J', 57)"
+    tea = "add(...): insert into notes values (?, ?) -- ('Tea\\x1b[2J', 57)"
     assert found("tea") == found("2J', 57)") == [tea]
     assert tea in found("NOTES VALUES (?")
-    assert found("rejected") == ["add (rejected)"]
+    assert found("rejected") == ["add(...) (rejected)"]
     assert found("expire") == ["expire: delete from notes where text = 'fleeting'"]
     [large] = found("text='the last'")
-    assert large.startswith("add_large: insert into notes (text) values (:text) -- (text='")
+    assert large.startswith("add_large(...): insert into notes (text) values (:text) -- (text='")
     assert len(large) < 1100
 
 

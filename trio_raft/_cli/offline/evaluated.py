@@ -1,4 +1,4 @@
-"""Formats an entry that has the effects of a database's method, such as ``add: insert into t values (?) -- ('tea')``.
+"""Formats an entry with the effects of a database's method, such as ``add(...): insert into t values (?) -- ('tea')``.
 
 It shows the call if the log has its arguments, and else the method's name.  Each statement is followed by its rows of
 parameters.
@@ -15,7 +15,7 @@ from trio_raft._cli.offline.calls import MALFORMED, MAX_ARGUMENT_CHARS, MAX_CALL
 from trio_raft._errors import one_line
 from trio_raft._recovery.log import OpenLog
 from trio_raft._sqlite.effects import Effects
-from trio_raft._types.entry import Entry, Recorded, is_evaluated, is_part, recorded_in
+from trio_raft._types.entry import Entry, Recorded, has_command, is_evaluated, is_part, recorded_in
 
 
 def whole_in(log: OpenLog, entry: Entry) -> Recorded | None:
@@ -32,7 +32,7 @@ def whole_in(log: OpenLog, entry: Entry) -> Recorded | None:
 def evaluated_text(entry: Entry, recorded: Recorded, *, is_whole: bool = False) -> str:
     """Format the method and the SQL of an evaluated entry, cut unless ``is_whole``."""
     room = sys.maxsize if is_whole else MAX_CALL_CHARS
-    texts = [call_text(entry, is_whole=is_whole) or one_line(recorded.name) or "a command"]
+    texts = [call_text(entry, is_whole=is_whole) or _method_text(entry, recorded)]
     if not recorded.has_run:
         return f"{texts[0]} (skipped)"
     with suppress(*MALFORMED, StopIteration):
@@ -42,6 +42,13 @@ def evaluated_text(entry: Entry, recorded: Recorded, *, is_whole: bool = False) 
             if room < 0:
                 break
     return "".join(texts)
+
+
+def _method_text(entry: Entry, recorded: Recorded) -> str:
+    """Name the method of an entry without a call.  Dots stand for the arguments, which the log does not have."""
+    if not recorded.name:
+        return "a command"
+    return f"{one_line(recorded.name)}(...)" if has_command(entry.record) else one_line(recorded.name)
 
 
 def _effects_texts(effects: Effects, *, is_whole: bool) -> Iterator[str]:
