@@ -15,7 +15,7 @@ House rule: whatever a replay could not repeat exactly fails the method, even if
 
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, cast
+from typing import Any, NoReturn, cast
 
 import msgpack
 
@@ -88,9 +88,9 @@ class Recorder(Tape):
         if not issubclass(type(sql), str) or not may_write(sql := str.__str__(sql)):
             return None
         if self.is_writing:
-            raise sqlite3.NotSupportedError(_NO_WRITES_IN_CALLBACKS)
+            self._fail(sqlite3.NotSupportedError(_NO_WRITES_IN_CALLBACKS))
         if self._is_answering and first_word(sql) not in (*ROW_WORDS, "with"):
-            raise sqlite3.NotSupportedError(_ONLY_ROWS_IN_FUNCTIONS)
+            self._fail(sqlite3.NotSupportedError(_ONLY_ROWS_IN_FUNCTIONS))
         return _RecordedWrite(self, sql)
 
     def answer(self, function: Callable[..., Any], *arguments: Any) -> Any:
@@ -172,8 +172,12 @@ class Recorder(Tape):
             problem = (
                 f"its SQL and values take more than {MAX_EFFECTS_BYTES >> 20} MiB of the log, so it was rolled back"
             )
-            self.db.failure = self.db.failure or sqlite3.DataError(f"{problem}. Write fewer rows at a time")
-            raise self.db.failure
+            self._fail(sqlite3.DataError(f"{problem}. Write fewer rows at a time"))
+
+    def _fail(self, error: sqlite3.Error) -> NoReturn:
+        """Fail the method with ``error``.  From a callback, ``sqlite3`` would only say that something has raised."""
+        self.db.failure = self.db.failure or error
+        raise self.db.failure
 
 
 class _RecordedWrite(Write):
