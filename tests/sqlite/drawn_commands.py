@@ -178,7 +178,16 @@ class DrawnCommand(Drawing):
         if self.chance(0.6):
             return self.small()
         if self.chance(0.06):
-            refused = 2**63, -(2**63) - 1, "\ud800", object(), decimal.Decimal(1), [1], Adapted(object)
+            refused = (
+                2**63,
+                -(2**63) - 1,
+                "\ud800",
+                object(),
+                decimal.Decimal(1),
+                [1],
+                Adapted(object),
+                memoryview(b"abcd")[::2],
+            )
             return self.pick(*refused, *self.wild(Adapted(lambda: 1 / 0), Conforming(self.note)))
         self.buffer[0] = self.random.randrange(256)
         own = Random(self.random.random())  # The checksum of an unrecorded run calls an adapter once more.
@@ -272,10 +281,11 @@ class DrawnCommand(Drawing):
     def write_returning(self):
         columns = self.pick("*", "*", "noise()", *self.wild("cast(x'ff' as text)"))
         sql = f"{self.statement_with_parameters()} returning {columns}"
+        fetches_all = self.chance(0.5)  # Drawn first: SQLite 3.37 reports a violated key only after the rows.
         cursor = self.db.execute(sql, self.parameters(sql))
         if not self.is_tame:
             self.cursors.append(cursor)
-        elif self.chance(0.5):
+        elif fetches_all:
             self.seen.append(cursor.fetchall())
         else:
             self.seen.append([cursor.fetchone(), cursor.fetchmany(2), *cursor])

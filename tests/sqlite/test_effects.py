@@ -200,10 +200,10 @@ async def test_writes_of_functions_and_of_a_select_are_replayed(one_node, path):
         assert await node.query(everything) == rows
 
 
-@pytest.mark.parametrize("function", ["wrongly_declared", "commit_inside"])
-def test_a_function_may_not_do_what_a_replay_could_not_repeat(function):
+@pytest.mark.parametrize(("function", "cure"), [("wrongly_declared", "Remove"), ("commit_inside", "in the command")])
+def test_a_function_may_not_do_what_a_replay_could_not_repeat(function, cure):
     machine = Odd(":memory:")
-    with pytest.raises(sqlite3.OperationalError, match="user-defined function raised"):
+    with pytest.raises(sqlite3.NotSupportedError, match=cure):
         machine.run(f"insert into t values ({function}())")
     assert machine.rows("select * from t") == []
 

@@ -83,6 +83,7 @@ async def refusal(start, source, kind=ConfigurationError):
         ("notes", "amount: int", "amount: str"),
     ],
 )
+@pytest.mark.usefixtures("in_format_6")
 async def test_a_snapshot_lets_a_command_change(start, program, old, new):
     source = PROGRAMS[program]
     await start(source, adds=True)
@@ -209,6 +210,7 @@ async def remedy_of_halted(cluster, name, *, offers_reject):
 
 
 @pytest.mark.parametrize("way", ["guard", "earlier code", "reject", "accept_replay"])
+@pytest.mark.usefixtures("in_format_6")
 async def test_members_that_have_all_halted_go_on_by_each_way_of_the_remedy(raft_cluster, way):
     async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
         cluster.expect_divergence()
@@ -242,6 +244,7 @@ async def test_members_that_have_all_halted_go_on_by_each_way_of_the_remedy(raft
 
 
 @pytest.mark.parametrize("upgraded", [1, 2, 3])
+@pytest.mark.usefixtures("in_format_6")
 async def test_the_guard_ends_a_rolling_deploy_that_has_halted_members(raft_cluster, upgraded):
     """Each member halts at another entry.  With the third, no member serves."""
     async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
@@ -259,6 +262,7 @@ async def test_the_guard_ends_a_rolling_deploy_that_has_halted_members(raft_clus
         assert not (await (await cluster.wait_leader()).verify()).diverged
 
 
+@pytest.mark.usefixtures("in_format_6")
 async def test_a_halted_member_that_the_quorum_needs_is_told_of_the_guard_first(raft_cluster):
     async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
         cluster.expect_divergence()
@@ -279,6 +283,7 @@ class HalfGuarded(Unguarded):
             super().add(title)
 
 
+@pytest.mark.usefixtures("in_format_6")
 async def test_an_entry_that_a_halted_member_has_applied_is_not_to_be_rejected(raft_cluster):
     async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
         cluster.expect_divergence()

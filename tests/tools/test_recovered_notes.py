@@ -5,8 +5,11 @@ from contextlib import asynccontextmanager
 import pytest
 
 import trio_raft
+from tests.sqlite.conftest import in_format_6
 from tests.support.ports import held_ports
 from trio_raft import MethodFailed, recovery
+
+__all__ = ["in_format_6"]
 
 pytestmark = pytest.mark.slow
 
@@ -85,6 +88,7 @@ async def test_the_note_of_a_lost_failure_rejects_no_later_command(tmp_path):
     assert await add_and_count(release(REVIEWS), recover(tmp_path / "shop", as_of=index - 1)) == 1
 
 
+@pytest.mark.usefixtures("in_format_6")
 async def test_a_missing_guard_is_still_found(tmp_path):
     await add_and_count(release(table="orders"), tmp_path / "shop")
     await fail_to_add(release(table="misspelt"), tmp_path / "shop")

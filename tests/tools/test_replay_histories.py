@@ -14,6 +14,7 @@ import trio_raft
 from tests.replicated.conftest import few_placeholders, short_first_start
 from tests.sqlite.test_operator_sql import sql
 from tests.support.extent import seeds
+from tests.support.formats import held_at
 from tests.tools.replays import (
     Bank,
     BankWithNotes,
@@ -98,7 +99,7 @@ async def test_a_class_with_sessions_expiry_a_switch_and_a_follower(tmp_path, se
 async def test_a_database_with_a_rejected_entry_a_migration_and_an_operators_sql(tmp_path, seed):
     draws = random.Random(seed)
     directory = tmp_path / "n1"
-    with pytest.raises(trio_raft.StateMachineError) as stop:
+    with held_at(6), pytest.raises(trio_raft.StateMachineError) as stop:  # Later, no such command is logged.
         async with cluster(tmp_path, lambda _: Bank(tmp_path / "bank.db")) as [node]:
             earlier = await drawn_calls(node, draws, bank_command)
             await node.propose(Bank.crash())

@@ -13,6 +13,7 @@ import trio_raft
 from tests.advice.test_refused_rebuilds import other_causes
 from tests.replicated.conftest import config, short_first_start
 from tests.replicated.deploys import DEARER, OLD, three_members
+from tests.sqlite.conftest import in_format_6
 from tests.storage.support import commands
 from tests.tools.faults import FailingFiles
 from tests.tools.support import add_snapshot, contents, flip, is_only_reserved, make_directory, start_of
@@ -27,7 +28,7 @@ from trio_raft._types.entry import EntryKind, log_time, make_entry
 from trio_raft.abc import Append, Compact, SaveVote
 from trio_raft.store import StoreMachine, use_store
 
-__all__ = ["config", "short_first_start"]
+__all__ = ["config", "in_format_6", "short_first_start"]
 
 pytestmark = pytest.mark.usefixtures("shared_parser")
 
@@ -130,6 +131,7 @@ async def test_the_replay_is_still_checked(config):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("in_format_6")
 async def test_the_refusal_across_a_paused_deploy_names_a_backup(config, tmp_path):
     def shop(version):
         class Shop(trio_raft.ReplicatedSQLite):
