@@ -4,11 +4,12 @@ Earlier releases ignore such a key, but refuse a new field.  The same holds for 
 therefore gets marks in every format.  A fact at its default has no mark.
 """
 
+import json
 from collections.abc import Mapping
 
 import attrs
 
-from trio_raft._types.agreement import Agreement, Pause, Secret
+from trio_raft._types.agreement import Agreement, Deploy, Pause, Secret
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import Incarnation, ServerId
 
@@ -19,6 +20,7 @@ _PAUSE = "(paused in version)"
 _LINEAGE = "(lineage of the cluster)"
 _GUEST_VERSION = "(version of the guest)"
 _CODE = "(code)"
+_DEPLOY = "(deploy)"
 
 HEADER_MARK = ServerId("trio_raft-snapshot-meta-1")
 """The key under which releases up to 0.18.0 gave newer header fields to a snapshot store written for 0.1.0."""
@@ -38,6 +40,8 @@ def marks_of(agreement: Agreement) -> dict[ServerId, Incarnation]:
     numbers = {_VERSION: agreement.version, _FORMAT: agreement.format, _GUEST_VERSION: agreement.guest_version}
     texts = {mark: str(number) for mark, number in numbers.items() if number > 1}
     texts |= {_SECRET: agreement.secret.text, _LINEAGE: agreement.lineage, _CODE: agreement.code.hex()}
+    if agreement.deploy.build:
+        texts[_DEPLOY] = json.dumps(attrs.astuple(agreement.deploy))
     if (pause := agreement.pause).since:
         # Without the leading zero, release 0.19.0 would let time run during the pause.
         texts[_PAUSE] = f"0{pause.version} {pause.since}" if pause.version else f"0 {pause.since}"
@@ -59,8 +63,17 @@ def split_marks(
         lineage=rest.pop(_LINEAGE, known.lineage),
         guest_version=_number(rest.pop(_GUEST_VERSION, known.guest_version)),
         code=bytes.fromhex(rest.pop(_CODE, known.code.hex())),
+        deploy=_deploy(rest.pop(_DEPLOY)) if _DEPLOY in rest else known.deploy,
     )
     return {member: each for member, each in incarnations.items() if member in rest}, agreement
+
+
+def _deploy(text: str) -> Deploy:
+    try:
+        build, index, date, earlier = json.loads(text)
+        return Deploy(str(build), LogIndex(_number(index)), float(date), tuple(map(str, earlier)))
+    except TypeError as error:
+        raise ValueError(f"the mark of a deploy is invalid: {error}") from None
 
 
 def _number(value: str | int) -> int:

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from trio_raft._calls.command_codec import names_in
 from trio_raft._calls.outcome_codec import OutcomeCodec
-from trio_raft._errors import MethodFailed, Rejected, StorageError, text_of, twin_of
+from trio_raft._errors import MethodFailed, NotMigrated, Rejected, StorageError, text_of, twin_of
 from trio_raft._runtime.topics import applying
 from trio_raft._server.applying.method_traceback import traceback_to_log
 from trio_raft._server.applying.outbox import MessageOutbox
 from trio_raft._server.raft.core.server import Server
 from trio_raft._sqlite.database import Database
 from trio_raft._sqlite.effects import Effects, recordable
+from trio_raft._sqlite.migrations.lacking import lacked_by
 from trio_raft.abc import Committed
 
 if TYPE_CHECKING:
@@ -57,18 +58,28 @@ class MethodRunner:
     def command(self, entry: Committed[bytes]) -> Run:
         machine: Any = self._machine
         try:
+            if self._server.rollout.withheld:
+                self._require_own_version(entry.command)
             call = self._server.codec.decode(entry.command)
             decoded = Committed(entry.index, entry.term, call, entry.time, entry.version, entry._seed)  # noqa: SLF001
             # Not the instance's ``apply``, which the simulator replaces to watch the committed entries.
             result = type(machine).apply(machine, decoded)
         except Rejected as error:
-            return Run(self._effects(entry, self.rejection(error)), error)
+            effects = self._effects(entry, b"")
+            outcome = (effects.record is None and lacked_by(error, machine)) or error
+            return Run(effects._replace(outcome=self.rejection(outcome)), outcome)
         except StorageError:
             raise
         except Exception as error:  # No member differs if this one fails the command, even for lack of memory.
             failure = failure_of(entry.command, error)
             return Run(self._effects(entry, self.rejection(failure)), failure)
         return Run(self._effects(entry, self.outcomes.encode(result)), None)
+
+    def _require_own_version(self, call: bytes) -> None:
+        """Raise NotMigrated if the command may write what the migration that waits would convert again (D3)."""
+        name = next(iter(names_in(call)), "")
+        if self._server.rollout.withholds(name):
+            raise NotMigrated(f"the new code of {name} cannot run")
 
     def expiry(self, entry: Committed[None]) -> Effects:
         with self._outbox.expiring(entry.index, is_after_command=False):

@@ -6,6 +6,7 @@ From format 6 on, these facts travel as one record, a msgpack map without the fi
     a snapshot's header             all facts, as of the last entry         ``_storage/snapshot_format.py``
     the no-op of a switch           version, format, secret and code        ``_calls/versions.py``
     the no-op that opens a term     the code
+    the no-op of a deploy           the deploy                              ``_server/rollout/``
     a configuration entry           the pause                               ``_types/configuration.py``
 
 A pause must count from the moment it is appended, and a start must find it without reading the log.  Raft and every
@@ -61,6 +62,20 @@ class Pause:
     """The index of the entry that began it."""
 
 
+@attrs.frozen
+class Deploy:
+    """The build of a database that is in force, and so runs the commands (``_server/rollout/``)."""
+
+    build: str = ""
+    """Empty before the first deploy."""
+    index: LogIndex = LogIndex(0)
+    """The entry that has brought it into force."""
+    date: float = 0.0
+    """When a member started with it, in seconds since 1970 on that member's clock."""
+    earlier: tuple[str, ...] = ()
+    """The builds that were in force before, the latest first."""
+
+
 @attrs.frozen(kw_only=True)
 class Agreement:
     """The facts that the members agree on.  In a log entry, a field at its default changes nothing."""
@@ -77,6 +92,7 @@ class Agreement:
     """The ``state_version`` of the program's own machine beside a store."""
     code: bytes = attrs.field(default=b"", repr=False)
     """The code hashes of the leader that has logged the entry; empty if they are unknown."""
+    deploy: Deploy = Deploy()
 
     @property
     def is_typed(self) -> bool:

@@ -50,6 +50,8 @@ class MemberStatus:
     python_version: str = ""
     sqlite_version: str = ""
     """The member's version of SQLite; empty unless its state machine is a ``ReplicatedSQLite``."""
+    build: str = ""
+    """A short hash of a database's commands and migrations on this member; empty for other state machines."""
 
 
 @attrs.frozen
@@ -83,6 +85,8 @@ class ClusterStatus:
     """The state machine's version in force (``Committed.version``).  In a store, that of the program's own machine."""
     store_format: int | None = None
     """The format version of the key-value store; None if the state machine is not a store."""
+    build: str = ""
+    """The ``MemberStatus.build`` that is in force, and leads whenever it can; empty if no leader has answered."""
 
 
 @attrs.frozen

@@ -41,6 +41,11 @@ before an old call.
 snapshot covers that call, so the node starts.  After a kill, it has to replay the call.  If no checksum was stored, or
 the ``.notes`` files were deleted, the start is refused.  Otherwise the replay decides.
 
+**A database** is spared most of this once only its leader runs commands, because ``rollout/`` then chooses the code.
+Its builds conflict only in ``connection_opened``, and its logged effects are no old calls.  All commands count again
+with ``require_pause``, at the end of a pause, and beside a migration that does more than add or rename
+(``peers.may_differ``).
+
 House rule: going back to the earlier build never needs a setting.
 
 Reading order:

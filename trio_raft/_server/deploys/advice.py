@@ -17,12 +17,14 @@ _MANUAL = "See docs/deploying-versions.md, 'If a node refuses an edit'"
 _SAME_CODE = "Restart all members with the same code"
 
 
-def other_build(edit: CodeConflict, others: str, *, can_pause: bool) -> ConfigurationError:
-    """The error of a member whose build conflicts with that of ``others``."""
+def other_build(edit: CodeConflict, others: str, *, can_pause: bool, why_waits: str = "") -> ConfigurationError:
+    """The error of a member whose build conflicts with that of ``others``.  ``why_waits``: see ``Tables``."""
+    cause = why_waits and f", and {why_waits}"
     return ConfigurationError(
         "",
-        f"the code of {listed(edit.names)} differs from that on {others}. Restart no other member. Start this member "
-        f"with the code that runs there. To deploy an edit, {_first_step(can_pause)}. {_accept([edit])}. {_MANUAL}",
+        f"the code of {listed(edit.names)} differs from that on {others}{cause}. Restart no other member. Start this "
+        f"member with the code that runs there. To deploy an edit, {_first_step(can_pause)}. {_accept([edit])}. "
+        f"{_MANUAL}",
     )
 
 

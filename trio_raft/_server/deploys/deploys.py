@@ -43,6 +43,16 @@ class Deploys:
             await self.last_start.forget()
         raise self.error
 
+    def unguarded_edits(self) -> frozenset[str]:
+        """The commands and hooks that may expect a version that is not in force: edited or new, without a branch."""
+        build = self.build
+        earlier = self.logged.newest(below_version=build.state_version) if self._server.versions.is_ahead else Build()
+        if not earlier.methods:
+            return frozenset()
+        edit = build.conflict_with(earlier)
+        added = [name for name, each in build.methods.items() if name not in earlier.methods and not each.branches]
+        return frozenset([*added, *(edit.names if edit else ())])
+
     async def on_refused_replay(self, last: int) -> None:
         """The replay up to entry ``last`` differs.  If this build was only assumed to have logged it, it has not."""
         if last <= (self.last_start.value.unknown_through or 0) and not self.old_calls.old_through:

@@ -2,6 +2,8 @@
 
 Each reply to a member's handshake carries a build, and the dialling side judges it.  A member that meets a serving
 leader with a conflicting build stops.  A pause may end only once no follower of the leader conflicts with it.
+
+The members of a database may differ in their commands, because only one runs them (``may_differ``).
 """
 
 from collections.abc import Mapping
@@ -11,6 +13,7 @@ from typing import TYPE_CHECKING
 import attrs
 import msgpack
 
+from trio_raft._errors import ConfigurationError
 from trio_raft._server.deploys import advice
 from trio_raft._server.deploys.builds import Build, CodeConflict
 from trio_raft._types.messages import HelloReply, ServerId, StatusReply
@@ -37,6 +40,8 @@ class Peers:
             is_paused=self.is_paused,
             is_empty=not server.state.log.last_index,
             serves_as_leader=server.leadership is not None and server.trust.may.lead,
+            logs_effects=server.versions.tables.logs_effects,
+            converts_from=server.versions.tables.converts_from,
         )
 
     def objection(self, reply: HelloReply) -> str:
@@ -48,14 +53,31 @@ class Peers:
         conflict = deploys.build.conflict_with(other)
         self._conflicts[reply.sender] = conflict
         self.conflicts_in_switch[reply.sender] = deploys.build.conflict_in_switch(other)
+        if conflict and self.may_differ(other.state_version, reply.logs_effects, reply.converts_from):
+            conflict = conflict.among_followers()
         # An empty member begins with the snapshot of the pause (``raft/snapshots/choosing.py``).
         if conflict is None or (reply.is_paused and not self._server.state.log.last_index):
             return ""
         if (reply.is_paused or reply.is_empty) and self.is_paused:
             return ""
         if reply.serves_as_leader:
-            deploys.stop(advice.other_build(conflict, f"the leader {reply.sender}", can_pause=self.can_pause))
+            deploys.stop(self.refusal(conflict, f"the leader {reply.sender}"))
         return advice.builds_differ([conflict])
+
+    def may_differ(self, version: int, logs_effects: bool = False, converts_from: int = 0) -> bool:
+        """May a member with this state version, and these facts of its tables, have other commands than this one?
+
+        Only in a database whose leader runs them, and not if one of the two awaits a conversion that the other lacks.
+        """
+        server = self._server
+        own = server.versions.tables
+        awaits_conversion = version <= own.converts_from or server.versions.code.announced <= converts_from
+        return (own.logs_effects or logs_effects) and not awaits_conversion and not server.config.require_pause
+
+    def refusal(self, conflict: CodeConflict, others: str) -> ConfigurationError:
+        """The error with which this member stops, because its build conflicts with that of ``others``."""
+        why_waits = "" if conflict.among_followers() else self._server.versions.tables.why_waits
+        return advice.other_build(conflict, others, can_pause=self.can_pause, why_waits=why_waits)
 
     # ------------------------------------------------------------------------------------ the pause
 

@@ -72,7 +72,7 @@ class Batch:
         self._is_alone = server.is_alone
         self.after = server.state.log.last_index
         """The entry on whose state this batch runs."""
-        self._version = server.versions.at(self.after)
+        self._version = min(server.versions.reached(self.after), server.versions.code.announced)
         self._time = time
         """The log time of the next entry."""
         accepted = islice(leadership.evaluation.accepted, max(limits.apply_batch_entries - 1, 1))

@@ -59,7 +59,8 @@ class EvaluationTask:
 
     def _may_run(self, leadership: Leadership) -> bool:
         gate = leadership.gate
-        return self._server.may_evaluate(leadership) and not gate.is_in_trial and not gate.awaits_log_check
+        is_held = gate.is_in_trial or gate.awaits_log_check or gate.awaits_build
+        return self._server.may_evaluate(leadership) and not is_held
 
     def _is_expiry_due(self, leadership: Leadership) -> bool:
         """Has a session or a part of the state expired?  Known only if the log is applied."""
@@ -75,7 +76,8 @@ class EvaluationTask:
             return
         # In an earlier format, each member runs ``expire`` itself, and a busy leader's log is never all applied.
         logs_calls = server.state.last_applied >= leadership.no_op_index and not server.host.records_effects
-        if self._is_log_applied() or logs_calls or gate.is_in_trial or not server.may_evaluate(leadership):
+        is_known = self._is_log_applied() and not gate.awaits_build
+        if is_known or logs_calls or gate.is_in_trial or not server.may_evaluate(leadership):
             gate.awaits_expiry = False
             leadership.read_lot.unpark_all()
             _note_idle(leadership)

@@ -143,8 +143,9 @@ function describe(member) {
 }
 
 /** Those that the member has reported. */
-function versionsOf({ python_version: python, sqlite_version: sqlite, state_version: state }) {
+function versionsOf({ python_version: python, sqlite_version: sqlite, state_version: state, build }) {
   const known = [python && `Python ${python}`, sqlite && `SQLite ${sqlite}`, state && `state_version ${state}`];
+  if (build) known.push(`build ${build}${build === status.build ? " (in force)" : ""}`);
   return known.filter(Boolean).map((each) => each.replace(" ", "\u00a0")).join(", ");
 }
 

@@ -18,8 +18,9 @@ import attrs
 
 from trio_raft._calls.versions import FIRST_VERSION, switch_in
 from trio_raft._server.raft.core.server import Server
+from trio_raft._sqlite.storage import ADDITIONS
 from trio_raft._types.configuration import Configuration, decode_configuration
-from trio_raft._types.entry import Entry, EntryKind, seconds_of, time_in
+from trio_raft._types.entry import Entry, EntryKind, no_op_data_in, seconds_of, time_in
 from trio_raft._types.lineage import Lineage
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import SaveBootstrap, StateMachine
@@ -76,8 +77,9 @@ class Slot:
 
     @property
     def is_switch(self) -> bool:
-        """Whether the cluster switches to a higher ``state_version`` at this entry."""
-        return self.previous is not None and self.version > self.previous.version
+        """Whether the cluster switches to a higher ``state_version`` here, or a database adds to its tables."""
+        is_addition = no_op_data_in(self.record).startswith(ADDITIONS) if self.record else False
+        return is_addition or (self.previous is not None and self.version > self.previous.version)
 
     @property
     def is_paused(self) -> bool:
