@@ -1,59 +1,80 @@
 """A link shortener on FastAPI, with a replicated SQLite database::
 
     pip install '.[demo]'
-    uvicorn --app-dir examples fastapi_links:app --port 8001
-    curl 127.0.0.1:8001/links --json '{"name": "raft", "url": "https://raft.github.io"}'
+    uvicorn --app-dir examples fastapi_links:app --port 8001 --timeout-graceful-shutdown 5
+    curl 127.0.0.1:8001/links --json '{"name": "raft", "url": "https://raft.github.io", "password": "secret"}'
     curl 127.0.0.1:8001/links/raft
 
 docs/fastapi.md explains it, and takes it from one node to three.
 """
 
-from fastapi import FastAPI, HTTPException, Request
-from fastapi.responses import JSONResponse
+import asyncio
+import hashlib
+import json
+import os
+from collections.abc import AsyncIterator
+from typing import Annotated
+
+from fastapi import Depends, FastAPI, Request
+from fastapi.responses import StreamingResponse
 from pydantic import BaseModel, Field, HttpUrl
 
 import trio_raft
 from links import Link, Links
-from links_db import Reader, Writer, lifespan
+from trio_raft.aio import Middleware, Node, open_node
 
-app = FastAPI(lifespan=lifespan)
+NODE = os.environ.get("NODE", "n1")
+MEMBERS = {"n1": "127.0.0.1:7101"}
+CONFIG = trio_raft.Config(
+    node_id=NODE,
+    cluster_id="links",
+    members=MEMBERS,
+    data_directory=NODE,
+    timeouts=trio_raft.Timeouts(outcome_timeout=10),
+)
+
+app = FastAPI()
+app.add_middleware(
+    Middleware,
+    lambda: open_node(CONFIG, Links(f"{CONFIG.data_directory}/database.db")),
+)
+
+
+async def raft(request: Request) -> object:
+    return request.state.raft
+
+
+DB = Annotated[Node[Links], Depends(raft)]
 
 
 class NewLink(BaseModel):
     name: str = Field(pattern="^[a-z0-9-]{1,64}$")
     url: HttpUrl
+    password: str = Field(max_length=200)
+
+
+def hashed(password: str) -> bytes:
+    salt = os.urandom(16)
+    return salt + hashlib.scrypt(password.encode(), salt=salt, n=2**14, r=8, p=5)
 
 
 @app.post("/links", status_code=201)
-async def add(link: NewLink, db: Writer) -> dict[str, str]:
-    await db.propose(Links.add(link.name, str(link.url)))
+async def add(link: NewLink, db: DB) -> dict[str, str]:
+    password_hash = await asyncio.to_thread(hashed, link.password)
+    await db.propose(Links.add(link.name, str(link.url), password_hash))
     return {"name": link.name}
 
 
 @app.get("/links/{name}")
-async def show(name: str, db: Reader) -> Link:
-    link = await db.query(Links.find(name))
-    if link is None:
-        raise HTTPException(404, "there is no such link")
-    return link
+async def show(name: str, db: DB) -> Link:
+    return await db.query(Links.find(name))
 
 
-NOT_APPLIED = (
-    trio_raft.NoLeader,
-    trio_raft.NotDeployed,
-    trio_raft.NotLeader,
-    trio_raft.ProposalDropped,
-    trio_raft.StorageFull,
-    trio_raft.IncarnationRefused,
-)
+@app.get("/feed")
+async def feed(db: DB) -> StreamingResponse:
+    async def events() -> AsyncIterator[str]:
+        async with db.subscribe(Links.newest(), "links") as updates:
+            async for update in updates:
+                yield f"data: {json.dumps(update.value)}\n\n"
 
-
-@app.exception_handler(trio_raft.RaftError)
-async def failed(_: Request, error: trio_raft.RaftError) -> JSONResponse:
-    if isinstance(error, trio_raft.MethodFailed):
-        raise error  # A bug: uvicorn logs it, and answers 500.
-    if isinstance(error, trio_raft.Rejected):
-        return JSONResponse({"detail": str(error)}, 409)
-    if isinstance(error, NOT_APPLIED):
-        return JSONResponse({"detail": "nothing was changed; try again"}, 503)
-    return JSONResponse({"detail": "the change may still be made"}, 504)
+    return StreamingResponse(events(), media_type="text/event-stream")

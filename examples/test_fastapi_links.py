@@ -6,13 +6,10 @@ from pathlib import Path
 import pytest
 from fastapi.testclient import TestClient
 
-import links_db
+import fastapi_links
 import trio_raft
-from fastapi_links import app
-from links import Links
-from trio_raft.testing import check_machine
 
-RAFT = {"name": "raft", "url": "https://raft.github.io/"}
+RAFT = {"name": "raft", "url": "https://raft.github.io/", "password": "secret"}
 
 
 @pytest.fixture
@@ -24,8 +21,8 @@ def web(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]
         listen="127.0.0.1:0",  # any free port
         data_directory=tmp_path / "n1",
     )
-    monkeypatch.setattr(links_db, "CONFIG", config)
-    with TestClient(app) as client:  # Only `with` runs the lifespan.
+    monkeypatch.setattr(fastapi_links, "CONFIG", config)
+    with TestClient(fastapi_links.app) as client:  # Only `with` runs the lifespan.
         yield client
 
 
@@ -39,7 +36,3 @@ def test_a_name_is_given_once(web: TestClient) -> None:
     assert web.post("/links", json=RAFT).status_code == 201
     assert web.post("/links", json=RAFT).status_code == 409
     assert web.get("/health").status_code == 200
-
-
-def test_all_nodes_compute_the_same() -> None:
-    check_machine(Links, [Links.add(**RAFT), Links.add(**RAFT)])

@@ -17,8 +17,7 @@ from tests.scenarios.test_cluster_identity import grow_and_wipe
 from tests.sqlite.test_guards import Guarded, Old, Unguarded
 from tests.support.scenario import running_scenario
 from tests.sync.support import plain_node
-from trio_raft import monitoring
-from trio_raft.monitoring import _serving
+from trio_raft import _health, monitoring
 from trio_raft.testing import ClusterSettings, Latency
 
 SERVING = (200, "serving: it has caught up\n")
@@ -222,7 +221,7 @@ async def test_a_node_whose_thread_hangs_gets_an_answer(tmp_path, monkeypatch):
         reading = asyncio.ensure_future(read)
         await asyncio.to_thread(hangs.wait)
         with monkeypatch.context() as patch:
-            patch.setattr(_serving, "READ_SECONDS", 0.05)
+            patch.setattr(_health, "READ_SECONDS", 0.05)
             assert await health(node) == (503, "not serving: a read takes over 0.05 s\n")
         may_go_on.set()
         await reading

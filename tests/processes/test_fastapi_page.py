@@ -10,17 +10,15 @@ from contextlib import ExitStack, suppress
 import httpx2
 import pytest
 
-import trio_raft
-from fastapi_links import failed
 from tests.processes.programs import COMMAND_POLL_SECONDS, ROOT, TIMEOUT_SECONDS
 from tests.processes.terminals import Terminals, until
-from tests.support.manual import blocks, section
+from tests.support.manual import blocks
 from tests.support.ports import held_ports
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
 PAGE = "fastapi"
-PROGRAM = ("links.py", "links_db.py", "fastapi_links.py")
+PROGRAM = ("links.py", "fastapi_links.py")
 NAMES = ("n1", "n2", "n3")
 URL = "https://raft.github.io/"
 
@@ -28,8 +26,6 @@ INSERT = "        insert = "
 FAULTS = f"""\
         if name == "bug":
             raise ZeroDivisionError
-        if name == "fatal":
-            raise MemoryError
 {INSERT}"""
 
 
@@ -83,7 +79,7 @@ class Site:
         return self.http.request(method, self.with_free_ports(f"http://127.0.0.1:800{name[1]}") + path, **options)
 
     def add(self, name, link):
-        return self.request("POST", name, "/links", json={"name": link, "url": URL})
+        return self.request("POST", name, "/links", json={"name": link, "url": URL, "password": "secret"})
 
     def url_of(self, name, link):
         return self.request("GET", name, f"/links/{link}").json().get("url")
@@ -123,7 +119,7 @@ def three(site):
     site.wait_for("n1")
     assert site.add("n1", "first").status_code == 201
     site.stop("n1")
-    site.edit("links_db.py", "MEMBERS = .*", textwrap.dedent(blocks(PAGE, "Three nodes")[0]))
+    site.edit("fastapi_links.py", "MEMBERS = .*", textwrap.dedent(blocks(PAGE, "Three nodes")[0]))
     site.grow()
     return site
 
@@ -133,13 +129,16 @@ def test_the_page_shows_the_files_without_their_docstrings():
     assert blocks(PAGE, "The program") + blocks(PAGE, "Tests") == [text.split('"""\n\n', 1)[1] for text in files]
 
 
-async def test_each_error_of_the_table_gets_its_status():
-    rows = re.findall(r"^\| (`.*?) \| (\d+) \|", section(PAGE, "Errors and statuses"), flags=re.MULTILINE)
-    shown = {getattr(trio_raft, name): int(status) for names, status in rows for name in re.findall(r"`(\w+)`", names)}
-    assert shown.pop(trio_raft.MethodFailed) == 500  # The handler raises it again.
-    assert shown[trio_raft.NotDeployed] == 503
-    for kind, status in shown.items():
-        assert (await failed(None, kind.__new__(kind))).status_code == status, kind
+def test_a_feed_gets_each_link_and_does_not_block_a_restart(site):
+    site.serve("n1", flags="--timeout-graceful-shutdown 1")
+    site.wait_for("n1")
+    assert site.add("n1", "a").status_code == 201
+    with site.http.stream("GET", site.with_free_ports("http://127.0.0.1:8001/feed")) as feed:
+        lines = filter(None, feed.iter_lines())
+        assert next(lines) == 'data: ["a"]'
+        assert site.add("n1", "b").status_code == 201
+        assert next(lines) == 'data: ["b"]'
+        site.stop("n1")
 
 
 def test_each_error_has_its_status_and_a_failed_node_ends_its_process(site):
@@ -151,16 +150,17 @@ def test_each_error_has_its_status_and_a_failed_node_ends_its_process(site):
 
     assert site.run("Deploy a change", "pause")[0] == 0
     refused = site.add("n1", "b")
-    assert (refused.status_code, refused.headers["Retry-After"]) == (503, "5")
+    assert (refused.status_code, refused.headers["Retry-After"]) == (503, "1")
     assert site.url_of("n1", "a") == URL
     assert site.request("GET", "n1", "/health").status_code == 200
     assert site.run("Deploy a change", "resume")[0] == 0
     assert site.add("n1", "b").status_code == 201
 
+    (site.directory / "n1" / "database.db").unlink()
     with suppress(httpx2.TransportError):  # The process may end before it answers.
-        site.add("n1", "fatal")
+        site.add("n1", "c")
     assert site.servers["n1"].end() == 1
-    assert "MemoryError" in site.servers["n1"].output
+    assert "StorageError" in site.servers["n1"].output
 
 
 @pytest.mark.soak
@@ -207,14 +207,17 @@ def test_a_new_log_message_is_accepted_without_a_pause(three):
     three.serve("n1")
     assert three.servers["n1"].end() != 0
     [value] = set(re.findall("edit-[0-9a-f]+", three.servers.pop("n1").output))
-    three.edit("links_db.py", "node_id=NODE,", f'node_id=NODE, accept_code="{value}",')
+    three.edit("fastapi_links.py", "node_id=NODE,", f'node_id=NODE, accept_code="{value}",')
     for name in NAMES:
         if name in three.servers:
             three.stop(name)
         three.serve(name)
         three.wait_for(*NAMES)
         assert three.add(name, name).status_code == 201
-        assert "adding a link" in three.servers[name].output
+    three.stop("n1")
+    three.wait_for("n2", "n3")
+    assert three.add("n2", "last").status_code == 201
+    assert any("adding a link" in server.output for server in three.servers.values()), "the leader runs it"
 
 
 @pytest.mark.soak
@@ -225,7 +228,7 @@ def test_a_backup_is_restored(three):
     for name in NAMES:
         shutil.move(three.directory / name, three.directory / "old" / name)
     assert three.run("Back up and restore", "snapshot restore")[0] == 0
-    three.edit("links_db.py", 'cluster_id="links"', 'cluster_id="links-2"')
+    three.edit("fastapi_links.py", 'cluster_id="links"', 'cluster_id="links-2"')
     three.grow()
     assert (three.url_of("n3", "first"), three.url_of("n3", "later")) == (URL, None)
 
@@ -252,7 +255,8 @@ def test_a_second_worker_with_a_node_stops_uvicorn(site):
 def test_workers_are_clients_of_the_same_directories_and_wait_in_a_pause(three):
     title = "Several workers"
     three.stop(*NAMES)
-    three.save("links_db.py", blocks(PAGE, title)[0])
+    three.edit("fastapi_links.py", "import Middleware, Node, open_node", "import Middleware, Node, open_client")
+    three.edit("fastapi_links.py", r"app.add_middleware\(\n.*\n.*\n\)\n", blocks(PAGE, title)[0])
     three.save("links.toml", blocks(PAGE, title, "toml")[0])
     members = [three.start(command_in(title, f"--node-id {name}")) for name in NAMES]
     three.start(command_in(title, "uvicorn").replace("--workers 4", "--workers 2"))

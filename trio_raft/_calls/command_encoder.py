@@ -14,6 +14,7 @@ import trio
 from trio_raft._calls.arguments import Encoded
 from trio_raft._calls.bulk_copy import bulk_copy
 from trio_raft._calls.command_codec import PLAIN, CommandCodec
+from trio_raft._errors import unstorable
 from trio_raft._runtime.environment import Clock, sleep_until_due
 from trio_raft._settings.config import Timeouts
 from trio_raft._values.plain import Budget, Exhausted
@@ -31,6 +32,11 @@ QUICK_BYTES = 32 << 10
 
 _MIN_PAUSE_SECONDS = 0.001
 """The shortest pause between slow calls, in seconds.  No sleep is shorter."""
+
+_TOO_MANY_VALUES = (
+    "the command has too many values: whether or not it fits limits.max_command_bytes, decoding it would delay "
+    "heartbeats. Split it, send the data as bytes, or raise timeouts.heartbeat_timeout"
+)
 
 NoteBlocked = Callable[[str, float], object]
 """A callback that is told which call has blocked the event loop, and for how many seconds (``Server.note_blocked``)."""
@@ -136,10 +142,7 @@ class CommandEncoder:
         """The bytes of the command, for a caller that cannot wait."""
         data = command.data if type(command) is Encoded else self.if_quick(command, self._most_steps)
         if data is None:
-            raise ValueError(
-                "the command has too many values: whether or not it fits limits.max_command_bytes, decoding it would "
-                "delay heartbeats. Split it, send the data as bytes, or raise timeouts.heartbeat_timeout"
-            )
+            raise unstorable(ValueError(_TOO_MANY_VALUES))
         return data
 
     async def in_turn(self, command: object) -> bytes:
@@ -166,4 +169,5 @@ class CommandEncoder:
 
     def _too_large(self, size: object) -> ValueError:
         limit = self._most_bytes
-        return ValueError(f"the command encodes to {size} bytes, more than limits.max_command_bytes, {limit}")
+        text = f"the command encodes to {size} bytes, more than limits.max_command_bytes, {limit}"
+        return unstorable(ValueError(text))

@@ -13,6 +13,7 @@ from typing import Any, Generic, Never, TypeVar, cast, overload
 
 from trio_raft._bridge.blocking import Opened, OpenOnDemand, call, wait_within, within
 from trio_raft._bridge.feed import Feed, subscribed
+from trio_raft._bridge.web_requests import counted_write
 from trio_raft._calls.arguments import Encoded, copy_of
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_types import Answers
@@ -117,13 +118,15 @@ class SyncClient(Generic[MachineT_co]):
             raise misplaced_error("propose", command)
         client, direct = self._open()
         taken = take_command(client, command)
-        if key is not None or urgent:
-            return cast("ResultT", self._call(lambda client: client.propose(taken, key=key, urgent=urgent), timeout))
-        if direct.is_open_to(timeout) and (data := client._encoder.if_quick(taken)) is not None:  # noqa: SLF001
-            result = direct.attempt(COMMAND, data, timeout)
-            if result is not Fallback.USUAL:
+        with counted_write():
+            if key is not None or urgent:
+                result = self._call(lambda client: client.propose(taken, key=key, urgent=urgent), timeout)
                 return cast("ResultT", result)
-        return cast("ResultT", direct.usual(timeout, lambda: client.propose(taken)))
+            if direct.is_open_to(timeout) and (data := client._encoder.if_quick(taken)) is not None:  # noqa: SLF001
+                result = direct.attempt(COMMAND, data, timeout)
+                if result is not Fallback.USUAL:
+                    return cast("ResultT", result)
+            return cast("ResultT", direct.usual(timeout, lambda: client.propose(taken)))
 
     def new_key(self, *, lifetime: int = SESSION_LIFETIME, timeout: float | None = None) -> CommandKey:
         """Return a key for a command that must be applied once even if this program restarts: see ``CommandKey``.
@@ -139,7 +142,8 @@ class SyncClient(Generic[MachineT_co]):
 
         Raises the errors of ``Client.release_key``, and those of every call: see ``propose``.
         """
-        self._call(lambda client: client.release_key(key), timeout)
+        with counted_write():
+            self._call(lambda client: client.release_key(key), timeout)
 
     @overload
     def query(

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any, Generic, Never, TypeVar, cast, overload
 
 from trio_raft._bridge.from_asyncio import Portal, in_own_thread
+from trio_raft._bridge.web_requests import blame_arguments
 from trio_raft._calls import session as on_trio
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.command_key import CommandKey
@@ -15,6 +16,7 @@ from trio_raft._calls.published import Message, State
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._client import client as trio_client
 from trio_raft._client.client import Addresses, take_command, take_question
+from trio_raft._errors import MethodFailed
 from trio_raft._settings.config import TLS, Timeouts
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
@@ -47,7 +49,7 @@ class _Keys:
 
     async def release_key(self, key: CommandKey) -> None:
         """Let the cluster forget an idempotency key: see ``trio_raft.Session.release_key``."""
-        await self._portal.call(self._inner.release_key, key)
+        await self._portal.write(self._inner.release_key, key)
 
 
 class Session(_Keys, Generic[CommandT, ResultT]):
@@ -65,7 +67,11 @@ class Session(_Keys, Generic[CommandT, ResultT]):
         """Replicate a command exactly once, and return its result: see ``trio_raft.Session.propose``."""
         if misplaced:
             raise misplaced_error("propose", command)
-        return await self._portal.call(partial(self._inner.propose, key=key), self._take(command))
+        try:
+            return await self._portal.write(partial(self._inner.propose, key=key), self._take(command))
+        except MethodFailed as error:
+            blame_arguments(error, command)
+            raise
 
 
 class Client(_Keys, Generic[MachineT_co]):
@@ -101,7 +107,11 @@ class Client(_Keys, Generic[MachineT_co]):
         propose = (
             self._inner.propose if key is None and not urgent else partial(self._inner.propose, key=key, urgent=urgent)
         )
-        return cast("ResultT", await self._portal.call(propose, self._take(command)))
+        try:
+            return cast("ResultT", await self._portal.write(propose, self._take(command)))
+        except MethodFailed as error:
+            blame_arguments(error, command)
+            raise
 
     @overload
     async def query(self: "Client[Answers[Query[Any], Never]]", question: Query[ValueT]) -> ValueT: ...
@@ -112,7 +122,11 @@ class Client(_Keys, Generic[MachineT_co]):
         """Return the state machine's answer to a query: see ``trio_raft.Client.query``."""
         if misplaced:
             raise misplaced_error("query", question)
-        return await self._portal.call(self._inner.query, take_question(self._inner, question))
+        try:
+            return await self._portal.call(self._inner.query, take_question(self._inner, question))
+        except MethodFailed as error:
+            blame_arguments(error, question)
+            raise
 
     def subscribe(
         self: "Client[Answers[Query[Any], Never]]", question: Query[ValueT], /, *topics: str

@@ -3,13 +3,14 @@
 import contextvars
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from datetime import tzinfo
 from functools import partial
 from typing import Any, Generic, Never, TypeVar, cast, overload
 
 from trio_raft import store as on_trio
 from trio_raft._bridge.from_asyncio import Portal, current_task, in_own_thread, wait_for_old_worker
+from trio_raft._bridge.web_requests import counted_write
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._client.client import Addresses
@@ -77,6 +78,7 @@ class Store(Generic[OwnT_co]):
     def __init__(self, portal: Portal, inner: on_trio.Store[OwnT_co]) -> None:
         self._portal = portal
         self._call = portal.call
+        self._write = portal.write
         self._inner, self._own = inner, inner._own  # noqa: SLF001
         self.node = None if inner.node is None else Node(portal, inner.node)
         """The node in this program.  None for a client."""
@@ -101,21 +103,21 @@ class Store(Generic[OwnT_co]):
         holding: Lease | None = None,
     ) -> str:
         """Set a key, and return its revision."""
-        return await self._call(
+        return await self._write(
             partial(self._inner.put, key, Packed(value, key), ttl=ttl, lease=lease, expect=expect, holding=holding)
         )
 
     async def delete(self, key: str, *, expect: Expect = ..., holding: Lease | None = None) -> bool:
         """Delete a key.  Returns whether it existed."""
-        return await self._call(partial(self._inner.delete, key, expect=expect, holding=holding))
+        return await self._write(partial(self._inner.delete, key, expect=expect, holding=holding))
 
     async def delete_prefix(self, prefix: str, *, atomic: bool = True, holding: Lease | None = None) -> int:
         """Delete the keys that begin with the prefix, and return their number."""
-        return await self._call(partial(self._inner.delete_prefix, prefix, atomic=atomic, holding=holding))
+        return await self._write(partial(self._inner.delete_prefix, prefix, atomic=atomic, holding=holding))
 
     async def add(self, key: str, amount: int = 1, *, ttl: Duration | None = None, holding: Lease | None = None) -> int:
         """Add to a counter, and return the sum."""
-        return await self._call(partial(self._inner.add, key, amount, ttl=ttl, holding=holding))
+        return await self._write(partial(self._inner.add, key, amount, ttl=ttl, holding=holding))
 
     async def commit(
         self,
@@ -127,7 +129,7 @@ class Store(Generic[OwnT_co]):
     ) -> str:
         """Apply the changes atomically, and return the store's revision after them."""
         changes, expect = take_changes(changes), take_expect(expect)
-        return await self._call(partial(self._inner.commit, changes, expect=expect, holding=holding, finish=finish))
+        return await self._write(partial(self._inner.commit, changes, expect=expect, holding=holding, finish=finish))
 
     async def list(
         self, prefix: str = "", *, start: str | None = None, limit: int = 1000, value_type: TypeForm[ValueT] = ANY
@@ -165,11 +167,11 @@ class Store(Generic[OwnT_co]):
 
     async def end_lock(self, name: str, token: str) -> None:
         """Revoke a lock from the holder that has this fencing token."""
-        await self._call(self._inner.end_lock, name, token)
+        await self._write(self._inner.end_lock, name, token)
 
     async def push(self, queue: str, value: Any, *, delay: Duration = 0, holding: Lease | None = None) -> str:
         """Add a job to a queue, and return its id."""
-        return await self._call(partial(self._inner.push, queue, Packed(value, queue), delay=delay, holding=holding))
+        return await self._write(partial(self._inner.push, queue, Packed(value, queue), delay=delay, holding=holding))
 
     def take(
         self,
@@ -204,11 +206,11 @@ class Store(Generic[OwnT_co]):
 
     async def requeue_job(self, job_id: str) -> None:
         """Make a job due now, and reset its attempts."""
-        await self._call(self._inner.requeue_job, job_id)
+        await self._write(self._inner.requeue_job, job_id)
 
     async def delete_job(self, job_id: str) -> None:
         """Delete a job."""
-        await self._call(self._inner.delete_job, job_id)
+        await self._write(self._inner.delete_job, job_id)
 
     def mirror(
         self, prefix: str = "", *, value_type: TypeForm[ValueT] = ANY, wait: bool | Duration = True
@@ -282,7 +284,7 @@ class Store(Generic[OwnT_co]):
         """Apply a command, once, to the ``machine`` that this store was opened with, and return its result."""
         if misplaced:
             raise misplaced_error("propose", command)
-        return cast("ResultT", await self._call(self._own.proposal(command, held_id("holding", holding))))
+        return cast("ResultT", await self._write(self._own.proposal(command, held_id("holding", holding))))
 
     @overload
     async def query(self: "Store[Answers[Query[Any], Never]]", question: Query[ValueT]) -> ValueT: ...
@@ -301,7 +303,7 @@ class Store(Generic[OwnT_co]):
 
     async def set_quota(self, size: int) -> None:
         """Set the quota for keys and jobs, in bytes."""
-        await self._call(self._inner.set_quota, size)
+        await self._write(self._inner.set_quota, size)
 
     async def usage_by_namespace(self, *, limit: int = 100) -> Sequence[NamespaceUsage]:
         """Return the usage of the ``limit`` namespaces that use the most of each of the store's resources."""
@@ -309,11 +311,11 @@ class Store(Generic[OwnT_co]):
 
     async def block_namespace(self, namespace: str, *, end_leases: bool = False) -> int:
         """Refuse the clients that are limited to this namespace.  Returns the number of leases that were ended."""
-        return await self._call(partial(self._inner.block_namespace, namespace, end_leases=end_leases))
+        return await self._write(partial(self._inner.block_namespace, namespace, end_leases=end_leases))
 
     async def unblock_namespace(self, namespace: str) -> bool:
         """Undo ``block_namespace``, and return whether the namespace was blocked."""
-        return await self._call(self._inner.unblock_namespace, namespace)
+        return await self._write(self._inner.unblock_namespace, namespace)
 
     async def blocked_namespaces(self) -> Sequence[str]:
         """Return the blocked namespaces, in order."""
@@ -330,7 +332,9 @@ class Store(Generic[OwnT_co]):
 
     @asynccontextmanager
     async def _enter(self, inner: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
-        async with self._portal.enter(partial(for_other_thread, inner)) as value:
+        async with AsyncExitStack() as stack:
+            with counted_write():
+                value = await stack.enter_async_context(self._portal.enter(partial(for_other_thread, inner)))
             yield received(value)
 
 

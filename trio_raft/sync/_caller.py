@@ -24,6 +24,7 @@ import trio
 import trio_raft
 from trio_raft._bridge.blocking import Opened, call, call_now, nothing_came, wait_within, within
 from trio_raft._bridge.thread import refuse_green_threads
+from trio_raft._bridge.web_requests import counted_write
 from trio_raft._errors import WRITES_PAUSED, TimedOutUnsent, error_text, note_in_doubt
 from trio_raft._runtime.loop_pinger import GRACE_SECONDS
 from trio_raft._runtime.threads import is_worker_of
@@ -134,7 +135,8 @@ class Caller:
         If the call is cancelled after it may have written, it must mark the cancellation, as ``in_doubt`` does.
         """
         seconds = seconds_of(timeout)
-        return self._call(partial(within, seconds, self._why_write_is_late, function), seconds, may_write=True)
+        with counted_write():
+            return self._call(partial(within, seconds, self._why_write_is_late, function), seconds, may_write=True)
 
     def wait(
         self, timeout: Duration | None, function: Callable[[], Awaitable[T]], is_ready: Callable[[], object] = bool

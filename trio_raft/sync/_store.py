@@ -26,6 +26,7 @@ from trio_raft._bridge.blocking import (
     within,
 )
 from trio_raft._bridge.thread import Block
+from trio_raft._bridge.web_requests import counted_write
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.misplaced import misplaced_error
 from trio_raft._client.client import Addresses, Client
@@ -441,7 +442,8 @@ class Store(Generic[OwnT_co]):
                 return _call_within(opened, timeout, prepare(opened.value), may_write=may_write)
             direct = DirectStore(opened, source)
             self._direct = direct
-        return direct.call(seconds_of(timeout), prepare)
+        with counted_write(may_write=may_write):
+            return direct.call(seconds_of(timeout), prepare)
 
     def _call(
         self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]], *, may_write: bool = True
@@ -480,7 +482,8 @@ class Store(Generic[OwnT_co]):
                 leave_block(bridge, block, error)
 
         try:
-            value = _call_wait(opened, timeout, partial(_try, block.enter) if only_tries else block.enter)
+            with counted_write():
+                value = _call_wait(opened, timeout, partial(_try, block.enter) if only_tries else block.enter)
             try:
                 yield received(value)
             except BaseException as error:
@@ -534,7 +537,8 @@ def _call_within(
 ) -> T:
     seconds = seconds_of(timeout)
     timed = partial(within, seconds, lambda: opened.value.why_not_connected, function)
-    return call(opened.bridge, timed, timeout=seconds, may_write=may_write)
+    with counted_write(may_write=may_write):
+        return call(opened.bridge, timed, timeout=seconds, may_write=may_write)
 
 
 def _call_wait(opened: Opened[on_trio.Store], seconds: float | None, function: Callable[[], Awaitable[T]]) -> T:

@@ -9,6 +9,7 @@ House rule: no command enters the log that a member is known not to accept.
 import sys
 from collections.abc import Iterable
 
+from trio_raft._errors import unstorable
 from trio_raft._server.members.member_facts import MemberFacts
 from trio_raft._types.entry import record_size
 from trio_raft._types.messages import ServerId
@@ -35,7 +36,8 @@ class MemberLimits(MemberFacts[int]):
 
 def too_large_for(member: ServerId, size: int, limit: int) -> ValueError:
     """The error for a command whose entry of ``size`` bytes exceeds the frame size ``limit`` of ``member``."""
-    return ValueError(
+    text = (
         f"the command needs a message of {size} bytes, but limits.max_frame_body of {member} is {limit}. First start "
         f"{member} with larger limits"
     )
+    return unstorable(ValueError(text))

@@ -77,7 +77,11 @@ def from_plain(plain: Any, value_type: Any, what: str) -> Any:
     if value_type is ANY:
         return plain
     kind = _kind_of(value_type)
-    return _reported(lambda: read(plain, kind), what, kind)
+    try:
+        return _reported(lambda: read(plain, kind), what, kind)
+    except InvalidArgument as error:
+        error.http_status = 500  # The program has chosen the type, and the value is stored already.
+        raise
 
 
 def _reported(convert: Callable[[], Any], what: str, kind: Any) -> Any:
