@@ -7,7 +7,7 @@ from tests.swarm.mutants.mutant import Mutant, patches, replaced, replaces, retu
 from trio_raft._calls.session_table import SessionForecast
 from trio_raft._server import leader_jobs, services
 from trio_raft._server.applying import fetching
-from trio_raft._server.evaluation.batch import Batch
+from trio_raft._server.evaluation.batch import BatchRun
 from trio_raft._server.evaluation.stalls import StallWatch
 from trio_raft._server.evaluation.suspects import Suspects
 from trio_raft._server.evaluation.task import EvaluationTask
@@ -82,7 +82,7 @@ def serve_at_once(leadership, commit_index):
     return commit_index >= leadership.no_op_index
 
 
-@wraps("expiry-apart-from-command", "L8", Batch, "_add")
+@wraps("expiry-apart-from-command", "L8", BatchRun, "_add")
 def continue_nothing(add, batch, command, data, name, effects, *, checksum=0, is_continued=False):
     """a command may be applied without the expiry that it has made due"""
     add(batch, command, data, name, effects, checksum=checksum)

@@ -47,11 +47,11 @@ class MethodRunner:
         server = self._server
         applying.set(server.waiters.notify)
         object.__setattr__(self._machine, "_raft_outbox", self._outbox)
-        server.waiters.recorded = self._topics
+        server.waiters.record_topics(self._topics)
         try:
             yield
         finally:
-            server.waiters.recorded = None
+            server.waiters.record_topics(None)
             object.__setattr__(self._machine, "_raft_outbox", server.messages.outbox)
 
     def command(self, entry: Committed[bytes]) -> Run:

@@ -9,7 +9,8 @@ Reading order for snapshots: ``snapshot_format`` (the bytes), ``snapshot_store``
 ``packed_files`` recognises a compressed one.
 
 ``note_files`` keeps notes beside the log, and ``note_parts`` streams large ones.  ``memory`` has both stores in memory,
-for tests.  ``stall_note`` names a hung call of the state machine for the operator.
+for tests.  ``stall_note`` names a hung call of the state machine for the operator, and ``running_note`` a command
+during which the process may end.
 
 Ids such as (S5) or (N4) name the rules of correctness in ``docs/contributing/rules.md``.
 """

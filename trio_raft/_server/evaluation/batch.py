@@ -10,6 +10,7 @@ House rules:
 * ``run`` changes nothing that the event loop or a reader can see (L2).
 """
 
+from contextlib import closing
 from itertools import islice
 from typing import Any, NoReturn
 
@@ -50,7 +51,7 @@ MIN_PART_BYTES = 64 << 10
 _SESSION_COMMAND = EntryKind.SESSION_COMMAND
 
 
-class Batch:
+class BatchRun:
     """Evaluates the first accepted commands, or only an expiry at ``time``.  Made on the event loop."""
 
     def __init__(
@@ -99,7 +100,7 @@ class Batch:
         began = self._stopwatch()
         with self._evaluator.batch():
             if self._commands:
-                with self._suspects.watching():
+                with closing(self._suspects):
                     self._run_commands(until=began + THREAD_SECONDS)
             elif self._is_expiry_due():
                 self._expire()

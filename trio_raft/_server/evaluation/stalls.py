@@ -11,7 +11,7 @@ The journal watches the disk of the log.
 import math
 
 from trio_raft._runtime.environment import Worker, sleep_past_pause
-from trio_raft._server.evaluation.batch import Batch
+from trio_raft._server.evaluation.batch import BatchRun
 from trio_raft._server.machine.evaluator import Evaluator
 from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.raft.core.server import Server
@@ -26,7 +26,7 @@ class StallWatch:
         self._clock = server.environment.clock
         self._since = math.inf
         """When the batch was last known to be sound; infinity without a batch."""
-        self.batch: Batch | None = None
+        self.batch: BatchRun | None = None
 
     def note_waiting(self) -> None:
         self._since = self._clock.now()

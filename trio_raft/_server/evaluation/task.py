@@ -13,7 +13,7 @@ import trio
 
 from trio_raft._calls.tickets import AcceptedTicket
 from trio_raft._errors import MethodFailed
-from trio_raft._server.evaluation.batch import Batch, name_of
+from trio_raft._server.evaluation.batch import BatchRun, name_of
 from trio_raft._server.evaluation.stalls import StallWatch
 from trio_raft._server.evaluation.suspects import Suspects
 from trio_raft._server.machine.evaluator import Evaluator
@@ -102,7 +102,7 @@ class EvaluationTask:
         server = self._server
         evaluation = leadership.evaluation
         time = _present(leadership)
-        batch = Batch(server, leadership, self._evaluator, self._suspects, time, self._expiry_rests_until)
+        batch = BatchRun(server, leadership, self._evaluator, self._suspects, time, self._expiry_rests_until)
         self._stalls.batch = batch
         evaluation.is_running = True
         try:
@@ -129,7 +129,7 @@ class EvaluationTask:
     # ------------------------------------------------------------------------------------ appending
 
     @trio.lowlevel.enable_ki_protection
-    def _append(self, leadership: Leadership, batch: Batch) -> None:
+    def _append(self, leadership: Leadership, batch: BatchRun) -> None:
         server = self._server
         gate = leadership.gate
         leadership.evaluation.seconds = batch.seconds
@@ -148,7 +148,7 @@ class EvaluationTask:
         _note_idle(leadership)
         gate.awaits_expiry |= batch.may_leave_overdue
 
-    def _append_entries(self, leadership: Leadership, batch: Batch) -> None:
+    def _append_entries(self, leadership: Leadership, batch: BatchRun) -> None:
         for entry, command in batch.entries:
             self._server.append_entry(leadership, entry, entry.time)
             if command is not None:

@@ -12,7 +12,7 @@ from trio_raft._errors import one_line
 from trio_raft._sqlite.connections.bound_values import adapts_plain_types, unadaptable
 from trio_raft._sqlite.connections.functions import RandomSource
 from trio_raft._sqlite.connections.record import RAISED, Header, Step, items_in, read_record, steps_in
-from trio_raft._sqlite.connections.tape import Tape, Write, fetch_unread
+from trio_raft._sqlite.connections.tape import Tape, TapedWrite, fetch_unread
 from trio_raft._sqlite.connections.write_connection import WriteConnection
 
 _NO_ANSWER = object()
@@ -80,7 +80,7 @@ class _Player(Tape):
             return "a statement has called the program's SQL functions less often"
         return ""
 
-    def write(self, sql: str) -> Write | None:  # noqa: ARG002
+    def write(self, sql: str) -> TapedWrite | None:  # noqa: ARG002
         return None if self.is_writing else _PlayedWrite(self)  # A collation or a deterministic function may read.
 
     def answer(self, function: Callable[..., Any], *arguments: Any) -> Any:  # noqa: ARG002
@@ -111,7 +111,7 @@ class _Player(Tape):
         return self._random
 
 
-class _PlayedWrite(Write):
+class _PlayedWrite(TapedWrite):
     """Gives SQLite the recorded rows as they are."""
 
     def row(self, parameters: Any) -> Any:

@@ -25,7 +25,7 @@ from trio_raft._sqlite.connections.changes import first_word
 from trio_raft._sqlite.connections.connection import code_of, is_from_module, unmasked
 from trio_raft._sqlite.connections.functions import RandomSource
 from trio_raft._sqlite.connections.record import RAISED, Row
-from trio_raft._sqlite.connections.tape import ROW_WORDS, Tape, Write, fetch_unread, may_write
+from trio_raft._sqlite.connections.tape import ROW_WORDS, Tape, TapedWrite, fetch_unread, may_write
 from trio_raft._sqlite.connections.transactions import TRANSACTION_WORDS
 from trio_raft._sqlite.connections.write_connection import WriteConnection
 
@@ -84,7 +84,7 @@ class Recorder(Tape):
 
     # ------------------------------------------------------------------------------------ as a tape
 
-    def write(self, sql: str) -> Write | None:
+    def write(self, sql: str) -> TapedWrite | None:
         if not issubclass(type(sql), str) or not may_write(sql := str.__str__(sql)):
             return None
         if self.is_writing:
@@ -180,7 +180,7 @@ class Recorder(Tape):
         raise self.db.failure
 
 
-class _RecordedWrite(Write):
+class _RecordedWrite(TapedWrite):
     """Follows one ``execute`` or ``executemany``, and adds each row to the record once SQLite is done with it."""
 
     _tape: Recorder

@@ -44,7 +44,7 @@ def has_returning(sql: str) -> bool:
     return bool(_RETURNING.search(without_quotes(sql)))
 
 
-class Write:
+class TapedWrite:
     """One ``execute`` or ``executemany`` on a tape, as a context manager around the call of ``sqlite3``."""
 
     def __init__(self, tape: "Tape") -> None:
@@ -75,7 +75,7 @@ class Tape:
     is_writing = False
     """Is SQLite compiling or running a taped statement?  False while it waits for a row, or for an answer."""
 
-    def write(self, sql: str) -> Write | None:
+    def write(self, sql: str) -> TapedWrite | None:
         """Return the object that follows a method's statement; None if that only reads.  Raises NotSupportedError."""
         raise NotImplementedError
 
