@@ -58,7 +58,10 @@ def test_a_script_that_only_adds_does_not_wait(why_waits, script):
         ("alter table users rename cents to euros", "renames a table or a column"),
         ("alter table users rename to people", "renames a table or a column"),
         ("alter table users rename cents to euros; update users set euros = 0", "writes to users"),
-        ("alter table users drop column cents; alter table users add column cents default 0", "drops a column of users"),
+        (
+            "alter table users drop column cents; alter table users add column cents default 0",
+            "drops a column of users",
+        ),
         ("drop index by_name", "drops by_name"),
         ("drop view names; create view names as select 1", "drops names"),
         ("create unique index one_name on users (name)", "gives users a unique index"),

@@ -36,7 +36,7 @@ class NewShop(Shop):
 
 
 async def test_a_new_leader_awaits_no_version_from_the_member_that_has_closed(raft_cluster):
-    later = with_migrations(ORDERS, NOTE)
+    later = with_migrations(ORDERS, f"{NOTE}; update orders set note = ''")
     async with raft_cluster(with_migrations(ORDERS), REAL) as cluster:
         old = await cluster.wait_leader()
         await old.propose(Sql.run("select 1"))

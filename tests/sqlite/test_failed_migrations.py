@@ -239,7 +239,7 @@ async def test_a_lone_node_rejects_a_command_that_needs_the_failed_migration(one
     async with one_node(OLD(path)) as node:
         await node.barrier()
     async with one_node(Faulty(path)) as node:
-        with pytest.raises(trio_raft.MethodFailed, match="no column named domain"):
+        with pytest.raises(trio_raft.NotDeployed, match="no column named domain"):
             await node.propose(command)
     async with one_node(Mended(path)) as node:
         await node.propose(command)

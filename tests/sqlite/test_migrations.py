@@ -36,12 +36,12 @@ async def stored(one_node, path):
 
 
 @pytest.mark.slow
-async def test_a_new_migration_runs_once_all_members_have_it(raft_cluster):
+async def test_a_migration_that_converts_runs_once_all_members_have_it(raft_cluster):
     async with raft_cluster(with_migrations(FIRST)) as cluster:
         await (await cluster.wait_leader()).propose(Sql.run("insert into t values (1)"))
         for name in cluster.nodes:
             assert await cluster.nodes[name].query(COLUMNS) == [("n",)]
-            await cluster.deploy(with_migrations(FIRST, SECOND), name)
+            await cluster.deploy(with_migrations(FIRST, f"{SECOND}; update t set n = n"), name)
             await trio.sleep(5)
         for name in cluster.nodes:
             assert await cluster.nodes[name].query(Sql.rows("select * from t")) == [(1, "none")]
@@ -85,7 +85,7 @@ async def test_a_member_that_replays_the_log_with_an_edited_migration_stops(one_
 async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
     """It must not log its own hash beside that of the last leader, because no class would pass both."""
     draft = with_migrations(FIRST, "alter table t add m default 1", "-- Only equal versions compare their scripts.")
-    final = with_migrations(FIRST, "alter table t add m default 2")
+    final = with_migrations(FIRST, "alter table t add m; update t set m = 2")
     async with raft_cluster(with_migrations(FIRST), ClusterSettings(snapshots=trio_raft.Snapshots())) as cluster:
         cluster.expect_divergence()
         cluster.expect_failure("n3", trio_raft.StateMachineError)

@@ -283,7 +283,9 @@ async def test_an_addition_that_fails_leaves_the_earlier_build_in_force():
         await cluster.deploy(BadlyTaxed)
         with pytest.raises(NotDeployed, match="no column named tax"):
             await sell(cluster, canary)
-        await cluster.deploy(Taxed, canary)
+        await cluster.deploy(Taxed, canary)  # Its script would stop the two others.
+        assert "migrations of the members differ" in (await problems_of(cluster, old))["version_held_back", old].text
+        await cluster.deploy(Taxed, *(each for each in cluster.ids if each != canary))
         assert await sell(cluster, canary) == 11
 
 
@@ -301,7 +303,9 @@ async def test_an_edit_beside_a_conversion_is_refused_and_never_runs_before_it()
         with pytest.raises(NotDeployed, match="the new code of sell cannot run"):
             await leader.propose(Cents.sell())
         assert await leader.propose(Cents.count()) == 1
-        assert "because migration 2 writes to sales" in (await problems_of(cluster, first))["version_held_back", old].text
+        assert (
+            "because migration 2 writes to sales" in (await problems_of(cluster, first))["version_held_back", old].text
+        )
         await cluster.start(old)
         await trio.sleep(2)
         await sell(cluster, old)
@@ -311,12 +315,12 @@ async def test_an_edit_beside_a_conversion_is_refused_and_never_runs_before_it()
 @simulated
 async def test_a_learner_deploys_once_it_is_a_voter():
     """(D1)"""
-    async with shop() as (cluster, old, *_):
+    async with shop() as (cluster, _, old, _):
         await cluster.kill(old)
         await cluster.deploy(Taxed, old)  # Only so that the new member gets this class.
         learner = await cluster.start_new()
         leader = await cluster.wait_leader()
-        address = cluster.nodes[learner].config.address
+        address = f"{learner}:1"
         await leader.add_member(learner, address, voter=False)
         await trio.sleep(1)
         assert await sell(cluster, learner) == 10

@@ -22,8 +22,8 @@ for all members (``deploys/version_switch.py``).
     DEPLOYED    has started as a deploy.  As the leader, it runs its migrations, and logs that its build is in force
     IN_FORCE    has the build in force.  If no voter has that any more, each build counts as it
     STAND_IN    has another build.  It runs no command before it has heard that no higher rank can lead
-    UNFIT       lacks its tables, because its migration waits or has failed.  As the leader, it runs only the commands
-                that the earlier build runs alike, or that test the version (D3)
+    UNFIT       lacks its tables: its migration waits, has failed, or another voter has a different one.  As the leader,
+                it runs nothing that a waiting migration might convert again (D3)
 
 A deploy that only removes commands is a STAND_IN while they are still called and served.  So a rollback fails no call.
 

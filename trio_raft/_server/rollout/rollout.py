@@ -45,7 +45,8 @@ class Rollout:
         self._start: ChangedStart | None = None
         self._settled = trio.Event()
         self._began_at = LogIndex(0)
-        self._leaders_build = ""
+        self._verdict = BuildVerdict("")
+        """The last one that a leader has sent."""
         self._at_ease_in = Term(0)
         """The term whose leader may get this follower's commands: it has the same build, or will not hand over."""
         self._gave_up_in = Term(0)
@@ -90,7 +91,7 @@ class Rollout:
         """The deploy in force.  While the log has none, its build is the one that this member last knew to lead."""
         if self.logged.build:
             return self.logged
-        return Deploy(self.build if self._start is None else self._start.replaced or self._leaders_build or self.build)
+        return Deploy(self.build if self._start is None else self._start.replaced or self._verdict.build or self.build)
 
     @property
     def may_add(self) -> bool:
@@ -111,6 +112,7 @@ class Rollout:
             build=self.build,
             version=server.versions.code.announced,
             may_add=self.may_add,
+            scripts=server.versions.tables.due,
             can_lead=is_serving and server.may_campaign(),
             applied=server.state.last_applied,
             start=self._start,
@@ -140,7 +142,7 @@ class Rollout:
         is_at_ease = verdict is None or verdict.keeps_lead or verdict.build == self.build or self._gave_up_in == term
         self._at_ease_in = term if is_at_ease else Term(0)
         if verdict is not None:
-            self._leaders_build = verdict.build
+            self._verdict = verdict
             if verdict.is_settled:
                 self.settle()
         if was_holding != self.holds_commands:
@@ -164,18 +166,22 @@ class Rollout:
         server = self._server
 
         def is_due() -> bool:
-            return server.lacks_migrations and self.may_add and not server.closed
+            can_apply = server.trust.may.apply and server.journal.full is None and not server.closed
+            return server.lacks_migrations and self.may_add and can_apply
 
-        def is_own_build_leading() -> bool:
-            return server.leadership is not None or (bool(server.state.leader) and self._leaders_build == self.build)
-
-        await self._wait_while(lambda: is_due() and self.holds_commands and not is_own_build_leading())
-        # As long as an index takes.  But a leader that is no deploy runs no migration.
-        while is_due() and is_own_build_leading() and (self._start is not None or self.in_force.build == self.build):
-            await server.change_lot.park()
-        while server.lacks_migrations and server.is_behind and server.trust.may.apply and not server.closed:
-            await server.change_lot.park()
+        await self._wait_while(lambda: is_due() and server.leadership is None and self.holds_commands)
+        while is_due() and (self._is_led_by_own_build() or server.is_behind):  # As long as an index takes.
+            with server.environment.clock.move_on_after(server.config.timeouts.heartbeat_interval):
+                await server.change_lot.park()
         return not server.lacks_migrations
+
+    def _is_led_by_own_build(self) -> bool:
+        """Has the leader this member's build, which is in force or about to be?"""
+        server = self._server
+        if server.leadership is not None:
+            return self.ranks(server.leadership)[server.node_id] >= Rank.IN_FORCE
+        is_heard = not server.election_timer.leader_is_silent()
+        return is_heard and self._verdict.build == self.build and self._verdict.is_in_force
 
     async def _wait_while(self, condition: Callable[[], bool]) -> None:
         """Wait for a handover to this member, which first has to catch up.  Not always a Trio checkpoint."""
@@ -195,10 +201,12 @@ class Rollout:
         if not self.is_on:
             return None
         offer = leadership.followers[member].build_offer if member in leadership.followers else None
+        is_in_force = self._is_led_by_own_build()
         if offer is None or self._server.state.last_applied < leadership.no_op_index:
-            return BuildVerdict(self.build)
+            return BuildVerdict(self.build, is_in_force=is_in_force)
         keeps_lead = offer.build == self.build or member not in self.successors(leadership)
-        return BuildVerdict(self.build, keeps_lead, is_settled=not rules.is_deploy(offer, self.in_force))
+        is_settled = not rules.is_deploy(offer, self.in_force)
+        return BuildVerdict(self.build, keeps_lead=keeps_lead, is_settled=is_settled, is_in_force=is_in_force)
 
     def ranks(self, leadership: "Leadership") -> dict[ServerId, Rank]:
         """The ranks of this leader, and of the other voters that answer."""

@@ -56,7 +56,8 @@ def ranks(
 
     def rank(member: ServerId, offer: BuildOffer) -> Rank:
         has_tables = offer.version <= version
-        if has_tables or offer.may_add:
+        is_contested = any(each is not None and _have_other_scripts(offer, each) for each in voters.values())
+        if has_tables or (offer.may_add and not is_contested):
             if is_deploy(offer, in_force) and member not in deferred:
                 return Rank.DEPLOYED
             if offer.build == in_force.build or is_vacant:
@@ -64,6 +65,12 @@ def ranks(
         return Rank.STAND_IN if has_tables else Rank.UNFIT
 
     return {member: rank(member, offer) for member, offer in voters.items() if offer is not None}
+
+
+def _have_other_scripts(one: BuildOffer, other: BuildOffer) -> bool:
+    """Have both a new migration with one number, but not the same?  Running either would stop the other member."""
+    ours, theirs = (dict(enumerate(each.scripts, each.version - len(each.scripts))) for each in (one, other))
+    return any(theirs.get(number, script) != script for number, script in ours.items())
 
 
 def only_removes(commands: Set[str], served: Set[str], in_use: Set[str]) -> bool:
