@@ -61,7 +61,7 @@ async def test_no_command_runs_on_edited_rows(one_node, path, statement):
             node.submit_nowait(Bank.open("bob", 0))
             await trio.sleep_forever()
     async with one_node(Bank(path)) as node:
-        assert await node.query(Bank.balances()) == {"ada": 10, "bob": 0}
+        assert await node.query(Bank.balances()) == {"ada": 10}  # A command that has not run is not logged.
 
 
 async def test_an_edit_just_before_the_close_is_undone(one_node, path):
