@@ -10,7 +10,7 @@ from typing import Any
 from trio_raft._calls.method_results import RecordedResult
 from trio_raft._calls.outcome_codec import OutcomeCodec, is_rejection, rejection_in
 from trio_raft._calls.published import Published
-from trio_raft._errors import CannotApply, MethodFailed
+from trio_raft._errors import EffectsDiffer, MethodFailed
 from trio_raft._runtime.topics import EVERY_TOPIC, applying
 from trio_raft._server.applying.outbox import COMMAND, MessageOutbox
 from trio_raft._sqlite.connections.player import RecordDiffers
@@ -26,12 +26,12 @@ def apply_effects(
 ) -> object:
     """Write, publish and notify as the leader has recorded.  Returns the recorded result, or raises the rejection.
 
-    Raises CannotApply if a statement goes otherwise here, and MethodFailed for a violated deferred foreign key.
+    Raises EffectsDiffer if a statement goes otherwise here, and MethodFailed for a violated deferred foreign key.
     """
     outcome, record, messages, topics = Effects.decode(entry.command.effects)
     result = _result_in(outcome, entry.command.name, codec)
     if record is not None and entry.index > writer.applied:  # A leader may still have the writes of its dry run.
-        _write(writer, entry, record, result)
+        write_record(writer, entry, record, result)
     if messages and outbox is not None:
         step = entry.index, COMMAND
         outbox.steps[step] = [Published(topic, data, (*step, number)) for topic, data, number in messages]
@@ -51,11 +51,13 @@ def _result_in(outcome: bytes, name: str, codec: OutcomeCodec[Any]) -> RecordedR
     return Raised(rejection_in(outcome)) if is_rejection(outcome) else RecordedResult(name, outcome, codec=codec)
 
 
-def _write(writer: Writer, entry: Committed[Recorded], record: bytes, result: object) -> None:
+def write_record(writer: Writer, entry: Committed[Recorded], record: bytes, result: object = None) -> None:
+    """Repeat the SQL of a record.  Raises EffectsDiffer, and MethodFailed for a violated deferred foreign key."""
     try:
         writer.replay(entry, record, result)
     except sqlite3.IntegrityError as error:  # From the commit, and so alike on all members.
         raise MethodFailed(entry.command.name, type(error).__name__, str(error)) from None
     except (RecordDiffers, sqlite3.Error) as error:
-        problem = f"the SQL of entry {entry.index} goes otherwise here than on the leader: {error}"
-        raise CannotApply(problem, "Give this member the leader's SQLite, functions and state") from None
+        what = f"the SQL of {entry.command.name} in entry {entry.index} of term {entry.term}"
+        problem = f"{what} goes otherwise here than on its leader: {error.args[0]}"
+        raise EffectsDiffer(problem, "Use the SQLite, SQL functions and collations which that leader had") from None

@@ -58,7 +58,7 @@ def check_member(trust, past):
         is_able = condition is ApplyCondition.ABLE
         require(is_able or not may.apply, Broken.UNABLE_APPLIES)
         # Calls wait at a waiting member, which answers none before it applies entries again.
-        if past.is_outvoted or condition in (ApplyCondition.REFUSED, ApplyCondition.HALTED):
+        if past.is_outvoted or condition not in (ApplyCondition.ABLE, ApplyCondition.WAITING):
             require(not (may.serve or may.answer), Broken.FENCED_SERVES)
         else:
             require(may.serve, Broken.NO_SERVICE)

@@ -2,6 +2,7 @@
 
 Raft makes the logs equal, but not the states: a command may read a clock, or a deploy may change what it does.  So
 members compare their states, and one that differs from a majority is *fenced*: it serves no reads and no commands.
+So is a database's member on which a leader's SQL goes otherwise.  It halts there, whoever of the two is wrong.
 
 A fenced member still votes and stores entries.  That is safe, because a vote or an acknowledgement speaks only of the
 log, and the log is right whatever the program has computed from it.  It is also needed.  A bad deploy may fence one of

@@ -26,6 +26,11 @@ MANUAL_WAY = "follow docs/runbook.md, 'The manual way'"
 _ASK_AGAIN = "run trio-raft status again in a few seconds"
 _GO_BACK = "stop the writers, and then go back to the earlier code, Python and libraries on every member"
 _REFUSED_REPLAY = "docs/runbook.md, 'A refused replay'"
+SAME_SQL = "the leader's version of SQLite, SQL functions and collations"
+REJECT_EFFECTS = (
+    "reject the entry on every member, which loses the writes from there on (docs/runbook.md, 'A command that stops "
+    "or hangs members')"
+)
 
 _OF_DEPLOY = ("mixed_code", "version_held_back", "paused")
 """The problems whose usual remedy is to finish a deploy, which must wait while states differ."""
@@ -33,6 +38,11 @@ _OF_DEPLOY = ("mixed_code", "version_held_back", "paused")
 
 def is_fenced(report: StatusReply) -> bool:
     return any(each.code == "fenced" for each in report.problems)
+
+
+def has_other_effects(report: StatusReply) -> bool:
+    """Has the member halted because the effects of an entry go otherwise than on its leader?"""
+    return report.condition == ApplyCondition.DIFFERS.value
 
 
 def trust_of(report: StatusReply) -> Trust:
@@ -89,6 +99,10 @@ class Advisor:
         return sorted(name for name, each in self._reports.items() if each.condition == ApplyCondition.HALTED.value)
 
     @property
+    def _differing(self) -> list[ServerId]:
+        return sorted(name for name, each in self._reports.items() if has_other_effects(each))
+
+    @property
     def _outvoted_stores(self) -> list[ServerId]:
         """The fenced members of a plain store.  Only they report a trust, but no condition, which is a guard's."""
         reports = self._reports
@@ -128,7 +142,8 @@ class Advisor:
     def _last_resort(self) -> ServerId | None:
         """The member whose ``unfence`` would end a standstill; None if there is no standstill, or no such member."""
         fenced = self._fenced if self._is_at_standstill else {}
-        willing = [each for each in fenced if each not in self._halted and not fenced[each].has_refused_edit]
+        halted = {*self._halted, *self._differing}
+        willing = [each for each in fenced if each not in halted and not fenced[each].has_refused_edit]
         able = filter(self._is_within_reach, willing)
         return min(able, key=lambda each: not permissions(trust_of(fenced[each])).serve, default=None)
 
@@ -174,6 +189,8 @@ class Advisor:
             steps.append(f"If they refuse that code too, see {_REFUSED_REPLAY}")
         elif self._halted:
             steps = [f"Stop any deploy, and first follow the remedy for {self._halted[0]}, which has halted"]
+        elif self._differing:
+            steps = self._for_other_effects(next_step)
         elif silent := sorted(set(self._configuration.members) - set(reports)):
             steps = [f"Stop any deploy, and delete nothing. First bring back {', '.join(silent)} with unchanged code"]
             steps.append(f"Then {next_step}")
@@ -190,6 +207,23 @@ class Advisor:
         if member := self._last_resort:
             steps.append(f"Only if that does not help, run this on {member}: trio-raft unfence")
         return ". ".join(steps)
+
+    def _for_other_effects(self, repair: str) -> list[str]:
+        """The steps for members that have halted at a leader's SQL.  Only the others have the writes since."""
+        reports = self._reports
+        silent = ", ".join(sorted(set(self._configuration.members) - set(reports)))
+        running = [reports[each] for each in self._voters if each in reports]
+        has_no_state = all(has_other_effects(each) or each.has_refused for each in running)
+        steps = ["Stop any deploy, and delete nothing"]
+        if silent:
+            steps.append(f"First bring back {silent} with unchanged code and files")
+        steps.append(f"Check that {', '.join(self._differing)} can use {SAME_SQL}")
+        steps.append("If not, correct that, and restart one member at a time")
+        if silent or not has_no_state:
+            steps.append(f"If a member stays fenced, {repair}")
+        if has_no_state:
+            steps.append(f"Only if no member can ever apply that entry, {REJECT_EFFECTS}")
+        return steps
 
     def _may_refuse(self, voter: ServerId) -> bool:
         """Has ``voter`` refused its replay, or may it still?  Once all voters have, no repair can run.

@@ -22,8 +22,12 @@ _MAX_SQL_CHARS = 300
 class RecordDiffers(BaseException):
     """A replay has gone otherwise than the recorded run, so this member's database, SQLite or functions differ.
 
-    No ``except Exception`` takes it for the failure of a method.
+    No ``except Exception`` takes it for the failure of a method.  The first argument says how, and a second one may
+    quote the SQL, which can hold the program's data.
     """
+
+    def __str__(self) -> str:
+        return ": ".join(self.args)
 
 
 def replay(db: WriteConnection, record: bytes) -> None:
@@ -53,7 +57,7 @@ class _Player(Tape):
         for step in steps:
             self._answers = items_in(step.answers) if step.answers else iter(())
             if difference := self._run(step):
-                raise RecordDiffers(f"{difference}: {one_line(step.sql, longest=_MAX_SQL_CHARS)}")
+                raise RecordDiffers(difference, one_line(step.sql, longest=_MAX_SQL_CHARS))
         self._answers = outer
 
     def _run(self, step: Step) -> str:

@@ -20,7 +20,7 @@ from trio_raft._calls.leader_calls import PauseWrites, TransferLeadership
 from trio_raft._errors import NoLeader, ProtocolError, TransferFailed
 from trio_raft._rules.repair import Situation, Step, last_of_a_tie, next_step, recommended
 from trio_raft._rules.trust import ApplyCondition, Trust
-from trio_raft._server.divergence.advice import is_fenced, trust_of
+from trio_raft._server.divergence.advice import has_other_effects, is_fenced, trust_of
 from trio_raft._server.divergence.refusal import obey
 from trio_raft._server.divergence.repair.facts import applies, code_difference, facts_at, is_taking
 from trio_raft._server.divergence.repair.wording import NOT_DETERMINISTIC, refusal_text, why_not_kept
@@ -226,7 +226,7 @@ class Repair:
         before = index if applies(answers.reports[member]) else 0  # An earlier order accepts an earlier snapshot.
 
         def has_taken(now: Answers, report: StatusReply) -> bool:
-            if not applies(report):
+            if not applies(report) and not has_other_effects(report):
                 if now.leader not in (None, *right, member):
                     raise ValueError(f"{now.leader} leads now, and has the wrong state. Repair again")
                 return False

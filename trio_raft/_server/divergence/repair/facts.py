@@ -11,7 +11,7 @@ from trio_raft._rules.log import Log
 from trio_raft._rules.repair import Facts
 from trio_raft._rules.trust import ApplyCondition, Finding, Trust
 from trio_raft._server.deploys.builds import Build
-from trio_raft._server.divergence.advice import is_fenced, trust_of
+from trio_raft._server.divergence.advice import has_other_effects, is_fenced, trust_of
 from trio_raft._server.divergence.digests import report_key
 from trio_raft._server.status.comparing import digests_at, finding_at, mixed_code, parts_at, scheme_of
 from trio_raft._server.status.gathering import Answers
@@ -39,6 +39,7 @@ def facts_at(
             is_chosen=trust_of(report) is Trust.CHOSEN,
             is_fenced=is_fenced(report),
             has_refused=report.has_refused,
+            has_halted=has_other_effects(report),
             is_taking=is_taking(report),
             doubted_at=report.doubted_at,
             differed_from=min(_differences(answers, member, alike, log), default=None),
@@ -93,7 +94,7 @@ def applies(report: StatusReply) -> bool:
 
 def is_taking(report: StatusReply) -> bool:
     """Does the member wait for another's state only because a repair has ordered that?"""
-    return not applies(report) and not report.has_refused
+    return not (applies(report) or report.has_refused or has_other_effects(report))
 
 
 def code_difference(answers: Answers) -> str:

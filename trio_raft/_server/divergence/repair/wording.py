@@ -17,21 +17,47 @@ from trio_raft._rules.repair import (
     recommended,
     soundest,
 )
-from trio_raft._server.divergence.advice import MANUAL_WAY
+from trio_raft._server.divergence.advice import MANUAL_WAY, REJECT_EFFECTS, SAME_SQL
 from trio_raft._server.divergence.repair.facts import can_all_load, code_difference, with_other_code
 from trio_raft._server.status.gathering import Answers
 from trio_raft._types.figure import size_text
 from trio_raft._types.messages import ServerId
 
 NOT_DETERMINISTIC = (
-    "a command is probably not deterministic, or uses a value or library that differs between the members. Their "
-    "logs, or trio_raft.testing.check_machine, may name it"
+    "a class's command or a database's SQL function is probably not deterministic, or uses a value or library that "
+    "differs between the members. Their logs, or trio_raft.testing.check_machine, may name it"
 )
 _NO_EVIDENCE = (
-    "A repair cannot tell which is right. If a command reads a clock or a random value, any state will do. Otherwise "
-    "keep one that is undamaged, and has run the right code (docs/runbook.md, 'Look at a member's state')"
+    "A repair cannot tell which is right. If a class's command reads a clock or a random value, any state will do. "
+    "Otherwise keep one that is undamaged, and has run the right code (docs/runbook.md, 'Look at a member's state')"
+)
+_LACK_WRITES = (
+    "{halted} cannot repeat a leader's SQL, and so cannot have the writes since. If that leader's rows were damaged, "
+    "a repair spreads the damage. Each member first saves its state, so afterwards copy any lost rows from there "
+    "(docs/runbook.md, 'Look at a member's state')"
 )
 _AFTER_RESTART = "with the accept_code that its start may ask for, and repair again"
+
+_WITHOUT_CHOICE = {
+    Refusal.INCOMPARABLE: (
+        "the states cannot be compared, because the members' code differs. Finish the deploy, and try again"
+    ),
+    Refusal.CANNOT_REPLACE: f"a repair needs guards_state, snapshots and a log store with write_notes, so {MANUAL_WAY}",
+    Refusal.ALL_REFUSED: (
+        "every member has refused its replay. Go back to the earlier code on all of them, and run status"
+    ),
+    Refusal.ALL_HALTED: (
+        f"no voter can apply the log. Restart each with {SAME_SQL}. Only if no member can ever apply the entry that "
+        f"status names, {REJECT_EFFECTS}"
+    ),
+    Refusal.HALTS_AGAIN: (
+        "{member} has taken the right state, but a leader's SQL goes otherwise on it again. Restart it with "
+        f"{SAME_SQL}. If a member stays fenced, repair again"
+    ),
+    Refusal.DIFFERS_IN_PAUSE: (
+        "the states differ again even in a pause. Give all members the same code, and repair again"
+    ),
+}
 
 
 def refusal_text(now: Situation, step: Step, answers: Answers, likely_cause: str = "") -> str:
@@ -41,12 +67,10 @@ def refusal_text(now: Situation, step: Step, answers: Answers, likely_cause: str
     """
     member = step.member
     match step.refusal:
-        case Refusal.INCOMPARABLE:
-            return "the states cannot be compared, because the members' code differs. Finish the deploy, and try again"
-        case Refusal.CANNOT_REPLACE:
-            return f"a repair needs guards_state, snapshots and a log store with write_notes, so {MANUAL_WAY}"
-        case Refusal.ALL_REFUSED:
-            return "every member has refused its replay. Go back to the earlier code on all of them, and run status"
+        case Refusal() if step.refusal in _WITHOUT_CHOICE:
+            return _WITHOUT_CHOICE[step.refusal].format(member=member)
+        case Refusal.TIE if halted := [name for name, each in now.members.items() if each.has_halted]:
+            text = _LACK_WRITES.format(halted=", ".join(halted))
         case Refusal.TIE:
             text = f"the states differ, and no majority shares one{likely_cause}"
         case Refusal.CONTESTED if member and now.members[member].is_chosen:
@@ -64,8 +88,6 @@ def refusal_text(now: Situation, step: Step, answers: Answers, likely_cause: str
             return (
                 f"{member} needs about {needed} of free disk space for copies of the state. Free that, and repair again"
             )
-        case Refusal.DIFFERS_IN_PAUSE:
-            return "the states differ again even in a pause. Give all members the same code, and repair again"
         case _:
             return _of_pause(now, step, answers)
     return "\n".join([*_choice_lines(now, answers), f"{text}. {_how_to_choose(now, answers)}"])
@@ -75,6 +97,8 @@ def why_not_kept(member: Facts) -> str:
     """Why the member's state cannot stay; empty if it can."""
     if member.has_refused:
         return "it refused its replay"
+    if member.has_halted:
+        return "it has halted, and lacks the later writes"
     if member.is_taking:
         return "an earlier repair is replacing its state"
     if member.is_copy:
