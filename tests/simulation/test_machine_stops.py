@@ -111,10 +111,16 @@ class FailingDatabase(trio_raft.ReplicatedSQLite):
     fail = Fails.__dict__["fail"]
 
 
-@pytest.mark.parametrize("machine", [FailingClass, pytest.param(FailingDatabase, marks=pytest.mark.soak)])
-def test_only_faults_of_the_host_stop_a_class(machine):
+def test_only_an_exit_stops_the_leader_of_a_database():
+    failure = failure_of(FailingDatabase, map(FailingDatabase.fail, ["memory", "import", "disk", "exit"]))
+    assert "command 4 of 4" in str(failure)
+    assert str(failure).count(", in fail: raise {") == 1
+    assert "end the leader's node" in str(failure)
+
+
+def test_only_faults_of_the_host_stop_a_class():
     kinds = ["key", "memory", "import", "timeout", "disk", "group", "exit", "missing", "recursion"]
-    failure = failure_of(machine, map(machine.fail, kinds))
+    failure = failure_of(FailingClass, map(FailingClass.fail, kinds))
     assert numbers_in(failure) == [2, 3, 5, 6, 7]
     assert str(failure).count(", in fail: raise {") == 5
     assert "a fault of its host" in str(failure)

@@ -4,6 +4,7 @@ import gc
 import random
 import sqlite3
 import time
+import uuid
 from contextlib import suppress
 
 import pytest
@@ -12,6 +13,7 @@ import trio
 import trio_raft
 from tests.sqlite.bank import CLOSED, TOTAL, Bank, NewBank
 from tests.sqlite.machines import Sql
+from tests.support.formats import held_at
 from trio_raft import command, query
 from trio_raft.testing import (
     ClusterSettings,
@@ -39,36 +41,86 @@ class Notes(trio_raft.ReplicatedSQLite):
 
     @command
     def add(self, text: str) -> None:
-        self.db.execute("insert into notes (text) values (?)", (self.stored(text),))
+        self.db.execute("insert into notes (text) values (?)", (text,))
         self.db.execute("insert or ignore into tags values (?)", (text[0],))
         if self.entry.version > 2:
             self.db.execute("insert into search values (?)", (text,))
-
-    def stored(self, text):
-        return text
 
     @query
     def find(self, word: str) -> list[str]:
         return [row["text"] for row in self.db.execute("select text from search(?)", (word,))]
 
 
-class Stamped(Notes):
-    allows_host_values = True
+class Computed(trio_raft.ReplicatedSQLite):
+    """Each member calls ``stored``."""
 
+    migrations = ["create table notes (text)"]
+
+    def connection_opened(self, db):
+        db.create_function("stored", 1, self.stored, deterministic=True)
+
+    @command
+    def add(self, text: str) -> None:
+        self.db.execute("insert into notes values (stored(?))", (text,))
+
+
+class Stamped(Computed):
     def stored(self, text):
         return f"{text} {time.time()}"
 
 
-class Drawn(Notes):
-    allows_host_values = True
-
+class Drawn(Computed):
     def stored(self, text):
         return f"{text} {random.random()}"
 
 
-class Joined(Notes):
+class Joined(Computed):
     def stored(self, text):
         return " ".join(set(text.split()))
+
+
+class StampedSwitch(Sql):
+    migrations = ["create table notes (text)"]
+
+    def switch_version(self, entry):
+        self.db.execute("insert into notes values (?)", (time.time(),))
+
+
+HANDED_OVER = []
+
+
+class HandsOverToItsFunction(Computed):
+    def stored(self, _):
+        return HANDED_OVER.pop()
+
+    @command
+    def add(self, text: str) -> None:
+        HANDED_OVER.append(text)
+        super().add("")
+
+
+RUNS = []
+
+
+class Tickets(trio_raft.ReplicatedSQLite):
+    """Its command and its expiry use whatever their host has."""
+
+    migrations = ["create table tickets (id, word, ends); create table ended (id, at)"]
+
+    @command
+    def add(self, text: str) -> str:
+        RUNS.append(text)
+        ticket = uuid.uuid4().hex
+        for word in set(text.split()):
+            self.db.execute("insert into tickets values (?, ?, ?)", (ticket, word, self.entry.time + random.random()))
+        return f"{ticket} {time.time()}"
+
+    def next_expiry(self):
+        return self.db.execute("select min(ends) from tickets").fetchone()[0]
+
+    def expire(self, now):
+        self.db.execute("insert into ended select id, ? from tickets where ends <= ?", (time.time(), now))
+        self.db.execute("delete from tickets where ends <= ?", (now,))
 
 
 class Unordered(trio_raft.ReplicatedSQLite):
@@ -128,6 +180,26 @@ def test_check_machine_passes_a_correct_database(machine, commands, hash_seeds):
 
 
 @pytest.mark.slow
+def test_check_machine_runs_each_command_once_and_lets_it_use_its_host(hash_seeds):
+    hash_seeds(1)
+    RUNS.clear()
+    check_machine(Tickets, [Tickets.add(WORDS), Tickets.add("b"), Tickets.add("c")])
+    assert RUNS == [WORDS, "b", "c"]
+
+
+def test_check_machine_finds_a_clock_in_switch_version():
+    failure = failure_of(StampedSwitch, Sql.run("select 1"))
+    assert "the switch from version 1 to 2" in failure
+    assert "uses a clock" in failure
+
+
+def test_check_machine_finds_sql_that_only_the_leader_can_run():
+    failure = failure_of(HandsOverToItsFunction, HandsOverToItsFunction.add("a"))
+    assert "the SQL of add in entry 2 of term 1 goes otherwise" in failure
+    assert "The followers would halt" in failure
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("machine", "cause"), [(Stamped, "uses a clock"), (Drawn, "uses random numbers")])
 def test_check_machine_names_the_column_and_the_cause(machine, cause):
     failure = failure_of(machine, machine.add("a"))
@@ -138,13 +210,10 @@ def test_check_machine_names_the_column_and_the_cause(machine, cause):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("machine", "place"), [pytest.param(Joined, "].text", marks=pytest.mark.soak), (Unordered, "']._rowid_")]
-)
-def test_check_machine_finds_the_order_of_a_set(machine, place, hash_seeds):
+def test_check_machine_finds_the_order_of_a_set_in_a_function(hash_seeds):
     hash_seeds(2)
-    failure = failure_of(machine, machine.add(WORDS))
-    assert place in failure
+    failure = failure_of(Joined, Joined.add(WORDS))
+    assert "].text" in failure
     assert "the order of a set" in failure
 
 
@@ -161,14 +230,25 @@ def test_check_machine_needs_files():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("machine", "place"), [(Stamped, r"\].text"), (Drawn, r"\].text"), (Shuffled, "_rowid_")])
-def test_the_simulator_names_the_column(machine, place):
+@pytest.mark.parametrize(
+    ("machine", "number", "place"), [(Drawn, 7, r"(?s)\].text.*Only the leader runs"), (Shuffled, 6, "_rowid_")]
+)
+def test_the_simulator_names_the_column(machine, number, place):
     async def scenario():
         async with running_cluster(machine) as cluster:
             await (await cluster.wait_leader()).propose(machine.add(WORDS))
 
-    with pytest.raises(InvariantViolation, match=place):
+    with held_at(number), pytest.raises(InvariantViolation, match=place):
         run(scenario, seed=1)
+
+
+@pytest.mark.slow
+async def test_the_simulator_lets_a_command_use_its_host(raft_cluster, caplog):
+    async with raft_cluster(Tickets) as cluster:
+        for _ in range(6):
+            await cluster.client().propose(Tickets.add(WORDS))
+        await cluster.restart("n3", disk="wiped")
+    assert "from this host" not in caplog.text
 
 
 @pytest.mark.soak

@@ -18,6 +18,16 @@ from trio_raft.testing._world.trace import Trace
 TEST_ALONE = "trio_raft.testing.check_machine tests the state machine alone, and says more."
 """Advice for a state machine that is not deterministic."""
 
+ALL_RUN = (
+    "Only the leader runs a database's commands, but every member runs switch_version, the collations, and the SQL "
+    "functions that are declared deterministic. These must do the same everywhere."
+)
+
+
+def likely_nondeterminism(*, records_effects: bool) -> str:
+    """The probable reason why members have different states after the same entries."""
+    return ALL_RUN if records_effects else "Probably apply() is not deterministic: it uses random numbers or a clock."
+
 
 @attrs.frozen
 class Violation:

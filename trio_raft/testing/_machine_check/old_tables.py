@@ -100,7 +100,7 @@ def _instructions_of(error: BaseException) -> Iterator[tuple[CodeType, int]]:
 def _state_before(replicas: Replicas, index: int) -> Replica:
     replica = replicas.new()
     for earlier, step in enumerate(replicas.timeline.steps[: index - 1], start=1):
-        replica.apply(earlier, step)
+        replica.follow(earlier, step)
     return replica
 
 

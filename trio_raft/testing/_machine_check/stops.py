@@ -7,8 +7,10 @@ import attrs
 
 from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.machine import Replicated
-from trio_raft._errors import MethodFailed, error_text, one_line
+from trio_raft._errors import EffectsDiffer, MethodFailed, error_text, one_line
 from trio_raft._guest import HasGuest
+from trio_raft._sqlite.machine import ReplicatedSQLite
+from trio_raft.testing._checks.violations import ALL_RUN
 from trio_raft.testing._machine_check.timelines import Step, Timeline
 from trio_raft.testing._world.source_lines import place_in, place_of
 
@@ -17,6 +19,7 @@ SHOWN = 300
 
 APPLY = "apply()"
 SWITCH = "switch_version()"
+REPLAY = "the replay of its SQL"
 
 STOPS_CLUSTER = (
     "Every member applies the same command, so the whole cluster would stop. Check a command before you change the "
@@ -30,6 +33,11 @@ NO_EXCEPTION = (
     "Only an Exception can reject a command. SystemExit and its like end the node, so the whole cluster would stop. "
     "Catch it, and raise trio_raft.Rejected."
 )
+STOPS_LEADER = (
+    "Only an Exception can reject a command. SystemExit and its like end the leader's node. Catch it, and raise "
+    "trio_raft.Rejected."
+)
+HALTS_FOLLOWERS = f"The followers would halt. {ALL_RUN} Define all functions and collations in connection_opened."
 EXPIRY_STOPS_CLUSTER = (
     "expire() and next_expiry() have no caller to reject, so the whole cluster would stop. They must accept every "
     "state that commands can make."
@@ -43,7 +51,7 @@ SWITCH_STOPS_CLUSTER = (
     "version, also an empty one."
 )
 SWITCH_FAILS = "The deploy would fail. A migration must accept every state of the earlier version, also an empty one."
-OVER_BUDGET = "Each member would spend the whole budget on such a command, and apply no other entry meanwhile."
+OVER_BUDGET = "The leader would spend the whole budget on such a command, and run no other command meanwhile."
 HANGS = (
     "A member would apply no later entry, so the whole cluster would hang. Bound the work that an argument can cause. "
     "If the call is only slow, pass a larger command_timeout."
@@ -84,6 +92,8 @@ class Stopped(Exception):
 
 
 def stop_for_error(call: MachineCall, error: BaseException, machine: object) -> Stop:
+    if isinstance(error, EffectsDiffer):
+        return Stop(attrs.evolve(call), error.problem, "", HALTS_FOLLOWERS, error)
     problem = shown(error) if is_over_budget(error) else f"{call.method}{call.when} raised {shown(error)}"
     return Stop(attrs.evolve(call), problem, place_of(error), _advice(call, error, machine), error)
 
@@ -111,11 +121,13 @@ def _advice(call: MachineCall, error: BaseException, machine: object) -> str:
     is_class = isinstance(machine.own if isinstance(machine, HasGuest) else machine, Replicated)
     if call.method == SWITCH:
         return SWITCH_FAILS if is_class else SWITCH_STOPS_CLUSTER
+    if call.method == REPLAY:
+        return HALTS_FOLLOWERS
     if call.method != APPLY:
         goes_on = is_class and isinstance(error, Exception) and not is_of_this_host(error)
         return EXPIRY_FAILS if goes_on else EXPIRY_STOPS_CLUSTER
     if not isinstance(error, Exception):
-        return NO_EXCEPTION
+        return STOPS_LEADER if isinstance(machine, ReplicatedSQLite) else NO_EXCEPTION
     if is_over_budget(error):
         return OVER_BUDGET
     return HOST_FAULT if isinstance(machine, Replicated) else STOPS_CLUSTER

@@ -39,6 +39,18 @@ class Step(NamedTuple):
         return "switch_version()" if self.data is None else "apply()"
 
 
+class Record(NamedTuple):
+    """What a database's leader logs for a command or an expiry that has written, or for a switch."""
+
+    at: int
+    """The log index."""
+    time: float
+    version: int
+    name: str
+    data: bytes | None
+    """The SQL with its values; None for a switch, which each member runs."""
+
+
 @attrs.frozen
 class Timeline:
     """A log of commands and version switches that ``check_machine`` applies.  Its first step has index 1."""
@@ -49,6 +61,8 @@ class Timeline:
     """The log index from which ``version`` is in force."""
     earlier_version: int = FIRST_VERSION
     """The state version before ``switch_index``.  Unless it is the first version, the first step switches to it."""
+    records: list[list[Record]] = attrs.Factory(list[list[Record]])
+    """For a database, the records of each step that the check's leader has run so far."""
 
     def version_at(self, index: int) -> int:
         if index >= self.switch_index:
