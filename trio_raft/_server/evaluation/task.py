@@ -12,7 +12,8 @@ Otherwise it is *void*, and its commands stay accepted.
 import trio
 
 from trio_raft._calls.tickets import AcceptedTicket
-from trio_raft._errors import MethodFailed
+from trio_raft._errors import MethodFailed, NotDeployed
+from trio_raft._formats import rules_of
 from trio_raft._server.evaluation.batch import BatchRun, name_of
 from trio_raft._server.evaluation.stalls import StallWatch
 from trio_raft._server.evaluation.suspects import Suspects
@@ -20,7 +21,7 @@ from trio_raft._server.machine.evaluator import Evaluator
 from trio_raft._server.machine.machine_thread import MachineThread
 from trio_raft._server.raft.core.leadership import Leadership
 from trio_raft._server.raft.core.server import Server
-from trio_raft._types.entry import LogIndex, LogTime, record_size, seconds_of
+from trio_raft._types.entry import EntryKind, LogIndex, LogTime, record_size, seconds_of, split_session_command
 
 
 class EvaluationTask:
@@ -36,16 +37,20 @@ class EvaluationTask:
 
     async def run(self, leadership: Leadership) -> None:
         """Run batches until the end of ``leadership`` cancels this.  Raises StorageError and StateMachineError."""
+        has_awaited_switch = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stalls.run, leadership, name="evaluation watch")
             while True:
                 if not self._is_batch_due(leadership):
                     self._release_reads(leadership)
                     await leadership.evaluation.lot.park()
-                elif not self._server.host.records_effects:
-                    self._append_calls(leadership)
-                else:
+                elif self._server.host.records_effects:
                     await self._take_turn(leadership)
+                elif not has_awaited_switch and self._can_all_apply_effects(leadership):
+                    has_awaited_switch = True
+                    await self._await_switch()
+                else:
+                    self._append_calls(leadership)
 
     # ------------------------------------------------------------------------------------ deciding
 
@@ -66,6 +71,19 @@ class EvaluationTask:
         server = self._server
         is_due = server.log_clock.next_expiry() <= seconds_of(_present(leadership))
         return is_due and server.host.records_effects and leadership.transfer is None
+
+    def _can_all_apply_effects(self, leadership: Leadership) -> bool:
+        return rules_of(self._server.common_format(leadership.followers)).records_effects
+
+    async def _await_switch(self) -> None:
+        """Wait briefly for the format with effects, which follows the last member's upgrade unless one is down.
+
+        That member may complete the deploy of a new command, which is written to run only on the leader.
+        """
+        server = self._server
+        with server.environment.clock.move_on_after(server.config.timeouts.heartbeat_timeout):
+            while not server.host.records_effects:
+                await server.change_lot.park()
 
     def _release_reads(self, leadership: Leadership) -> None:
         """Let reads go on if no expiry is due, or if this leader may not run one."""
@@ -121,10 +139,8 @@ class EvaluationTask:
     def _fail(self, leadership: Leadership, command: AcceptedTicket, error: BaseException) -> None:
         """Tell the caller of a command that has raised SystemExit or the like, so that no next leader gets it (L7)."""
         if command in leadership.evaluation.accepted and self._server.leadership is leadership:
-            leadership.evaluation.accepted.remove(command)
-            leadership.pending_bytes -= record_size(len(command.data))
             text = f"it has stopped {self._server.node_id}, and had no effect"
-            command.refuse(MethodFailed(name_of(command.call).decode(errors="replace"), type(error).__name__, text))
+            _refuse(leadership, command, MethodFailed(_method_of(command), type(error).__name__, text))
 
     # ------------------------------------------------------------------------------------ appending
 
@@ -158,8 +174,29 @@ class EvaluationTask:
     def _append_calls(self, leadership: Leadership) -> None:
         """Append the accepted commands without running them, because the cluster is still in an earlier format."""
         for command in [*leadership.evaluation.accepted]:
-            leadership.note_logged(self._server.append(leadership, command.kind, command.data, command.time))
+            if reason := self._why_unfit_as_call(command):
+                _refuse(leadership, command, NotDeployed(reason))
+            else:
+                leadership.note_logged(self._server.append(leadership, command.kind, command.data, command.time))
+        self._server.proposals.admit_waiting(leadership)  # After refusals alone, no entry would be applied.
         self._server.change_lot.unpark_all()
+
+    def _why_unfit_as_call(self, command: AcceptedTicket) -> str:
+        if command.kind is not EntryKind.COMMAND:
+            command_id, _ = split_session_command(command.data)
+            if not command_id.sequence or not self._server.sessions.is_new(command_id):
+                return ""  # No member runs it (C1).
+        return self._server.host.unfit_as_calls.get(_method_of(command), "")
+
+
+def _method_of(command: AcceptedTicket) -> str:
+    return name_of(command.call).decode(errors="replace")
+
+
+def _refuse(leadership: Leadership, command: AcceptedTicket, error: Exception) -> None:
+    leadership.evaluation.accepted.remove(command)
+    leadership.pending_bytes -= record_size(len(command.data))
+    command.refuse(error)
 
 
 def _present(leadership: Leadership) -> LogTime:
