@@ -44,6 +44,7 @@ async def go_back(cluster, program, running):
     assert await problems(leader, "fenced") == {}
 
 
+@pytest.mark.usefixtures("in_format_6")
 @both_kinds
 @pytest.mark.parametrize(("size", "dead"), [(3, ["n3"]), (5, ["n5"]), (5, ["n4", "n5"])])
 async def test_the_running_members_go_back_if_the_others_cannot_return(raft_cluster, program, size, dead):

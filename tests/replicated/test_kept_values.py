@@ -16,8 +16,8 @@ import pydantic
 import pytest
 
 import trio_raft
-from trio_raft import ConfigurationError, Rejected, Replicated, ReplicatedSQLite, command
-from trio_raft._server.machine.lifetime import describe_machine
+from trio_raft import ConfigurationError, Rejected, Replicated, command
+from trio_raft._classes.host import ClassHost
 from trio_raft.store import StoreMachine
 from trio_raft.testing import MachineCheckFailed, check_machine
 
@@ -139,14 +139,6 @@ class Copies(Shop):
             self.names.append(name)
 
 
-class Inserts(ReplicatedSQLite):
-    migrations = ["create table sales (id text)"]
-
-    @command
-    def run(self) -> None:
-        self.db.execute("insert into sales values (?)", (str(uuid.uuid4()),))  # Inserts
-
-
 REPLACEMENTS = {
     Stamps: "self.entry.time;",
     ThroughHelpers: "self.entry.time;",
@@ -160,7 +152,6 @@ REPLACEMENTS = {
     Pops: "sorted() or min()",
     Lists: "sorted() or min()",
     Copies: "sorted() or min()",
-    Inserts: "self.entry.uuid();",
 }
 
 
@@ -170,11 +161,11 @@ async def start(config, machine):
 
 
 @pytest.mark.parametrize("cls", REPLACEMENTS)
-async def test_the_refusal_names_the_line_and_the_replacement(config, tmp_path, cls):
+async def test_the_refusal_names_the_line_and_the_replacement(config, cls):
     lines, _ = inspect.getsourcelines(inspect.getmodule(cls))
     [number] = [number for number, line in enumerate(lines, 1) if line.endswith(f"# {cls.__name__}\n")]
     with pytest.raises(ConfigurationError) as refusal:
-        await start(config, cls(tmp_path / "shop.db") if cls is Inserts else cls())
+        await start(config, cls())
     found, advice = str(refusal.value).split(". ")
     assert f"{cls.__name__}.{'expire' if cls is Expires else 'run'} keeps" in found
     assert f"{__file__}:{number}," in found
@@ -351,7 +342,8 @@ def check_source(load):
             body=textwrap.indent(body, " " * 8),
         )
         app = load(source, others)
-        describe_machine((app(":memory:") if is_database else app())._raft_host())
+        host = (app(":memory:") if is_database else app())._raft_host()
+        ClassHost.require_choices(host)  # A database heeds the same findings, but only while its log has calls.
 
     return check
 

@@ -5,11 +5,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 import trio_raft
-from tests.sqlite.conftest import in_format_6
 from tests.support.ports import held_ports
 from trio_raft import MethodFailed, recovery
 
-__all__ = ["in_format_6"]
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,6 @@ import trio_raft
 from tests.advice.test_refused_rebuilds import other_causes
 from tests.replicated.conftest import config, short_first_start
 from tests.replicated.deploys import DEARER, OLD, three_members
-from tests.sqlite.conftest import in_format_6
 from tests.storage.support import commands
 from tests.tools.faults import FailingFiles
 from tests.tools.support import add_snapshot, contents, flip, is_only_reserved, make_directory, start_of
@@ -28,7 +27,7 @@ from trio_raft._types.entry import EntryKind, log_time, make_entry
 from trio_raft.abc import Append, Compact, SaveVote
 from trio_raft.store import StoreMachine, use_store
 
-__all__ = ["config", "in_format_6", "short_first_start"]
+__all__ = ["config", "short_first_start"]
 
 pytestmark = pytest.mark.usefixtures("shared_parser")
 
