@@ -1,5 +1,7 @@
 """A cluster for staged emergencies, which runs the first code."""
 
+from contextlib import nullcontext
+
 import pytest
 import trio
 
@@ -9,6 +11,7 @@ from tests.emergencies.members import Members
 from tests.emergencies.operator import Operator
 from tests.emergencies.shops import OLD
 from tests.emergencies.story import Story
+from tests.support.formats import held_at
 
 three_members = pytest.mark.parametrize("founders", [("n1", "n2", "n3")])
 both_kinds = pytest.mark.parametrize("is_database", [False, True], ids=["class", "database"])
@@ -71,7 +74,14 @@ def snapshots():
 
 
 @pytest.fixture
-async def shop(nursery, tmp_path, is_database, founders, snapshots):
+def with_logged_calls(is_database):
+    """A database stays in a format that logs calls.  In a later one, no build replays another's."""
+    with held_at(6) if is_database else nullcontext():
+        yield
+
+
+@pytest.fixture
+async def shop(nursery, tmp_path, is_database, founders, snapshots, with_logged_calls):
     story = Story(tmp_path)
     settings = {"is_database": is_database, "snapshots": snapshots}
     shop = Shop(Members(nursery, story.new_path("shop"), story, founders=founders, **settings), story)
