@@ -44,6 +44,8 @@ def unpacked(data: bytes) -> Any:
 class GroupedShapes(Shapes):
     """Builds a type's encoders (``Shapes``), and collects the fields and defaults of each record and method in it."""
 
+    judges_state = False
+
     def __init__(self, kind: Any) -> None:
         self.groups: list[Group] = []
         super().__init__(kind, exact=True, is_state=True)

@@ -9,7 +9,7 @@ from typing import Any
 
 import attrs
 
-from trio_raft._values.classes import is_model, is_record, type_of
+from trio_raft._values.classes import field_order, is_mapped, is_model, is_record, type_of
 from trio_raft.testing._checks.object_graph import state_fields
 
 _SIMPLE = frozenset[type]({str, bytes, int, float, bool, type(None)})
@@ -52,6 +52,8 @@ def _pairing_of(cls: Any, other: Any) -> _Pairing | None:
         if pairings == {_of_mappings, _of_ordered_mappings}:
             return _of_mappings
         return _of_collection(cls) if cls.__eq__ is other.__eq__ else None
+    if is_mapped(cls):
+        return partial(_of_fields, list(field_order(cls)))
     if cls is SimpleNamespace or (is_record(cls) and cls.__eq__ is object.__eq__):
         return lambda left, right: _of_mappings(state_fields(left), state_fields(right))
     if is_model(cls) and cls.__eq__.__module__.startswith("pydantic."):

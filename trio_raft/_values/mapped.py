@@ -1,0 +1,107 @@
+"""Encodes and copies *mapped objects*: the instances of SQLAlchemy's classes, and of SQLModel's with ``table=True``.
+
+Only their columns travel.  SQLAlchemy is imported when such an object is met, so the program has imported it already.
+
+    as            the object                                    and arrives
+    a result      may be in any state                           detached, so reading a relationship raises
+    an argument   must be new, and have only columns assigned   new, with the same columns unset
+
+A stored row is no argument, because the command's session would not know which of its values the caller has changed.
+"""
+
+from collections.abc import Callable
+from typing import Any, cast
+
+from trio_raft._values import records
+from trio_raft._values.classes import Field, cached_names, is_model, mapper_of, type_of
+from trio_raft._values.plain import Budget, Shape
+from trio_raft._values.strict import require
+
+_STATE = "_sa_instance_state"
+_OWN_PREFIXES = ("_sa_", "_AssociationProxy_")
+"""How the names of the attributes begin that SQLAlchemy keeps on an object."""
+
+_MISFITS = (TypeError, ValueError, AttributeError, records.Misfit)
+
+
+def mapped_shape(kind: Any, fields: list[Field], parts: records.Parts, untyped: Shape, *, is_result: bool) -> Shape:
+    """Return the encoder and decoder for a mapped class.  Any column may be None, as a key is before its flush."""
+    has_model_state = is_model(kind)
+    size = sum(len(name) + 2 for name in parts)
+
+    def encode(value: Any, budget: Budget) -> Any:
+        require(value, kind)
+        if not budget.is_lenient and (problem := _unfit_as_argument(value)):
+            raise TypeError(problem)
+        budget.spend(size, 8 + len(parts))
+        plain: dict[Any, Any] = {}
+        for name, part in parts.items():
+            if budget.is_lenient or name in vars(value):
+                try:
+                    item = getattr(value, name)  # A result's session loads what a commit has expired.
+                    item = _untracked(item) if budget.is_lenient else item
+                    plain[name] = None if item is None else part.encode(item, budget)
+                except _MISFITS as misfit:
+                    raise records.Misfit(misfit, kind, name) from None
+        if has_model_state:
+            records.add_model_state(value, plain, parts, untyped, budget)
+        return plain
+
+    def structure(value: Any, _: Any) -> Any:
+        require(value, dict)
+        model_state = records.pop_model_state(kind, value, untyped) if has_model_state else {}
+        records.check_names(kind, value, parts, ())
+        columns = {name: None if item is None else parts[name].structure(item, None) for name, item in value.items()}
+        if has_model_state:
+            records.add_defaults(kind, fields, columns)
+        row = _new_row(kind, columns, model_state)
+        if is_result:
+            from sqlalchemy.orm import make_transient_to_detached  # noqa: PLC0415
+
+            make_transient_to_detached(row)
+        return row
+
+    return Shape(encode, structure, weigh=records.weigher(parts, steps=8))
+
+
+def copy_of_mapped(value: Any, copy: Callable[[Any], Any]) -> Any:
+    """Copy an argument, with ``copy`` for its parts.  An object that is no valid argument is returned as it is."""
+    if _unfit_as_argument(value):
+        return value
+    kind = type_of(value)
+    columns = {name: item for name, item in vars(value).items() if name in mapper_of(kind).columns}
+    model_state = {name: getattr(value, name) for name in records.MODEL_SLOTS} if is_model(kind) else {}
+    return _new_row(kind, copy(columns), copy(model_state))
+
+
+def _unfit_as_argument(value: Any) -> str:
+    """Say what the object would lose as an argument; empty if nothing."""
+    kind, state = type_of(value), vars(value)[_STATE]
+    if state.has_identity:
+        return f"this {kind.__name__} is a stored row. Pass its key and the changes, and get the row in the method"
+    for name in state.mapper.relationships.keys():  # noqa: SIM118  # Iteration gives the values.
+        if any(each is not None for each in state.attrs[name].history.added):
+            return f"{kind.__name__}.{name} is a relationship, which does not travel. Pass it as another argument"
+    for name in vars(value):
+        if name not in state.mapper.attrs and not name.startswith(_OWN_PREFIXES) and name not in cached_names(kind):
+            return f"{kind.__name__}.{name} is no column, so it does not travel. Pass it as another argument"
+    return ""
+
+
+def _untracked(item: Any) -> Any:
+    """Convert a collection of ``sqlalchemy.ext.mutable`` to the built-in one."""
+    if type_of(item).__module__ != "sqlalchemy.ext.mutable":
+        return item
+    return cast("Any", next(base for base in (dict, list, set) if isinstance(item, base)))(item)
+
+
+def _new_row(kind: Any, columns: dict[str, Any], model_state: dict[str, Any]) -> Any:
+    """Make an object that no session knows, without running its constructor or its validators."""
+    mapper = mapper_of(kind)
+    if not mapper.configured:  # A client may have made no object yet.
+        mapper.registry.configure(cascade=True)
+    row = mapper.class_manager.new_instance()
+    vars(row).update(columns)
+    for name, item in model_state.items():
+        object.__setattr__(row, name, item)
+    return row
