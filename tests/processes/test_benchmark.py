@@ -452,6 +452,15 @@ async def test_sqlite_pages():
 
 
 @pytest.mark.usefixtures("warm_starts")
+async def test_sqlite_orm():
+    """The table of costs and the table of rates have their rows."""
+    ended = await run_program(BENCHMARKS / "sqlite_orm.py", "--rounds=1", "--commands=2", "--callers=2", "--json")
+    assert ended.status == 0, ended
+    cost, rate = ended.last_json
+    assert min(cost["ms"], cost["plain_ms"], rate["orm"], rate["sql"]) > 0
+
+
+@pytest.mark.usefixtures("warm_starts")
 async def test_sqlite_start():
     """A load has its row, with the times of both checkouts."""
     options = [f"--baseline={BENCHMARKS.parent}", "--load=sparse", "--writes=50", "--rounds=1", "--json"]
