@@ -20,7 +20,7 @@ from fastapi.responses import StreamingResponse
 from pydantic import BaseModel, Field, HttpUrl
 
 import trio_raft
-from links import Link, Links
+from links import Link, Links, PublicLink
 from trio_raft.aio import Middleware, Node, open_node
 
 NODE = os.environ.get("NODE", "n1")
@@ -59,14 +59,15 @@ def hashed(password: str) -> bytes:
 
 
 @app.post("/links", status_code=201)
-async def add(link: NewLink, db: DB) -> dict[str, str]:
-    password_hash = await asyncio.to_thread(hashed, link.password)
-    await db.propose(Links.add(link.name, str(link.url), password_hash))
+async def add(new: NewLink, db: DB) -> dict[str, str]:
+    password_hash = await asyncio.to_thread(hashed, new.password)
+    link = Link(name=new.name, url=str(new.url), password_hash=password_hash)
+    await db.propose(Links.add(link))
     return {"name": link.name}
 
 
 @app.get("/links/{name}")
-async def show(name: str, db: DB) -> Link:
+async def show(name: str, db: DB) -> PublicLink:
     return await db.query(Links.find(name))
 
 

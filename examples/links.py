@@ -1,25 +1,30 @@
 """The database of a link shortener. fastapi_links.py serves it over HTTP."""
 
-import sqlite3
-from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from sqlalchemy.exc import IntegrityError
+from sqlmodel import Field, Session, SQLModel, desc, select
 
 import trio_raft
 
 TABLES = """
-create table links (
-    name text primary key,
-    url text not null,
-    password_hash blob not null,
-    created text not null default current_timestamp
+create table link (
+    name varchar not null primary key,
+    url varchar not null,
+    created datetime not null,
+    password_hash blob not null
 );
 """
 
 
-@dataclass
-class Link:
-    name: str
+class PublicLink(SQLModel):
+    name: str = Field(primary_key=True)
     url: str
-    created: str
+    created: datetime = Field(default_factory=lambda: datetime.now(UTC))
+
+
+class Link(PublicLink, table=True):
+    password_hash: bytes
 
 
 class NotFound(trio_raft.Rejected):
@@ -28,25 +33,25 @@ class NotFound(trio_raft.Rejected):
 
 class Links(trio_raft.ReplicatedSQLite):
     migrations = [TABLES]
+    session = trio_raft.orm_session(Session, SQLModel.metadata)
 
     @trio_raft.command
-    def add(self, name: str, url: str, password_hash: bytes) -> None:
-        insert = "insert into links (name, url, password_hash) values (?, ?, ?)"
+    def add(self, link: Link) -> None:
+        self.session.add(link)
         try:
-            self.db.execute(insert, (name, url, password_hash))
-        except sqlite3.IntegrityError:
+            self.session.commit()
+        except IntegrityError:
             raise trio_raft.Rejected("this name is taken") from None
-        self.publish("links", [name])
+        self.publish("links", [link.name])
 
     @trio_raft.query
-    def find(self, name: str) -> Link:
-        select = "select name, url, created from links where name = ?"
-        row = self.db.execute(select, (name,)).fetchone()
-        if row is None:
+    def find(self, name: str) -> PublicLink:
+        link = self.session.get(Link, name)
+        if link is None:
             raise NotFound("there is no such link")
-        return Link(*row)
+        return PublicLink.model_validate(link)
 
     @trio_raft.query
     def newest(self) -> list[str]:
-        select = "select name from links order by rowid desc limit 10"
-        return [name for (name,) in self.db.execute(select)]
+        names = select(Link.name).order_by(desc(Link.created)).limit(10)
+        return list(self.session.exec(names))

@@ -22,9 +22,9 @@ PROGRAM = ("links.py", "fastapi_links.py")
 NAMES = ("n1", "n2", "n3")
 URL = "https://raft.github.io/"
 
-INSERT = "        insert = "
+INSERT = "        self.session.add"
 FAULTS = f"""\
-        if name == "bug":
+        if link.name == "bug":
             raise ZeroDivisionError
 {INSERT}"""
 
@@ -187,7 +187,7 @@ def test_an_edit_is_refused_without_a_pause_and_deployed_with_one(three):
 
     assert three.run("Deploy a change", "pause")[0] == 0
     three.edit("links.py", "is taken", "exists")
-    three.edit("links.py", r"\[TABLES\]", '[TABLES, "alter table links add column clicks"]')
+    three.edit("links.py", r"\[TABLES\]", '[TABLES, "alter table link add column clicks"]')
     for name in NAMES:
         assert three.add(name, "paused").status_code == 503
         three.stop(name)
@@ -201,7 +201,7 @@ def test_an_edit_is_refused_without_a_pause_and_deployed_with_one(three):
 
 @pytest.mark.soak
 def test_a_new_log_message_is_accepted_without_a_pause(three):
-    three.edit("links.py", "import sqlite3", "import logging\nimport sqlite3")
+    three.edit("links.py", "import trio_raft", "import logging\nimport trio_raft")
     three.edit("links.py", INSERT, f"        logging.warning('adding a link')\n{INSERT}")
     three.stop("n1")
     three.serve("n1")
