@@ -231,15 +231,16 @@ async def test_if_the_only_state_with_the_entry_is_lost_the_entry_is_rejected(ra
         fenced = await problems(cluster.nodes["n1"], "fenced")
         assert sorted(fenced) == ["n1", "n2", "n3"]
         assert "repair" not in fenced["n1"].remedy
-        assert "reject the entry on every member" in fenced["n1"].remedy
-        assert "reject the entry on every member" in (await run_command(cluster.nodes["n2"], Command())).error
+        for advice in (fenced["n1"].remedy, (await run_command(cluster.nodes["n2"], Command())).error):
+            assert "stop all members, and run trio-raft reject on each but the entry's leader" in advice
 
         index, term = map(int, re.search(r"entry (\d+) of term (\d+)", fenced["n1"].text).groups())
         await cluster.kill(*cluster.ids)
-        for name in cluster.ids:
+        for name in ("n2", "n3"):
             cluster.reject(name, index=index, term=term)
         await cluster.start()
-        await cluster.wait_leader()
+        await trio.sleep(10)
+        await repair_as_told(cluster.nodes["n2"])
         await check_serves(cluster, [1])
 
 

@@ -8,7 +8,6 @@ import trio_raft
 from tests.support.ports import held_ports
 from trio_raft import MethodFailed, recovery
 
-
 pytestmark = pytest.mark.slow
 
 REVIEWS = "create table reviews (stars)"

@@ -28,8 +28,8 @@ _GO_BACK = "stop the writers, and then go back to the earlier code, Python and l
 _REFUSED_REPLAY = "docs/runbook.md, 'A refused replay'"
 SAME_SQL = "the leader's version of SQLite, SQL functions and collations"
 REJECT_EFFECTS = (
-    "reject the entry on every member, which loses the writes from there on (docs/runbook.md, 'A command that stops "
-    "or hangs members')"
+    "give up the writes from there on: stop all members, and run trio-raft reject on each but the entry's leader. Then "
+    "start them, and run trio-raft status"
 )
 
 _OF_DEPLOY = ("mixed_code", "version_held_back", "paused")
