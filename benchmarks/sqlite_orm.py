@@ -68,6 +68,11 @@ class Bank(trio_raft.ReplicatedSQLite):
         return pay(self.session, amount)
 
     @trio_raft.command
+    def nothing(self, amount: int) -> int | None:
+        """Cost what every command costs."""
+        return amount
+
+    @trio_raft.command
     def sql(self, amount: int) -> int | None:
         """Pay with the statements that the session runs."""
         [(balance,)] = self.db.execute("select balance from account where id = 1")
@@ -96,12 +101,13 @@ def cost(directory: Path, *, rounds: int, commands: int) -> Row:
             with Session(engine) as session:
                 return pay(session, amount)
 
-        turns = [(cpu_milliseconds(bank.orm, commands), cpu_milliseconds(plain, commands)) for _ in range(rounds + 1)]
+        calls = bank.orm, bank.nothing, plain
+        turns = [[cpu_milliseconds(call, commands) for call in calls] for _ in range(rounds + 1)]
     bank.node_closed()
     del turns[0]  # It has compiled the statements.
-    ours, theirs = map(statistics.median, zip(*turns, strict=True))
-    ratio = statistics.median(one / other for one, other in turns)
-    return at_most(MOST_OF_PLAIN, {"ms": ours, "plain_ms": theirs, "figure": ratio})
+    medians = zip(("ms", "empty_ms", "plain_ms"), map(statistics.median, zip(*turns, strict=True)), strict=True)
+    ratio = statistics.median((ours - empty) / theirs for ours, empty, theirs in turns)
+    return at_most(MOST_OF_PLAIN, {**dict(medians), "figure": ratio})
 
 
 async def rate(node: trio_raft.Node[Bank], command: trio_raft.Command[int | None], callers: int, each: int) -> float:
@@ -154,7 +160,7 @@ def main() -> None:
     if arguments.json:
         print(json.dumps(costs + rows))
         return
-    print_table(costs, {"ms": "{:.2f}", "plain_ms": "{:.2f}", "figure": "{:.2f}", "goal": "{}", "met": "{}"})
+    print_table(costs, {**dict.fromkeys(("ms", "empty_ms", "plain_ms", "figure"), "{:.2f}"), "goal": "{}", "met": "{}"})
     print()
     ratios = dict.fromkeys(("ratio", "lowest", "highest"), "{:.2f}")
     print_table(rows, {"callers": "{}", "orm": "{:,.0f}", "sql": "{:,.0f}", **ratios})
