@@ -78,6 +78,7 @@ class Client(Generic[MachineT_co]):
         self._run_blocking = members.run_blocking
         encoder = CommandEncoder(codecs.commands, members.clock, members.timeouts, most_bytes=MAX_COMMAND_BYTES)
         self._encoder = encoder
+        self._check_result = kind_of(codecs.machine)._raft_result_check()  # noqa: SLF001
 
         def session(*, urgent: bool) -> Session[Any, Any]:
             return Session(
@@ -91,6 +92,7 @@ class Client(Generic[MachineT_co]):
                 origin=members,
                 encode_in_turn=encoder.in_turn,
                 check_result_type=codecs.results.check_type,
+                check_result=self._check_result,
                 outcome_timeout=members.timeouts.outcome_timeout,
                 give_up_if_late=partial(members.give_up_if_late, COMMAND),
                 keeps_order=urgent,
@@ -213,7 +215,8 @@ class Client(Generic[MachineT_co]):
             raise misplaced_error("query", question)
         data = question.data if isinstance(question, Encoded) else self._codecs.questions.encode(question)
         await trio.lowlevel.checkpoint_if_cancelled()
-        return await self._ask(data, self._members.clock.now())
+        answer = await self._ask(data, self._members.clock.now())
+        return answer if self._check_result is None else self._check_result(data, answer)
 
     def subscribe(
         self: "Client[Answers[Query[Any], Never]]", question: Query[ValueT], /, *topics: str

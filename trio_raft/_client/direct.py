@@ -142,10 +142,13 @@ class DirectCaller:
             self._bridge.soon(self._note_left, loan, made)
             raise
         if reply is None:
-            return _outcome_of(made)
-        self.answered += 1
-        codec = self._codecs.results if asks == COMMAND else self._codecs.answers
-        return for_caller(codec.decode(reply)) if reply else None
+            result = _outcome_of(made)
+        else:
+            self.answered += 1
+            codec = self._codecs.results if asks == COMMAND else self._codecs.answers
+            result = for_caller(codec.decode(reply)) if reply else None
+        check = self._client._check_result
+        return result if check is None or result is Fallback.USUAL else check(data, result)
 
     def usual(self, timeout: float | None, function: Callable[[], Awaitable[T]]) -> T:
         """Make a call in Trio's thread, which may then lend the socket for later direct calls."""

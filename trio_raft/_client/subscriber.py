@@ -5,6 +5,7 @@ from typing import Any
 
 import trio
 
+from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.machine_types import CallCodecs
 from trio_raft._calls.published import GAP, Cursor, MessageBatch, Published
 from trio_raft._calls.subscriber_calls import MessagesReply, MessagesRequest, subscriber_codecs
@@ -30,6 +31,7 @@ class ClientSource:
         self.run_blocking = members.run_blocking
         self.stopwatch: Callable[[], float] = members.clock.stopwatch
         self._answers = codecs.answers
+        self._check_result = kind_of(codecs.machine)._raft_result_check()  # noqa: SLF001
         self._ask = ask
         self._question = question
         self._is_limited = is_limited
@@ -43,7 +45,8 @@ class ClientSource:
         await trio.lowlevel.checkpoint_if_cancelled()
         reply = subscriber_codecs().states.decode(await self._ask(STATE, self._question))
         self._fenced_at = self._members.fenced_at()
-        return reply.cursor, self._answers.decode(reply.answer)
+        answer = self._answers.decode(reply.answer)
+        return reply.cursor, answer if self._check_result is None else self._check_result(self._question, answer)
 
     async def read_messages(self, topics: tuple[str, ...], after: Cursor) -> MessageBatch:
         """Wait for the next messages.  Report a gap if a member was fenced since the state was read.

@@ -13,6 +13,7 @@ runs.  Either way, each member runs the SQL on its own file, so that SQL must do
 * ``reached_code.py``: the source that the checks at a start read.  ``connection_names.py`` finds the connections in it.
 * ``results.py``: checks that a result fits its annotation.  ``result_codec.py`` encodes it.
 * ``orm.py``: gives each method its own SQLAlchemy session.
+* ``other_builds.py``: reads the calls and results of members that run other code.
 * ``switching.py``: a switch of the version, its trial, and the check of new scripts at a start.
 * ``probes.py``: keeps ``next_expiry`` and ``status_figures`` from making members differ.
 * ``slow_methods.py``: names slow commands and queries in the log.

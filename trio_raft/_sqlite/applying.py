@@ -5,10 +5,9 @@ they reach a caller or a subscriber.
 """
 
 import sqlite3
-from typing import Any
 
 from trio_raft._calls.method_results import RecordedResult
-from trio_raft._calls.outcome_codec import OutcomeCodec, is_rejection, rejection_in
+from trio_raft._calls.outcome_codec import is_rejection, rejection_in
 from trio_raft._calls.published import Published
 from trio_raft._errors import EffectsDiffer, MethodFailed
 from trio_raft._runtime.topics import EVERY_TOPIC, applying
@@ -16,20 +15,21 @@ from trio_raft._server.applying.outbox import COMMAND, MessageOutbox
 from trio_raft._sqlite.connections.player import RecordDiffers
 from trio_raft._sqlite.connections.transactions import Raised
 from trio_raft._sqlite.effects import Effects
+from trio_raft._sqlite.other_builds import OtherBuilds
 from trio_raft._sqlite.writer import Writer
 from trio_raft._types.entry import Recorded
 from trio_raft.abc import Committed
 
 
 def apply_effects(
-    writer: Writer, entry: Committed[Recorded], codec: OutcomeCodec[Any], outbox: MessageOutbox | None
+    writer: Writer, entry: Committed[Recorded], builds: OtherBuilds, outbox: MessageOutbox | None
 ) -> object:
     """Write, publish and notify as the leader has recorded.  Returns the recorded result, or raises the rejection.
 
     Raises EffectsDiffer if a statement goes otherwise here, and MethodFailed for a violated deferred foreign key.
     """
     outcome, record, messages, topics = Effects.decode(entry.command.effects)
-    result = _result_in(outcome, entry.command.name, codec)
+    result = _result_in(outcome, entry.command.name, builds)
     if record is not None and entry.index > writer.applied:  # A leader may still have the writes of its dry run.
         write_record(writer, entry, record, result)
     if messages and outbox is not None:
@@ -45,10 +45,13 @@ def apply_effects(
     return result
 
 
-def _result_in(outcome: bytes, name: str, codec: OutcomeCodec[Any]) -> RecordedResult | Raised | None:
-    if not outcome or outcome == codec.of_none:
+def _result_in(outcome: bytes, name: str, builds: OtherBuilds) -> RecordedResult | Raised | None:
+    own = builds.results.get(name)
+    if not outcome or (outcome == builds.outcomes.of_none and (own is None or own.takes_none)):
         return None
-    return Raised(rejection_in(outcome)) if is_rejection(outcome) else RecordedResult(name, outcome, codec=codec)
+    if is_rejection(outcome):
+        return Raised(rejection_in(outcome))
+    return RecordedResult(name, outcome, codec=builds.outcomes, fit=None if own is None else own.fit)
 
 
 def write_record(writer: Writer, entry: Committed[Recorded], record: bytes, result: object = None) -> None:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from trio_raft._calls.command_codec import names_in
 from trio_raft._calls.outcome_codec import OutcomeCodec
-from trio_raft._errors import MethodFailed, NotMigrated, Rejected, StorageError, text_of, twin_of
+from trio_raft._errors import MethodFailed, NotDecoded, NotMigrated, Rejected, StorageError, text_of, twin_of
+from trio_raft._log_text import log_text
 from trio_raft._runtime.topics import applying
 from trio_raft._server.applying.method_traceback import traceback_to_log
 from trio_raft._server.applying.outbox import MessageOutbox
@@ -39,6 +40,7 @@ class MethodRunner:
         self._machine = machine
         self._database = database
         self.outcomes: OutcomeCodec[Any] = machine.__raft_declaration__.outcome_codec
+        self._calls = machine._raft_other_builds().whole_calls  # noqa: SLF001
         self._outbox = MessageOutbox(server.config)
         self._topics: list[Hashable] = []
 
@@ -60,7 +62,7 @@ class MethodRunner:
         try:
             if self._server.rollout.withheld:
                 self._require_own_version(entry.command)
-            call = self._server.codec.decode(entry.command)
+            call = self._decode(entry.command)
             decoded = Committed(entry.index, entry.term, call, entry.time, entry.version, entry._seed)  # noqa: SLF001
             # Not the instance's ``apply``, which the simulator replaces to watch the committed entries.
             result = type(machine).apply(machine, decoded)
@@ -74,6 +76,13 @@ class MethodRunner:
             failure = failure_of(entry.command, error)
             return Run(self._effects(entry, self.rejection(failure)), failure)
         return Run(self._effects(entry, self.outcomes.encode(result)), None)
+
+    def _decode(self, call: bytes) -> Any:
+        """Raises NotDecoded.  The leader refuses most such calls earlier, but may not know their sender's build yet."""
+        try:
+            return self._calls.decode(call)
+        except ValueError as error:
+            raise NotDecoded(f"{self._server.node_id} cannot decode the command: {log_text(error)}") from None
 
     def _require_own_version(self, call: bytes) -> None:
         """Raise NotMigrated if the command may write what the migration that waits would convert again (D3)."""
@@ -91,7 +100,7 @@ class MethodRunner:
         if isinstance(error, MethodFailed) and (cause := error.__cause__) is not None:
             error = twin_of(error)
             error.__cause__ = traceback_to_log(cause, may_quote=self._machine.logs_arguments)
-        return self.outcomes.encode_rejection(error)
+        return self.outcomes.encode_rejection(error, is_outlined=True)
 
     def _effects(self, entry: Committed[Any], outcome: bytes) -> Effects:
         record = self._database.take_record(entry)

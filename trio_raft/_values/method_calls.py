@@ -2,7 +2,7 @@
 
 A call has all its arguments, so a default that changes later does not change the log.  But an argument that equals its
 default has its name as bytes, and a member that lacks this parameter skips it.  So a method can gain a parameter
-in a rolling upgrade, and only the calls that use it must wait for all members.
+in a rolling upgrade, and only the calls that use it must wait for all members.  A database's leader skips none.
 """
 
 from collections.abc import Mapping
@@ -97,6 +97,8 @@ class MethodCalls:
     signatures: ClassVar[Mapping[str, Signature]]
     shadowed: ClassVar[tuple[Shadowed, ...]]
     """The commands and queries that are hidden by a method of the same name in an unrelated base class."""
+    skips_defaults: ClassVar[bool] = True
+    """Does decoding skip an argument of an unknown parameter, if that equals its writer's default?"""
 
 
 def are_method_calls(kind: object) -> bool:
@@ -105,7 +107,10 @@ def are_method_calls(kind: object) -> bool:
 
 def calls_shape(calls: type[MethodCalls], parts: Mapping[str, Mapping[str, Shape]]) -> Shape:
     """Return the encoder and decoder for a class's method calls.  ``parts`` has those of each method's parameters."""
-    shapes = {name: _call_shape(signature, parts[name]) for name, signature in calls.signatures.items()}
+    shapes = {
+        name: _call_shape(signature, parts[name], skips_defaults=calls.skips_defaults)
+        for name, signature in calls.signatures.items()
+    }
     encoders = {signature.call_class: (name, shapes[name].encode) for name, signature in calls.signatures.items()}
 
     def encode(call: Any, budget: Budget) -> Any:
@@ -194,7 +199,7 @@ def _arguments_encoder(signature: Signature, parts: Mapping[str, Shape]) -> Enco
     return encode
 
 
-def _call_shape(signature: Signature, parts: Mapping[str, Shape]) -> Shape:
+def _call_shape(signature: Signature, parts: Mapping[str, Shape], *, skips_defaults: bool) -> Shape:
     call_class = signature.call_class
     names: dict[Any, str] = {key: name for name in parts for key in (name, name.encode())}
     """Maps each parameter's encoded key, which is str or bytes, to its name."""
@@ -207,8 +212,8 @@ def _call_shape(signature: Signature, parts: Mapping[str, Shape]) -> Shape:
             if key in names:
                 name = names[key]
                 arguments[name] = parts[name].structure(item, None)
-            elif key.__class__ is not bytes:
-                problem = f"{call_class.__qualname__} has no parameter {key!r:.200}"
+            elif key.__class__ is not bytes or not skips_defaults:
+                problem = f"{call_class.__qualname__} has no parameter {parameter_of(key)!r:.200}"
                 raise OtherCode(f"{problem}. {UPGRADE}. If the parameter was renamed or removed, put it back")
         if len(arguments) < len(parts):
             _add_defaults(signature, parts, arguments)
@@ -221,6 +226,11 @@ def _call_shape(signature: Signature, parts: Mapping[str, Shape]) -> Shape:
                 parts[names[key]].weigh(plain[key], budget)
 
     return Shape(_arguments_encoder(signature, parts), structure, weigh=weigh)
+
+
+def parameter_of(key: Any) -> Any:
+    """The name of the parameter that has this key in an encoded call."""
+    return key.decode(errors="replace") if key.__class__ is bytes else key
 
 
 def _add_defaults(signature: Signature, parts: Mapping[str, Shape], arguments: dict[str, Any]) -> None:

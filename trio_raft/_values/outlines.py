@@ -9,12 +9,14 @@ if one of them leads into a part that its own type declares as ``Any``.  A path 
     ``*``              each value of a dict
     ``Order.total``    a field of a record or a TypedDict
 
+A caller who declares a list may also take a union's ``["date", "2030-01-01"]`` for one.  Only the value can tell that.
+
 House rule: a caller never refuses the outline of its own type.
 """
 
 import types
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Literal
 
@@ -46,6 +48,8 @@ class Outline:
         """The paths of a union that a tuple of this type would unwrap, because its first item cannot be the tag."""
         self._records: set[Path] = set()
         """The path of each record or TypedDict, followed by its name."""
+        self._sequences: dict[Path, set[str]] = {}
+        """The paths at which the type may be a list, a tuple or a set, each with the tags of its alternatives."""
         self._walk(Hint(kind))
         # A longer path leads through all that its beginning does.
         paths = self._typed - {path[:end] for path in self._typed for end in range(len(path))}
@@ -57,8 +61,15 @@ class Outline:
         """Would a caller with this type misread a result whose writer's outline is ``text``?"""
         if text == self.text or not self._untyped:
             return False
-        paths = {tuple(filter(None, each.split("/"))) for each in text.split()} - self._typed - self._untagging
+        paths = _paths_in(text) - self._typed - self._untagging
         return any(self._leads_into(path, untyped) for path in paths for untyped in self._untyped)
+
+    def would_take_tag(self, text: str, unpack: Callable[[], Any]) -> bool:
+        """Does a result have the tag of another class where this type has a sequence?  ``text`` is its outline."""
+        unions = {path[:-1] for path in _paths_in(text) if path[-1:] == (_TAGGED,)}
+        paths = unions & self._sequences.keys()
+        plain = unpack() if paths else None
+        return any(tag not in self._sequences[path] for path in paths for tag in _tags_at(plain, path, unions))
 
     def _leads_into(self, path: Path, part: Path) -> bool:
         return len(path) >= len(part) and all(self._may_meet(path[:at], path[at], own) for at, own in enumerate(part))
@@ -93,9 +104,37 @@ class Outline:
         elif others and others[0].origin is tuple and not _may_hold_tag(others[0]):
             self._untagging.add((*path, _TAGGED))
         self._records.update((*path, each.origin.__name__) for each in others if _has_fields(each))
+        if any(each.origin in (list, tuple, set, frozenset) for each in others):
+            self._sequences[path] = {each.origin.__name__ for each in others}
         if not all(map(_is_as_under_any, others)):
             self._typed.add(path)
         return others
+
+
+def _paths_in(text: str) -> set[Path]:
+    return {tuple(filter(None, each.split("/"))) for each in text.split()}
+
+
+def _tags_at(plain: Any, path: Path, unions: set[Path]) -> list[str]:
+    """The tags of the values at ``path`` in a result, whose writer's type has ``unions`` at these paths."""
+    values: list[Any] = [plain]
+    for at, step in enumerate(path):
+        if path[:at] in unions:
+            values = [each[1] for each in values if _is_tagged(each)]
+        values = [item for each in values for item in _items_at(each, step)]
+    return [each[0] for each in values if _is_tagged(each)]
+
+
+def _is_tagged(plain: Any) -> bool:
+    return plain.__class__ is list and len(plain) == 2 and plain[0].__class__ is str
+
+
+def _items_at(plain: Any, step: str) -> Iterable[Any]:
+    if plain.__class__ is list and step.startswith("["):
+        return plain if step == "[]" else plain[int(step[1:-1]) :][:1]
+    if plain.__class__ is dict:
+        return plain.values() if step == "*" else [plain.get(step.partition(".")[2])]
+    return ()
 
 
 def _is_primitive(hint: Hint) -> bool:

@@ -8,6 +8,7 @@ A result changes no state, so its reader may be older than its writer.  Commands
     a new class, enum member or flag   raises if the value has it
     a class or union in place of Any   raises (``outlines.py``)
     one field fewer                    uses its own default, or raises
+    one field fewer, and a new one     the same; but for a database it raises, because that may be a renamed field
 
 House rule: only what this version does not declare is left out.  A declared field is never guessed.
 """
@@ -19,7 +20,14 @@ import attrs
 import cattrs
 
 from trio_raft._errors import leaves
-from trio_raft._values.classes import can_hold, declared_fields, field_names, restorer
+from trio_raft._values.classes import (
+    can_hold,
+    declared_fields,
+    field_names,
+    is_record,
+    require_no_renamed_field,
+    restorer,
+)
 from trio_raft._values.plain import Budget, Shape, UnknownClass
 from trio_raft._values.records import MODEL_STATE, OTHER_ATTRIBUTES, add_defaults
 from trio_raft._values.untyped import ClassNotLoaded, attribute_shape
@@ -51,9 +59,12 @@ def without_empty_outline(shape: Shape) -> Shape:
     return attrs.evolve(shape, encode=encode, structure=structure)
 
 
-def without_new_fields(kind: type, shape: Shape, *, known: Collection[str], required: Collection[str]) -> Shape:
+def without_new_fields(
+    kind: type, shape: Shape, *, known: Collection[str], required: Collection[str], refuses_renamed_fields: bool
+) -> Shape:
     """Wrap the ``shape`` of a class or a TypedDict so that decoding ignores all but the ``known`` fields."""
     usual = frozenset(known)
+    derived = field_names(kind) - usual if is_record(kind) else frozenset[str]()
     kept = usual | {OTHER_ATTRIBUTES, MODEL_STATE}
     untyped = attribute_shape(kind, is_lenient=True)
 
@@ -63,6 +74,9 @@ def without_new_fields(kind: type, shape: Shape, *, known: Collection[str], requ
         for name in required:
             if name not in value:
                 raise _lack_of(kind, name)
+        if refuses_renamed_fields:
+            require_no_renamed_field(kind, usual, value.keys())
+            require_no_renamed_field(kind, derived, set(value.get(OTHER_ATTRIBUTES, ())))
         fields = {name: item for name, item in value.items() if name in kept}
         others = fields.pop(OTHER_ATTRIBUTES, {})
         others = {key: item for key, item in others.items() if not _is_new_attribute(kind, key, item, untyped)}

@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 
 from trio_raft._calls.method_results import MethodResult
 from trio_raft._errors import Rejected
-from trio_raft._types.entry import LogIndex
+from trio_raft._types.entry import LogIndex, Recorded
 from trio_raft.abc import Committed
 
 T = TypeVar("T")
@@ -92,14 +92,15 @@ class OutcomeChecksums:
             index = entry.index
             self.has_state = True
             self.last_command = index
+            is_logged = entry.command.__class__ is Recorded  # Then so is the outcome, which builds may read otherwise.
             try:
                 result = apply(entry)
             except Rejected as error:
                 # Hash the error's type, not its text, which may depend on the version of Python.
-                results[index - self.first] = zlib.crc32(type(error).__name__.encode())
+                results[index - self.first] = zlib.crc32(b"Rejected" if is_logged else type(error).__name__.encode())
                 self.note_change(index, 0 if notes_changes else 1)
                 raise
-            if result is not None:
+            if result is not None and not is_logged:
                 results[index - self.first] = _checksum(result, encode)
             if index <= self._checked_through:
                 self._check(index, changes[index - self.first])

@@ -68,7 +68,7 @@ async def _fetch(server: Server, results: OutcomeCodec[Any], late: WatchedComman
         return
     server.late_commands.newest_fetched = max(server.late_commands.newest_fetched, late.ticket.index)
     try:
-        late.ticket.resolve(results.decode(outcome))
+        late.ticket.resolve(results.decode_to_pass_on(outcome))
     except Exception as error:  # Rejected, or a result that has not the declared type.
         late.ticket.fail(error)
 

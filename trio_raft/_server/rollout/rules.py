@@ -74,8 +74,11 @@ def _have_other_scripts(one: BuildOffer, other: BuildOffer) -> bool:
 
 
 def only_removes(commands: Set[str], served: Set[str], in_use: Set[str]) -> bool:
-    """Would a leader with ``commands``, in place of ``served``, refuse present callers and serve no new ones?"""
-    return commands < served and not in_use.isdisjoint(served - commands)
+    """Would a leader with ``commands``, in place of ``served``, refuse present callers and serve no new ones?
+
+    Both may also name parameters, as ``method.parameter``.  Each call of a method has all its arguments.
+    """
+    return commands < served and any(name.partition(".")[0] in in_use for name in served - commands)
 
 
 def deploy_of(offer: BuildOffer, in_force: Deploy, index: LogIndex) -> Deploy:
