@@ -2,7 +2,6 @@
 
 import inspect
 import math
-import re
 import runpy
 import sqlite3
 from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
@@ -273,10 +272,10 @@ def test_many_leases_expire():
 
 @pytest.mark.slow
 def test_tests_of_the_manual_pass(tmp_path):
-    """All examples of testing.md, saved in one file."""
-    page = (DOCS / "testing.md").read_text(encoding="utf-8")
-    source = "\n\n".join(re.findall(r"```python\n(.*?)```", page, flags=re.DOTALL))
-    (tmp_path / "test_counter.py").write_text(source)
+    """The tests of testing.md, saved in one file beside the bank."""
+    titles = "Unit tests", "Checking a class", "The simulator", "The store"
+    (tmp_path / "bank.py").write_text(opening("sqlite") + blocks("sqlite", "Migrations")[0])
+    (tmp_path / "test_bank.py").write_text("\n\n".join(each for title in titles for each in blocks("testing", title)))
     use_one_hash_seed(tmp_path)
     code, output = run_pytest(tmp_path)
-    assert (code, "7 passed" in output, "warning" in output) == (0, True, False), output
+    assert (code, "5 passed" in output, "warning" in output) == (0, True, False), output

@@ -6,14 +6,15 @@ import sys
 import pytest
 import trio
 
+import trio_raft
 from tests.processes.programs import environment
-from tests.support.manual import DOCS, blocks, opening
+from tests.support.manual import blocks, opening
 from tests.support.ports import held_ports
 
 
 def counter():
-    names = {"__name__": "readme"}
-    exec(opening("../README").removesuffix("trio.run(main)\n"), names)
+    names = {"__name__": "readme", "trio_raft": trio_raft}
+    exec(blocks("../README", "Three kinds of state")[0], names)
     return names["Counter"]
 
 
@@ -32,16 +33,15 @@ async def test_counter_counts_on_every_server(raft_cluster):
 @pytest.mark.slow
 @pytest.mark.processes
 async def test_programs_continue_in_one_directory(tmp_path):
-    """Each block but the sketch is a whole program, and finds its own data at its second run."""
-    *programs, sketch = re.findall(r"```python\n(.*?)```", (DOCS.parent / "README.md").read_text("utf-8"), re.DOTALL)
-    assert [sketch] == blocks("../README", "A nursery for each follower")
+    """Each whole program finds its own data at its second run."""
+    programs = [opening("../README"), blocks("../README", "Three kinds of state")[1]]
     file, outputs = tmp_path / "program.py", []
     with held_ports(1) as [port]:
         for program in programs * 2:
             file.write_text(program.replace(":7101", f":{port}"))
             ended = await trio.run_process([sys.executable, file], cwd=tmp_path, env=environment(), capture_stdout=True)
             outputs.append(ended.stdout.decode().strip())
-    assert outputs == ["1", "['hello']", "1", "2", "['hello', 'hello']", "2"]
+    assert outputs == ["['hello']", "1", "['hello', 'hello']", "2"]
 
 
 async def test_sketch_has_the_real_tasks(raft_cluster):

@@ -13,7 +13,7 @@ def linked_files(text):
 
 
 def test_the_page_links_each_file():
-    linked = linked_files(PAGE + section("moving-data", "Load a CSV file"))
+    linked = linked_files(PAGE + section("database-tools", "Load a CSV file"))
     assert linked >= {EXAMPLES / "fastapi_store.py", *EXAMPLES.glob("recipes/**/[!_]*.py")}
 
 

@@ -1,4 +1,4 @@
-"""Reads the accounts of a CSV file: docs/moving-data.md, 'Load a CSV file'.
+"""Reads the accounts of a CSV file: docs/database-tools.md, 'Load a CSV file'.
 
 The file is UTF-8, with commas, semicolons or tabs.  Its header names the columns "name" and "balance", in any order.
 """

@@ -1,4 +1,4 @@
-"""The one list of exceptions to the rules.  Each is rare, would need a mechanism of its own, and is in the reference.
+"""The one list of exceptions to the rules.  Each is rare, would need a mechanism of its own, and is documented.
 
 No exception excuses a deploy that works on the last release.
 """
@@ -31,7 +31,7 @@ ENCODINGS = (
 class Known(NamedTuple):
     name: str
     reference: str
-    """Words of its sentence in ``docs/code-changes.md`` or ``docs/class-guarantees.md``."""
+    """Words of its sentence in the manual, or in the docstring of a module."""
     faults: tuple[Fault, ...] = ()
     """Those that it excuses.  None, if the generator does not draw the case, or sees a changed behaviour in it."""
     applies: Callable | None = None

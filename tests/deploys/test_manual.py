@@ -1,4 +1,4 @@
-"""The guide's table of changes says what the generator sees, and the reference has each exception."""
+"""The guide's table of changes says what the generator sees, and each exception is documented."""
 
 import pytest
 
@@ -90,7 +90,7 @@ def test_a_set_becomes_a_list_safely_only_without_writes(has_writes, faults):
     assert (list(outcome.faults), outcome.setbacks) == (faults, [])
 
 
-@pytest.mark.parametrize("known", EXCEPTIONS, ids=lambda known: known.name)
-def test_the_reference_has_each_exception(known):
-    pages = [(DOCS / name).read_text(encoding="utf-8") for name in ("code-changes.md", "class-guarantees.md")]
-    assert any(known.reference in " ".join(page.split()) for page in pages)
+def test_each_exception_is_documented():
+    files = [DOCS / "deploying-versions.md", DOCS / "limits.md", *(DOCS.parent / "trio_raft").glob("_*/**/*.py")]
+    text = " ".join(" ".join(file.read_text(encoding="utf-8") for file in files).replace("``", "`").split())
+    assert [known.name for known in EXCEPTIONS if known.reference not in text] == []

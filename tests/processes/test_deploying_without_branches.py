@@ -41,7 +41,20 @@ TOTAL = """
 CLASS_TOTAL = TOTAL.format("self.points")
 DATABASE_TOTAL = TOTAL.format('self.db.execute("select sum(euros * rate) from sales").fetchone()[0]')
 
-[GUARDED_DATABASE] = blocks(PAGE, "A database")
+GUARDED_DATABASE = """\
+class Points(trio_raft.ReplicatedSQLite):
+    migrations = [
+        "create table sales (euros integer)",
+        "alter table sales add column rate integer default 1",
+    ]
+
+    @trio_raft.command
+    def earn(self, euros: int) -> None:
+        if self.state_version < 3:
+            self.db.execute("insert into sales (euros) values (?)", [euros])
+            return
+        self.db.execute("insert into sales (euros, rate) values (?, 10)", [euros])
+"""
 FIRST_DATABASE = re.sub(r' +"alter table.*\n', "", GUARDED_DATABASE)
 UNGUARDED_DATABASE = re.sub(r" +if self.state_version.*?return\n", "", GUARDED_DATABASE, flags=re.DOTALL)
 
@@ -167,8 +180,8 @@ async def cluster(tmp_path, warm_starts):
         yield Cluster(tmp_path, stack)
 
 
-def commands(title, page=PAGE):
-    return [line for block in blocks(page, title, "sh") for line in block.strip().splitlines()]
+def commands(title):
+    return [line for block in blocks(PAGE, title, "sh") for line in block.strip().splitlines()]
 
 
 async def in_turn(cluster, source):
@@ -260,7 +273,7 @@ def test_the_handler_refuses_only_writes_in_a_pause(tmp_path):
 
 async def test_beside_the_store_snapshots_replace_the_pause(cluster):
     new = CLASS_OF_VERSION_2 + CLASS_TOTAL
-    [backup] = commands("Beside the store", "class-guarantees")
+    [backup] = commands("Beside the store")
     cluster.role = "store"
     await cluster.start(FIRST_CLASS)
     await cluster.earn(5)

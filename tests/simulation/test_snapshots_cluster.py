@@ -118,7 +118,7 @@ async def test_how_much_a_member_has_to_miss(missed: int, installs: int) -> None
 @pytest.mark.parametrize("seed", seeds(1, 5))
 @simulated
 async def test_dozen_commands_behind_a_cut(seed: int) -> None:
-    """After the number of commands that docs/testing.md names, a member that was cut off needs a snapshot."""
+    """After the number of commands that docs/limits.md names, a member that was cut off needs a snapshot."""
     async with running_cluster(Remembered, SMALL, seed=seed) as cluster:
         await write(cluster, 1)
         follower = await follower_of(cluster)

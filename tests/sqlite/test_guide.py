@@ -1,10 +1,12 @@
-"""docs/sqlite.md: each example runs as printed."""
+"""The examples of a database's guides run as printed."""
 
 import asyncio
+import importlib
 import shlex
 import shutil
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 
 import attrs
@@ -14,8 +16,6 @@ import trio
 import trio_raft
 import trio_raft.aio
 import trio_raft.sync
-from tests.replicated.conftest import use_one_hash_seed
-from tests.simulation.test_fixtures import run_pytest
 from tests.sqlite.machines import plain_rows
 from tests.support.manual import blocks, opening
 from tests.support.ports import held_ports
@@ -56,21 +56,18 @@ def test_trio_and_asyncio_continue_with_its_data(program):
 
 
 @pytest.mark.slow
-async def test_migration_runs_after_the_last_restart(raft_cluster):
-    names = {"__name__": "bank"}
-    exec(opening(PAGE) + blocks(PAGE, "Migrations")[0], names)
-    old, new = names["Bank"], names["NewBank"]
-    emails = "select name, email from accounts"
-    async with raft_cluster(old) as cluster:
-        client = cluster.client(session_lifetime=60)
-        await cluster.deploy(new, "n1", "n2")
-        await client.propose(old.open("ada", 8))
-        assert await cluster.nodes["n1"].read(lambda bank: bank.state_version) == 2
-        await cluster.deploy(new, "n3")
+async def test_a_new_column_is_used_after_the_first_restart(raft_cluster, tmp_path, monkeypatch):
+    (tmp_path / "growing_bank.py").write_text(opening(PAGE) + blocks(PAGE, "Migrations")[0])
+    monkeypatch.syspath_prepend(tmp_path)  # A class whose source cannot be read waits for all members.
+    bank = importlib.import_module("growing_bank")
+    async with raft_cluster(bank.Bank) as cluster:
+        await cluster.client(session_lifetime=60).propose(bank.Bank.open("ada", 8))
+        await cluster.deploy(bank.NewBank, "n1")
         await trio.sleep(5)
-        await cluster.nodes["n1"].propose(new.set_email("ada", "ada@example.org"))
-        rows = await cluster.nodes["n3"].read(lambda bank: bank.db.execute(emails).fetchall())
-        assert rows == [("ada", "ada@example.org")]
+        await cluster.nodes["n1"].propose(bank.NewBank.set_email("ada", "ada@example.org"))
+        assert await rows(cluster.nodes["n3"], "accounts") == [("ada", 8, "ada@example.org")]
+        await cluster.deploy(bank.Bank, "n1")
+        assert await cluster.client().query(bank.Bank.balances()) == {"ada": 8}
 
 
 def test_quick_query_is_read_with_a_lease(program):
@@ -82,29 +79,20 @@ def test_quick_query_is_read_with_a_lease(program):
         assert node.query(bank.accounts_named("eve"), consistency="lease") == 0
 
 
-@pytest.mark.slow
-def test_tests_pass(tmp_path):
-    source = "\n\n".join([opening(PAGE), *blocks(PAGE, "Migrations"), *blocks(PAGE, "Tests")])
-    (tmp_path / "test_bank.py").write_text(source)
-    use_one_hash_seed(tmp_path)
-    code, output = run_pytest(tmp_path)
-    assert (code, "3 passed" in output, "warning" in output) == (0, True, False), output
-
-
 @pytest.mark.skipif(shutil.which("sqlite3") is None, reason="needs the sqlite3 shell")
 def test_shell_reads_and_copies_the_file_of_a_running_node(program):
     bank = program["Bank"]
     with trio_raft.sync.open_node(program["config"], bank("bank.db")) as node:
         node.wait_leader()
         node.propose(bank.transfer("bob", "ada", 1))
-        output = shell(*blocks(PAGE, "The shell", "sh"))
+        output = shell(*blocks("database-tools", "The shell", "sh"))
     assert [line.split("|")[:3] for line in output.splitlines()] == [["ada", "bob", "5"], ["bob", "ada", "1"]]
     assert plain_rows("copy.db", "select balance from accounts order by name") == [(4,), (4,)]
 
 
 @pytest.mark.slow
 def test_backup_is_restored_without_the_old_file(program):
-    backup, restore = blocks(PAGE, "Backup and restore", "sh")
+    backup, restore = blocks("database-tools", "Backup and restore", "sh")
     bank = program["Bank"]
     with trio_raft.sync.open_node(program["config"], bank("bank.db")) as node:
         node.wait_leader()
@@ -120,3 +108,44 @@ def test_backup_is_restored_without_the_old_file(program):
         with pytest.raises(trio_raft.MethodFailed, match="FOREIGN KEY"):
             node.propose(bank.transfer("bob", "too late", 1))
         assert node.query(bank.balances()) == {"ada": 4, "bob": 4}
+
+
+def with_example(base, page, title):
+    """A subclass with the methods that this section shows."""
+    [methods] = blocks(page, title)
+    names = {"__name__": __name__, "trio_raft": trio_raft, "Base": base}
+    exec(f"class Example(Base):\n{textwrap.indent(methods, '    ')}", names)
+    return names["Example"]
+
+
+class Holds(trio_raft.ReplicatedSQLite):
+    migrations = ["create table holds (until)"]
+
+
+class Prices(trio_raft.ReplicatedSQLite):
+    migrations = ["create table prices (euros); insert into prices values (3)"]
+
+
+class LaterPrices(Prices):
+    migrations = [*Prices.migrations, "alter table prices add column cents", "update prices set cents = cents + 1"]
+
+
+async def rows(node, table):
+    return await node.read(lambda machine: machine.db.execute(f"select * from {table}").fetchall())
+
+
+async def test_a_hold_expires(raft_cluster):
+    machine = with_example(Holds, PAGE, "Time")
+    async with raft_cluster(machine, size=1) as cluster:
+        node = await cluster.wait_leader()
+        await node.propose(machine.hold(2))
+        assert len(await rows(node, "holds")) == 1
+        await trio.sleep(4)
+        assert await rows(node, "holds") == []
+
+
+async def test_the_guarded_step_runs_once_after_the_second_script(raft_cluster):
+    async with raft_cluster(Prices, size=1) as cluster:
+        assert await rows(await cluster.wait_leader(), "prices") == [(3,)]
+        await cluster.deploy(with_example(LaterPrices, "deploying-a-database", "A migration that converts"))
+        assert await rows(await cluster.wait_leader(), "prices") == [(3, 301)]

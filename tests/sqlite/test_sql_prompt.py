@@ -122,7 +122,7 @@ def test_the_prompt_only_reads_and_outlasts_mistakes_and_ctrl_c(shell, open_prom
         (".help", ".quit"),
         (".schema", "\\x1b[2J"),
         ("select char(27, 155);", "\\x1b\\x9b"),
-        (".import tools.csv tools", '"Load a CSV file" in docs/moving-data.md'),
+        (".import tools.csv tools", '"Load a CSV file" in docs/database-tools.md'),
         (".tabels", ".tables"),
         ("selct 1;", "syntax error"),
         ("begin;", "no commit"),

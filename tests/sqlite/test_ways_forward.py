@@ -137,7 +137,7 @@ async def test_two_releases_remove_an_attribute(start):
     first += "    def switch_version(self, entry): self.value = 0"
     second = raised.replace("value: int = 0", "").replace("self.value += amount", "pass")
     await start(source, adds=True, snapshot=True)
-    assert "put it back, and see docs/code-changes.md, 'Removing an attribute'" in await refusal(start, second)
+    assert "put it back, and see docs/deploying-versions.md, 'Removing an attribute'" in await refusal(start, second)
     await start(first, adds=True, snapshot=True)
     await start(second, adds=True)
 

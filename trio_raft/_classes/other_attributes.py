@@ -21,7 +21,7 @@ _MAKE_IT_STATE = "Add it to the class statement, with its type and a default"
 _REMOVE_LOCK = "Remove the lock and each use of it: commands run one at a time, and no query sees half of one"
 _USE_DB = (
     "Remove it, pass the path only to super().__init__(path), and use self.db or self.db.cursor() instead. "
-    "docs/porting.md says where tables, pragmas and a row_factory go"
+    "docs/sqlite.md says where tables, pragmas and a row_factory go"
 )
 
 

@@ -1,5 +1,8 @@
 """Reports values that a snapshot holds, but that come back as something slightly different.
 
+These are a time zone that is not from ``zoneinfo``, a generic pydantic model that no annotation names, and a mutable
+object that is also a global variable.
+
 House rule: a notice stops nothing, because the program may never meet the difference.
 """
 

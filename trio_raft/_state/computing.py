@@ -2,6 +2,9 @@
 
 Such a constructor may set any field that has a default.  So digests let older code lack that field, whatever it holds.
 
+A new field that a constructor computes differs between members if its source changes between their restarts.  If the
+new field counts for the record's ``hash()``, a stored frozenset may not find the record until the next restart.
+
 House rule: a result counts only if the constructor has left its arguments as they were.  One that doubles a price has
 doubled the stored one before, and would compute from the wrong value.
 """

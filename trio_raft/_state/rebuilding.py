@@ -1,5 +1,9 @@
 """An attribute that cannot be saved, such as a lock, is left out if the record's constructor makes the same again.
 
+Running the constructor again has side effects.  If it sets attributes that are no fields, a deleted undeclared
+attribute may return.  A cached property that it reads may keep a stale value.  If the record shares lists or inner
+records with the rest of the state, a restore may replace them with copies.
+
 House rule: only a trial restore proves that.  It runs on copies, because a constructor may change its arguments.
 """
 

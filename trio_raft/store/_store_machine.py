@@ -31,6 +31,13 @@ class StoreMachine(PlainStore, MachineKind, Generic[OwnT_co]):
     """The replicated state of a store.  You need it only for ``open_node`` and the simulator: see ``use_store``.
 
     ``machine``: your own state machine, as for ``open_store``.
+
+    You can add such a machine to an existing store.  The leader refuses its commands until all members have it.  You
+    cannot take it out again, or add the store to a cluster that has run only your machine.
+
+    Its ``state_version``, ``guards_state`` and ``runs_in_thread`` also apply to the store, and its slow commands delay
+    the renewal of leases.  Without its ``state_digest``, members compare only the store.  Without its ``snapshot``,
+    there are no backups.  Nobody can subscribe to its messages.
     """
 
     _raft_clients_share_codecs = True

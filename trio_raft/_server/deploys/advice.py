@@ -111,7 +111,7 @@ def finish_deploy(reports: Mapping[ServerId, StatusReply]) -> str:
             break
     return (
         f"Finish the deploy: {step}. But if an accepted edit changes a state or result, stop the deploy "
-        f"(docs/code-changes.md, 'Accepting an edit')"
+        f"(docs/deploying-versions.md, 'Accepting an edit')"
     )
 
 

@@ -8,6 +8,10 @@ A start applies the log again.  If a deploy has changed what old commands do, th
 
 A refused replay stops a node that is alone.  For a member of a cluster, see ``refusal.py``.
 
+The record lacks the last second before a crash, and the commands that were logged but never applied.  For a class, it
+lacks wrong values since the last digest.  For calls that a database runs again, it lacks what hooks write, and values
+that SQL computes.
+
 House rule: ``Server.start_index`` is the last recorded entry, and ``last_applied`` reaches no checked entry before its
 check has passed.  So nothing is read from a state that differs, and no snapshot is taken of it.
 """

@@ -11,6 +11,13 @@ Equal data may have different hashes.  The *traits* of the digests (``_values/di
 
 A digest of release 0.8.0 has no traits.  Then any change in its parts about types is an excuse, as in that release.
 
+So a deploy that changes an attribute's type should change nothing else.  An attribute may also be skipped if you retype
+it while its values are all ``None``, if it mixes kinds, or if its class has more than about 150 fields.  A field that
+is added to a record with a ``__post_init__`` or a validator is not compared during the deploy.
+
+If a factory makes another value than before, a killed node may refuse its replay.  If the old and new values both
+contain a ``complex``, a member may be fenced even after a clean stop.
+
 House rule: what has equal hashes is compared, whatever the types are.
 """
 

@@ -10,4 +10,8 @@
 * ``secure_delete.py``: erases deleted rows only while the disk has room for that.
 * ``full_text.py``: keeps the words of deleted rows out of a snapshot.
 * ``runtimes.py``: notices an upgrade of SQLite or Python.
+
+A start rebuilds a file that is missing, older, or written to by another program.  Such a write beside a running node
+stops it before its next entry.  It goes unnoticed after a crash, after a close with another connection open, before
+``trio-raft vacuum``, and if ``wal_checkpoint(truncate)`` follows it.  The member then diverges.
 """

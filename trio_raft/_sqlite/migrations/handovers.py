@@ -12,6 +12,10 @@ the two differ:
     a statement gave it, as in a rebuild or a refill                       the same parent
 
 Children whose key a statement has written since the parent was saved are where the program wants them.
+
+A rebuild that also changes the values of that other key, such as a unique ``position``, looks as if the rows had moved.
+The cure is to copy the values unchanged, and to update them afterwards.  Nothing is noticed if the same script rebuilds
+the child table too, or where there is no trial: in a new cluster, and in a unit test.
 """
 
 import json

@@ -1,23 +1,18 @@
-"""docs/porting.md: the wrapper and the fixture run as printed, on real nodes."""
+"""A ported class: its helper classes, and the wrapper of examples/remote.py, on real nodes."""
 
 import sqlite3
-import sys
 from dataclasses import dataclass
-from types import ModuleType
 from typing import ClassVar
 
 import pytest
+from remote import Remote
 
 import trio_raft
 import trio_raft.sync
-from tests.simulation.test_fixtures import run_pytest
 from tests.support.manual import blocks, opening
 from tests.support.ports import held_ports
 
-[WRAPPER] = blocks("porting", "Keep the callers")
-[FIXTURE] = blocks("porting", "Test the application")
 [ORDER] = blocks("replicated-classes", "Helper classes")
-FILES = {"remote": WRAPPER, "stock": opening("replicated-classes"), "bank": opening("sqlite"), "test_stock": FIXTURE}
 ADVICE = r"@query.*node\.read.*@command"
 
 
@@ -60,24 +55,18 @@ class WideShelf(Shelf):
     """Inherits every method."""
 
 
-@pytest.fixture(scope="module")
-def page():
-    """The names that the printed files define."""
-    names = {}
-    with pytest.MonkeyPatch.context() as patch:
-        for name, source in FILES.items():
-            module = ModuleType(name)
-            patch.setitem(sys.modules, name, module)
-            exec(source, vars(module))
-            names |= vars(module)
-        yield names
+def running(machine, directory):
+    config = trio_raft.Config(
+        node_id="n1", cluster_id="test", members={"n1": "127.0.0.1:1"}, listen="127.0.0.1:0", data_directory=directory
+    )
+    return trio_raft.sync.open_node(config, machine)
 
 
 @pytest.fixture(scope="module")
-def shelf(page, tmp_path_factory):
-    with page["running"](WideShelf(), tmp_path_factory.mktemp("shelf")) as node:
+def shelf(tmp_path_factory):
+    with running(WideShelf(), tmp_path_factory.mktemp("shelf")) as node:
         node.wait_leader()
-        yield page["Remote"](WideShelf, node, [KeyError, ValueError])
+        yield Remote(WideShelf, node, [KeyError, ValueError])
 
 
 def test_calls_keep_their_form(shelf):
@@ -119,18 +108,18 @@ def test_a_query_cannot_be_assigned(shelf):
         ("own", Full("tea", 3)),
     ],
 )
-def test_errors_arrive_as_the_page_says(shelf, kind, expected):
+def test_errors_arrive_as_the_docstring_says(shelf, kind, expected):
     with pytest.raises(type(expected)) as caught:
         shelf.fail(kind)
     assert (caught.type, caught.value.args) == (type(expected), expected.args)
 
 
-def test_wrapper_takes_a_client(page, tmp_path):
+def test_wrapper_takes_a_client(tmp_path):
     with held_ports(1) as [port]:
         members = {"n1": f"127.0.0.1:{port}"}
         config = trio_raft.Config(node_id="n1", cluster_id="c", members=members, data_directory=tmp_path, max_clients=9)
         with trio_raft.sync.open_node(config, Shelf()), trio_raft.SyncClient(members, "c", Shelf) as client:
-            shelf = page["Remote"](Shelf, client, [ValueError])
+            shelf = Remote(Shelf, client, [ValueError])
             assert shelf.put("tea") == 1
             assert shelf.listing() == ["tea"]
             with pytest.raises(ValueError, match=r"^tea: stale$"):
@@ -138,10 +127,11 @@ def test_wrapper_takes_a_client(page, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_database_restarts(page, tmp_path):
+def test_a_database_restarts(tmp_path):
+    exec(opening("sqlite"), names := {"__name__": "bank"})
     for balances in ({"ada": 5, "bob": 3}, {"ada": 2, "bob": 6}):
-        with page["running"](page["Bank"](tmp_path / "bank.db"), tmp_path) as node:
-            bank = page["Remote"](page["Bank"], node, [sqlite3.IntegrityError])
+        with running(names["Bank"](tmp_path / "bank.db"), tmp_path) as node:
+            bank = Remote(names["Bank"], node, [sqlite3.IntegrityError])
             bank.open("ada", 8)
             bank.open("bob", 0)
             bank.transfer("ada", "bob", 3)
@@ -154,7 +144,7 @@ def test_a_database_restarts(page, tmp_path):
 
 
 @pytest.mark.parametrize("has_equality", [False, True])
-def test_a_copy_is_found_only_without_eq_false(page, tmp_path, has_equality):
+def test_a_copy_is_found_only_without_eq_false(tmp_path, has_equality):
     names = {"__name__": __name__}
     exec(ORDER.replace(", eq=False", "") if has_equality else ORDER, names)
     order_class = names["Order"]
@@ -171,19 +161,8 @@ def test_a_copy_is_found_only_without_eq_false(page, tmp_path, has_equality):
         def has(self, order: order_class) -> bool:
             return order in self.orders
 
-    with page["running"](Kitchen(), tmp_path) as node:
-        kitchen = page["Remote"](Kitchen, node)
+    with running(Kitchen(), tmp_path) as node:
+        kitchen = Remote(Kitchen, node)
         order = order_class("soup")
         assert (order in kitchen.place(order)) == has_equality
         assert kitchen.has(order) == has_equality
-
-
-@pytest.mark.slow
-def test_fixture_runs_under_pytest(tmp_path):
-    """The printed test passes twice in one run, so each test gets a new state."""
-    for name, source in {**FILES, "test_again": FIXTURE}.items():
-        (tmp_path / f"{name}.py").write_text(source)
-    code, output = run_pytest(tmp_path)
-    assert "2 passed" in output, output
-    assert "warning" not in output, output
-    assert code == 0

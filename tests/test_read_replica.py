@@ -1,11 +1,8 @@
-"""The calls that the page of common questions recommends."""
-
-from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
+"""A learner serves as a read replica."""
 
 import pytest
 
 import trio_raft
-from tests.support.manual import blocks
 
 
 class Counter(trio_raft.Replicated):
@@ -23,11 +20,9 @@ class Counter(trio_raft.Replicated):
 
 
 async def test_a_read_replica_serves_each_consistency_and_the_changes(raft_cluster):
-    [source] = blocks("faq", "How do I add a read replica?")
     async with raft_cluster(Counter) as cluster:
         new, leader = await cluster.start_new(), await cluster.wait_leader()
-        code = compile(source.replace("127.0.0.1:7104", "n4:1"), "faq", "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT)
-        await eval(code, {"node": leader})
+        await leader.add_member(new, f"{new}:1", voter=False)
         replica = cluster.nodes[new]
         await replica.barrier()
         assert (leader.role, replica.leader, leader.members[new].role) == ("leader", leader.node_id, "learner")

@@ -1,4 +1,4 @@
-"""docs/debugging.md: the recipes run as printed, on the directories of real nodes."""
+"""What docs/testing.md advises for a replay works on the directories of real nodes."""
 
 import re
 import sys
@@ -35,18 +35,18 @@ class Shop(trio_raft.Replicated):
 
 
 class Bank(trio_raft.ReplicatedSQLite):
-    migrations = ["create table accounts (name, cents)"]
+    migrations = ["create table accounts (name, balance)"]
     logs_arguments = True
 
     @trio_raft.command
     def open(self, name: str) -> None:
-        self.db.execute("insert into accounts (name, cents) values (?, 0)", [name])
+        self.db.execute("insert into accounts (name, balance) values (?, 0)", [name])
 
 
 class ChangedBank(Bank):
     @trio_raft.command
     def open(self, name: str) -> None:
-        self.db.execute("insert into accounts (name, cents) values (?, 100)", [name])
+        self.db.execute("insert into accounts (name, balance) values (?, 100)", [name])
 
 
 def record(directory, machine, commands):
@@ -71,16 +71,12 @@ def production(tmp_path_factory):
 
 
 @pytest.fixture
-def recipe(production, monkeypatch, capsys):
-    """Runs the recipe under a heading, and returns the lines that it prints."""
-    monkeypatch.chdir(production)
+def rehearse(production, tmp_path):
+    """Returns the steps of a replay with this class, and how many commands it has checked."""
 
-    def run(title, bank=Bank):
-        monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(Shop=Shop))
-        monkeypatch.setitem(sys.modules, "bank", SimpleNamespace(Bank=bank))
-        [program] = blocks("debugging", title)
-        exec(program, {})
-        return capsys.readouterr().out.splitlines()
+    def run(bank):
+        with replay(production / "data/bank", bank(tmp_path / "bank.db"), migrate=True) as replayed:
+            return list(replayed), replayed.checked
 
     return run
 
@@ -89,24 +85,24 @@ def with_migration(script):
     return type("Bank", (Bank,), {"migrations": [*Bank.migrations, script]})
 
 
-def test_who_changed_a_value_in_place(recipe):
-    assert [line.partition("Shop.")[2] for line in recipe("Who changed this value?")] == [
-        "deliver(item='tea', grams=100) False [100]",
-        "deliver(item='tea', grams=250) False [100, 250]",
-        "sell(item='tea') False [100]",
-    ]
+def test_the_state_can_be_read_between_steps(production):
+    shop = Shop()
+    with replay(production / "data/shop", shop) as replayed:
+        tea = [list(shop.stock["tea"]) for step in replayed if step.command]
+    assert tea == [[100], [100], [100, 250], [100, 250], [100, 250], [100]]
 
 
-def test_who_changed_a_row(recipe):
-    assert [line.partition("Bank.")[2] for line in recipe("Who changed this row?")] == ["open(name='ada') [('ada', 0)]"]
+def test_who_changed_a_row(production, monkeypatch, capsys):
+    monkeypatch.chdir(production)
+    monkeypatch.setitem(sys.modules, "bank", SimpleNamespace(Bank=Bank))
+    exec(*blocks("testing", "Debug with production's history"), {})
+    assert capsys.readouterr().out.partition("Bank.")[2] == "open(name='ada') [(0,)]\n"
 
 
-def test_the_debugger_opens_in_the_failed_method(recipe, monkeypatch):
-    tracebacks = []
-    monkeypatch.setattr("pdb.post_mortem", tracebacks.append)
-    [line] = recipe("A failure under pdb")
-    assert "Shop.sell(item='rice') MethodFailed" in line
-    [traceback] = tracebacks
+def test_the_traceback_leads_into_the_failed_method(production):
+    with replay(production / "data/shop", Shop()) as replayed:
+        [step] = [step for step in replayed if step.error]
+    traceback = step.error.__traceback__
     assert traceback.tb_next is None
     assert (traceback.tb_frame.f_code.co_name, traceback.tb_frame.f_locals["item"]) == ("sell", "rice")
 
@@ -131,19 +127,19 @@ class TidyBank(Bank):
 
 
 @pytest.mark.parametrize("bank", [with_migration("alter table accounts add column note"), TidyBank])
-def test_a_rehearsal_times_the_migration_and_counts_what_it_has_checked(recipe, bank):
+def test_a_rehearsal_ends_with_the_migration_and_counts_what_it_has_checked(rehearse, bank):
     """Also if the migration makes something expire at once."""
-    *_, migration, summary = recipe("Rehearse a deploy", bank)
-    assert re.fullmatch(r"version 3: \d+\.\d\d s", migration)
-    assert summary == "checked 2 of 2 commands"
+    (*_, last), checked = rehearse(bank)
+    assert (last.command, last.error, last.version, checked) == (None, None, 3, 2)
 
 
-def test_a_rehearsal_raises_for_a_migration_that_fails(recipe):
+def test_a_rehearsal_raises_for_a_migration_that_fails(rehearse):
     with pytest.raises(trio_raft.StateMachineError, match="UNIQUE"):
-        recipe("Rehearse a deploy", with_migration("create unique index one on accounts (cents)"))
+        rehearse(with_migration("create unique index one on accounts (balance)"))
 
 
-def test_a_rehearsal_prints_where_a_changed_command_differs(recipe):
-    first, _, summary = recipe("Rehearse a deploy", ChangedBank)[-3:]
+def test_a_rehearsal_says_where_a_changed_command_differs(rehearse):
+    replayed, checked = rehearse(ChangedBank)
+    first, _ = (step.difference for step in replayed if step.difference)
     assert re.search(r"the log has .*\(\?, 0\).* but the replay has .*\(\?, 100\)", first)
-    assert summary == "checked 0 of 2 commands"
+    assert checked == 0
