@@ -61,7 +61,10 @@ class Site:
 
     def run(self, title, words):
         """Run the section's command that has these words, and return its exit status and output."""
-        terminal = self.start(command_in(title, words))
+        return self.shell(command_in(title, words))
+
+    def shell(self, command):
+        terminal = self.start(command)
         return terminal.end(), terminal.output
 
     def serve(self, *names, flags=""):
@@ -148,12 +151,12 @@ def test_each_error_has_its_status_and_a_failed_node_ends_its_process(site):
     assert [site.add("n1", link).status_code for link in ("a", "a", "A", "bug")] == [201, 409, 422, 500]
     assert site.request("GET", "n1", "/status").status_code == 404
 
-    assert site.run("Deploy a change", "pause")[0] == 0
+    assert site.shell("trio-raft pause -d n1")[0] == 0
     refused = site.add("n1", "b")
     assert (refused.status_code, refused.headers["Retry-After"]) == (503, "1")
     assert site.url_of("n1", "a") == URL
     assert site.request("GET", "n1", "/health").status_code == 200
-    assert site.run("Deploy a change", "resume")[0] == 0
+    assert site.shell("trio-raft resume -d n1")[0] == 0
     assert site.add("n1", "b").status_code == 201
 
     (site.directory / "n1" / "database.db").unlink()
@@ -175,49 +178,36 @@ def test_one_node_grows_to_three_of_which_two_serve(three):
 
 
 @pytest.mark.soak
-def test_an_edit_is_refused_without_a_pause_and_deployed_with_one(three):
+def test_a_fix_and_a_new_column_roll_out_and_back(three):
+    first = (three.directory / "links.py").read_text()
     three.edit("links.py", "is taken", "exists")
-    three.stop("n1")
-    three.serve("n1")
-    assert three.servers["n1"].end() != 0
-    assert "ConfigurationError" in three.servers["n1"].output
-    three.edit("links.py", "exists", "is taken")
-    three.serve("n1")
-    three.wait_for(*NAMES)
+    three.edit("links.py", "password_hash: bytes", "password_hash: bytes\n    note: str | None = None")
+    three.edit("links.py", "migrations = .*\n", blocks(PAGE, "Deploy a change")[0])
+    for refusal in ("this name exists", "this name is taken"):
+        for name in NAMES:
+            three.stop(name)
+            three.serve(name)
+            until(lambda: three.run("Deploy a change", "status")[0] == 0, COMMAND_POLL_SECONDS)
+            three.wait_for(*NAMES)
+            assert three.add(name, f"{name}-{len(refusal)}").status_code == 201
+        assert three.add("n1", "first").json() == {"detail": refusal}
+        three.save("links.py", first)
 
-    assert three.run("Deploy a change", "pause")[0] == 0
+
+@pytest.mark.soak
+def test_a_conversion_is_deployed_in_a_pause(three):
+    assert three.shell("trio-raft pause -d n1")[0] == 0
     three.edit("links.py", "is taken", "exists")
-    three.edit("links.py", r"\[TABLES\]", '[TABLES, "alter table link add column clicks"]')
+    three.edit("links.py", r"\[TABLES\]", '[TABLES, "update link set url = lower(url)"]')
     for name in NAMES:
         assert three.add(name, "paused").status_code == 503
         three.stop(name)
         three.serve(name)
         three.wait_for(name)
         assert three.url_of(name, "first") == URL
-    until(lambda: three.run("Deploy a change", "resume")[0] == 0, COMMAND_POLL_SECONDS)
+    until(lambda: three.shell("trio-raft resume -d n1")[0] == 0, COMMAND_POLL_SECONDS)
     assert three.add("n1", "first").json() == {"detail": "this name exists"}
     assert three.url_of("n2", "paused") is None
-
-
-@pytest.mark.soak
-def test_a_new_log_message_is_accepted_without_a_pause(three):
-    three.edit("links.py", "import trio_raft", "import logging\nimport trio_raft")
-    three.edit("links.py", INSERT, f"        logging.warning('adding a link')\n{INSERT}")
-    three.stop("n1")
-    three.serve("n1")
-    assert three.servers["n1"].end() != 0
-    [value] = set(re.findall("edit-[0-9a-f]+", three.servers.pop("n1").output))
-    three.edit("fastapi_links.py", "node_id=NODE,", f'node_id=NODE, accept_code="{value}",')
-    for name in NAMES:
-        if name in three.servers:
-            three.stop(name)
-        three.serve(name)
-        three.wait_for(*NAMES)
-        assert three.add(name, name).status_code == 201
-    three.stop("n1")
-    three.wait_for("n2", "n3")
-    assert three.add("n2", "last").status_code == 201
-    assert any("adding a link" in server.output for server in three.servers.values()), "the leader runs it"
 
 
 @pytest.mark.soak
@@ -262,12 +252,12 @@ def test_workers_are_clients_of_the_same_directories_and_wait_in_a_pause(three):
     three.start(command_in(title, "uvicorn").replace("--workers 4", "--workers 2"))
     three.wait_for("n1", path="/links/first")
 
-    until(lambda: three.run("Deploy a change", "pause")[0] == 0, COMMAND_POLL_SECONDS)
+    until(lambda: three.shell("trio-raft pause -d n1")[0] == 0, COMMAND_POLL_SECONDS)
     with ThreadPoolExecutor() as threads:
         waiting = threads.submit(three.add, "n1", "paused")
         assert three.url_of("n1", "first") == URL
         assert waiting.result().status_code == 503, "no worker has a session yet"
-    assert three.run("Deploy a change", "resume")[0] == 0
+    assert three.shell("trio-raft resume -d n1")[0] == 0
 
     members[0].end(signal.SIGKILL)
     assert three.add("n1", "second").status_code == 201
