@@ -211,6 +211,16 @@ def test_a_rejection_fits_its_class_or_is_a_plain_one(own, raised, expected, onl
         assert {name: getattr(error, name) for name in expected} == expected
 
 
+def test_a_rejection_whose_class_has_no_outline_still_travels():
+    class Unhashable(type):
+        __hash__ = None
+
+    class Odd(Rejected, metaclass=Unhashable):
+        pass
+
+    assert encode_rejection(Odd("no"), is_outlined=True) == encode_rejection(Odd("no"))
+
+
 def test_a_record_in_a_rejection_gets_no_default_for_a_renamed_field(only_class):
     added, renamed = (
         encode_rejection(Rejected(each), is_outlined=True) for each in (Noted(5, False), Renamed(5, False))

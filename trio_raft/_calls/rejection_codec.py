@@ -60,12 +60,12 @@ def encode_rejection(error: Rejected, longest: float = math.inf, *, is_outlined:
     if isinstance(error, MethodFailed) and type(error.__cause__) is LeaderTraceback:
         fields[_TRACEBACK] = error.__cause__.args[0]
     if is_outlined and is_of_program(type(error)):
-        fields[_OUTLINE] = outline_of(type(error))
+        _add_outline(fields, type(error))
     with suppress(Exception):  # Encoding a value may run any code of the program.
         if len(data := _JSON.encode([*name, list(error.args), fields])) <= longest:
             return data
     if is_outlined:
-        fields[_OUTLINE] = outline_of(type(error))  # Any error may hold a record of the program.
+        _add_outline(fields, type(error))  # Any error may hold a record of the program.
     values = [*error.args, *fields.values()]
     packed, text = [_packed(value) for value in values], error_text(error).encode(errors="replace").decode()
     by_size = sorted(range(len(values)), key=lambda place: len(packed[place]))
@@ -77,6 +77,11 @@ def encode_rejection(error: Rejected, longest: float = math.inf, *, is_outlined:
             largest = by_size.pop()
             packed[largest] = _packed(one_line(text_of(values[largest])))
     return _JSON.encode([*name, [text], {}])
+
+
+def _add_outline(fields: dict[str, Any], kind: type) -> None:
+    with suppress(Exception):  # A metaclass or an annotation may run any code of the program.
+        fields[_OUTLINE] = outline_of(kind)
 
 
 def _packed(value: object) -> bytes:

@@ -18,7 +18,6 @@ from functools import lru_cache
 from typing import Any
 
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._errors import Rejected
 from trio_raft._values.annotations import annotations_of, signature_of
 from trio_raft._values.classes import Field, declared_fields, is_record, require_no_renamed_field
 from trio_raft._values.hints import Hint
@@ -30,12 +29,12 @@ def is_of_program(kind: type) -> bool:
 
 
 @lru_cache(1024)
-def outline_of(kind: type[Rejected]) -> dict[str, str]:
+def outline_of(kind: type) -> dict[str, str]:
     """The outline of a class of rejections.  Callers must not change it."""
     return {field.name: "" if field.kind is Any else _text_of(field.kind) for field in _fields_of(kind)}
 
 
-def fitted(kind: type[Rejected], values: dict[str, Any], outline: Mapping[str, str]) -> dict[str, Any]:
+def fitted(kind: type, values: dict[str, Any], outline: Mapping[str, str]) -> dict[str, Any]:
     """Return the attributes for ``kind``, from those of a class with this outline.  Raises TypeError and ValueError."""
     own = outline_of(kind)
     if outline == own:
@@ -56,7 +55,7 @@ def fitted(kind: type[Rejected], values: dict[str, Any], outline: Mapping[str, s
 
 
 @lru_cache(1024)
-def _codec_of(kind: type[Rejected], name: str) -> CommandCodec[Any]:
+def _codec_of(kind: type, name: str) -> CommandCodec[Any]:
     [field] = [each for each in _fields_of(kind) if each.name == name]
     return CommandCodec[Any](Hint(kind).field(name, field.kind), is_lenient=True, shapes_class=SqlShapes).wide
 
