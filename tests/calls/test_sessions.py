@@ -87,6 +87,13 @@ def test_long_commands_are_told_apart() -> None:
         apply(sessions, 5, 1, command + b"b")
 
 
+def test_a_copy_without_a_checksum_gets_the_outcome_of_the_call() -> None:
+    """A database may switch to logging effects between a command and its retry (C1)."""
+    sessions = opened(5)
+    apply(sessions, 5, 1, b"a")
+    assert sessions.outcome(CommandId(5, 2, 1, 0), module.NO_CHECKSUM) == sessions.outcome(CommandId(5, 2, 1, 0), b"a")
+
+
 def test_acknowledged_outcomes_are_forgotten() -> None:
     """A session keeps only the outcomes that the client still needs (C2)."""
     sessions = opened(5)

@@ -2,6 +2,7 @@
 
 import hashlib
 import itertools
+import logging
 import sqlite3
 import traceback
 import uuid
@@ -15,6 +16,7 @@ from tests.sqlite.machines import Sql, together, with_migrations
 from tests.sqlite.test_operator_sql import sql as operator_sql
 from trio_raft._calls import rejection_codec
 from trio_raft._calls.outcome_codec import OutcomeCodec, rejection_in
+from trio_raft._calls.session_table import checksum_of
 from trio_raft._sqlite.connections import recorder
 from trio_raft.testing import ClusterSettings
 
@@ -75,13 +77,30 @@ def stored_bytes(directory):
 
 @pytest.mark.parametrize("kind", [Users, OpenUsers])
 @pytest.mark.parametrize("method", ["create", "set_pin"])
-async def test_an_argument_is_stored_only_on_request(one_node, path, kind, method):
+async def test_an_argument_is_stored_only_on_request(one_node, path, kind, method, caplog):
+    caplog.set_level(logging.DEBUG)
     async with one_node(kind(path)) as node, node.session() as session:
         for caller in node, session:
             with suppress(trio_raft.MethodFailed):
                 await caller.propose(getattr(kind, method)(PASSWORD))
         await node.snapshot()
         assert (PASSWORD.encode() in stored_bytes(path.parent)) == kind.logs_arguments
+    assert PASSWORD not in caplog.text
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+async def test_only_a_call_with_a_key_leaves_a_checksum(one_node, config, path, has_key):
+    """A reader of the files could test guesses of a password with it."""
+    call = Users.create(PASSWORD)
+    async with one_node(Users(path)) as node, node.session() as session:
+        await session.propose(call, key=await session.new_key() if has_key else None)
+        async with trio_raft.open_client(config.members, config.cluster_id, Users) as client:
+            with suppress(trio_raft.MethodFailed):
+                await client.propose(call)
+            await node.snapshot()
+        checksum = checksum_of(node._server.codec.encode(call))
+    stored = stored_bytes(path.parent)
+    assert [checksum.to_bytes(4, order) in stored for order in ("little", "big")] == [has_key] * 2
 
 
 async def test_changes_need_the_arguments_and_pass_a_command_that_lacks_them(one_node, path):

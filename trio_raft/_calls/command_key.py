@@ -32,6 +32,9 @@ class CommandKey:
     The repeated command must be the same, also in the order of its dictionaries.  A refusal by ``StateMachine.check``
     is not stored, so the repeated command is checked again.
 
+    To refuse another command under a used key, the cluster stores a CRC-32 of the command, even if it logs no
+    arguments.  Whoever reads a data directory or a backup can test guesses with it, so send a password without a key.
+
     A cluster that was created again under the same ``cluster_id`` refuses the keys of the old one, by their ``origin``.
     """
 

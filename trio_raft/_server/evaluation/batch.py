@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Any, NoReturn
 
 from trio_raft._calls.command_codec import names_in
-from trio_raft._calls.session_table import SessionForecast, checksum_of
+from trio_raft._calls.session_table import NO_CHECKSUM, SessionForecast, checksum_to_log
 from trio_raft._calls.tickets import AcceptedTicket
 from trio_raft._errors import MethodFailed, StorageError
 from trio_raft._server.evaluation.suspects import Suspects
@@ -105,9 +105,7 @@ class BatchRun:
             elif self._is_expiry_due():
                 self._expire()
             else:  # Only a session has expired.
-                term = self._leadership.term
-                entry = make_entry(index=self._next_index, term=term, kind=EntryKind.NO_OP, data=b"", time=self._time)
-                self.entries.append((entry, None))
+                self._add_plain(None, EntryKind.NO_OP, b"")
         self.seconds = self._stopwatch() - began
 
     def _run_commands(self, *, until: float) -> None:
@@ -136,26 +134,25 @@ class BatchRun:
     def _evaluate(self, command: AcceptedTicket) -> bool:
         """Add the entry of a command, and that of an expiry which it has made due.  False if it must not run here."""
         if command.kind is not _SESSION_COMMAND:
-            self._add_command(command, command.data, self._run(command, command.data))
+            self._add_command(command, self._run(command, command.data))
             return True
         command_id, call = split_session_command(command.data)
         is_new = self._sessions.is_new(command_id, self._time)
+        checksum = checksum_to_log(command_id, call)
         if not command_id.sequence:  # It opens or closes a session.
-            term = self._leadership.term
-            entry = make_entry(index=self._next_index, term=term, kind=command.kind, data=command.data, time=self._time)
-            self.entries.append((entry, command))
+            self._add_plain(command, command.kind, command.data)
         elif not is_new:
-            self._add_command(command, call, b"")
+            self._add_command(command, b"", checksum)
         elif not self._suspects.has(command_id):
             self._suspects.note_running(command_id)
-            self._add_command(command, call, self._run(command, call))
+            self._add_command(command, self._run(command, call), checksum)
             self._suspects.note_returned()  # Only now, because the expiry that it has made due may be the cause.
         elif not self._is_alone and self._suspects.leave_to_others(command_id):
             self.has_met_suspect = True
         else:
             # Logged, so that no later copy runs.  But without the call, which no reader of the log should run.
             effects = self._evaluator.refusal(self._error_for_suspect(call))
-            self._add(command, command.data[:COMMAND_ID_BYTES], b"", effects, checksum=checksum_of(call))
+            self._add(command, command.data[:COMMAND_ID_BYTES], b"", effects, checksum=checksum)
         return not self.has_met_suspect
 
     def _run(self, command: AcceptedTicket, call: bytes) -> bytes:
@@ -173,16 +170,14 @@ class BatchRun:
         )
         return MethodFailed(name_of(call).decode(errors="replace"), "ProcessEnded", text)
 
-    def _add_command(self, command: AcceptedTicket, call: bytes, effects: bytes) -> None:
-        is_in_session = command.kind is _SESSION_COMMAND
+    def _add_command(self, command: AcceptedTicket, effects: bytes, checksum: int = NO_CHECKSUM) -> None:
         data = command.data
         if not self._server.host.logs_arguments:
-            data = data[:COMMAND_ID_BYTES] if is_in_session else b""
-        checksum = checksum_of(call) if is_in_session else 0
+            data = data[:COMMAND_ID_BYTES] if command.kind is _SESSION_COMMAND else b""
         may_look = self._evaluator.may_go_on
         self.may_leave_overdue = not may_look and self._evaluator.has_expiry
         is_due = bool(effects) and may_look and self._is_expiry_due()
-        self._add(command, data, name_of(call), effects, checksum=checksum, is_continued=is_due)
+        self._add(command, data, name_of(command.call), effects, checksum=checksum, is_continued=is_due)
         if is_due:
             self._expire()
 
@@ -214,6 +209,10 @@ class BatchRun:
             raise error
         raise machine_failure(error, self._next_index, self._leadership.term, "expiry at entry") from error
 
+    def _add_plain(self, command: AcceptedTicket | None, kind: EntryKind, data: bytes) -> None:
+        entry = make_entry(index=self._next_index, term=self._leadership.term, kind=kind, data=data, time=self._time)
+        self.entries.append((entry, command))
+
     def _add(
         self,
         command: AcceptedTicket | None,
@@ -221,7 +220,7 @@ class BatchRun:
         name: bytes,
         effects: bytes,
         *,
-        checksum: int = 0,
+        checksum: int = NO_CHECKSUM,
         is_continued: bool = False,
     ) -> None:
         """Add an evaluated entry, after as many parts as its effects need (L5)."""
