@@ -12,6 +12,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.replicated import doubts
 from tests.sqlite import ledger
 from tests.sqlite.evaluation_mutants import EVALUATION_MUTANTS
 from tests.support.catching import check_some_seed_fails
@@ -27,6 +28,7 @@ SMALL_BATCHES = attrs.evolve(SETTINGS, limits=attrs.evolve(ledger.LIMITS, apply_
 
 runs = Counter()
 is_deadly = threading.Event()
+expiry_errors = []
 
 
 class Shop(trio_raft.ReplicatedSQLite):
@@ -46,12 +48,24 @@ class Shop(trio_raft.ReplicatedSQLite):
     def hold(self, seconds: float) -> None:
         self.db.execute("insert into holds values (?)", (self.entry.time + seconds,))
 
+    @command
+    def hold_with_deferred_keys(self, seconds: float) -> None:
+        self.db.execute("pragma defer_foreign_keys = on")
+        self.hold(seconds)
+
+    @command
+    def token(self, size: int) -> tuple[int, int]:
+        self.db.execute("insert into sales values (null, ?)", (bytes(size),))
+        return self.entry.token
+
     def next_expiry(self):
         return self.db.execute("select min(ends) from holds").fetchone()[0]
 
     def expire(self, time):
         for _ in self.db.execute("delete from holds where ends <= ? returning 1", (time,)).fetchall():
             self.db.execute("insert into sales values (null, ?)", (os.urandom(6000),))
+        for kind in expiry_errors:
+            raise kind
 
     @query
     def names(self) -> list[str]:
@@ -66,6 +80,7 @@ class Shop(trio_raft.ReplicatedSQLite):
 def _no_runs():
     runs.clear()
     is_deadly.clear()
+    expiry_errors.clear()
 
 
 def simulated(story, *arguments, settings=SETTINGS):
@@ -181,6 +196,18 @@ def test_another_entry_waits_for_a_running_command(name):
     simulated(beside_a_slow_command, OTHER_ENTRIES[name])
 
 
+def test_a_job_begins_after_the_commands_that_were_submitted_before():
+    async def story(cluster, leader):
+        await trio.sleep(2)  # Any earlier leader's lease has ended.
+        names = [str(number) for number in range(20)]
+        for name in names:
+            leader.submit_nowait(Shop.sell(name))
+        async with leader.leadership():
+            assert await leader.query(Shop.names(), consistency="stale") == ["first", *names]
+
+    simulated(story, settings=SMALL_BATCHES)
+
+
 async def rollback_in_mid_batch(cluster, leader):
     before, failed, after = [leader.submit_nowait(Shop.sell(name)) for name in ("before", "first", "after")]
     with pytest.raises(MethodFailed, match="UNIQUE"):
@@ -248,6 +275,16 @@ def test_effects_span_entries():
     simulated(large_command)
 
 
+def test_tokens_rise_although_a_command_with_parts_has_the_index_of_the_first():
+    async def story(cluster, leader):
+        tickets = [leader.submit_nowait(Shop.token(size)) for size in (0, 20_000, 20_000, 0, 0)]
+        indexes = [(await each.wait())[1] for each in tickets]
+        assert indexes[1] < tickets[1].index
+        assert indexes[1:] == [each.index + 1 for each in tickets[:-1]]
+
+    simulated(story)
+
+
 def test_the_parts_of_a_leader_that_dies_have_no_effect():
     """(L5)"""
 
@@ -288,6 +325,27 @@ async def stalled_batch(cluster, leader, stalled, is_in_method):
     with suppress(LeadershipLost):
         await ticket.wait()
     return leader.role == "leader"
+
+
+def test_the_remedy_for_an_endless_command_does_not_take_it_to_the_next_leader():
+    async def story(cluster, leader):
+        follower = cluster.nodes[followers(cluster, leader)[0]]
+        cluster.workers[leader.node_id].stall(15, Worker.MACHINE)
+        ticket = await follower.submit(Shop.sell("endless"))
+        await trio.sleep(0.1)
+        [server] = [each for each in cluster.servers() if each.node_id == leader.node_id]
+        server.evaluates.__self__._stalls.batch.is_in_method = True
+        await trio.sleep(13)
+        [problem] = [each for each in (await follower.status()).problems if each.code == "machine_stalled"]
+        assert "kill this member" in problem.remedy
+        await cluster.kill(problem.member)
+        with pytest.raises(trio_raft.OutcomeUnknown):
+            await ticket.wait()
+        await (await cluster.wait_leader()).propose(Shop.sell("next"))
+        await cluster.start(problem.member)
+        assert await names_everywhere(cluster) == ["first", "next"]
+
+    simulated(story)
 
 
 async def hung_disk(cluster, leader):
@@ -333,6 +391,47 @@ async def submit_before(cluster, leader, act):
 def test_what_was_submitted_is_logged_first(act):
     """(L6)"""
     simulated(submit_before, act, settings=SMALL_BATCHES)
+
+
+def test_a_new_leader_is_cancelled_while_it_holds_commands_that_were_returned_to_it():
+    async def story(cluster, leader):
+        name = followers(cluster, leader)[0]
+        await leader.pause_writes()
+        tickets = [await cluster.nodes[name].submit(Shop.sell(str(number))) for number in range(20)]
+        await trio.sleep(0.1)
+        await leader.transfer_leadership(name)
+        await cluster.nodes[name].resume_writes()
+        cluster.workers[name].stall(3, Worker.MACHINE)
+        await trio.sleep(1)
+        assert cluster.nodes[name].statistics().pending_proposals == len(tickets)
+        with trio.move_on_after(0):
+            await cluster.nodes[name].aclose()
+        for ticket in tickets:
+            with trio.fail_after(10), pytest.raises(trio_raft.OutcomeUnknown):
+                await ticket.wait()
+        await cluster.kill(name)
+
+    simulated(story)
+
+
+def test_a_leader_refuses_its_accepted_commands_in_a_tie():
+    """It may not run them, and a tie lasts until the operator ends it."""
+
+    async def main():
+        settings = attrs.evolve(doubts.WITH_LOG, limits=trio_raft.Limits(apply_batch_entries=1))
+        async with running_cluster(doubts.ledger(), doubts.left_in_doubt(settings)) as cluster:
+            cluster.expect_divergence()
+            await cluster.wait_leader()
+            for fee, name in enumerate(["n2", "n3"], 1):
+                await cluster.deploy(doubts.ledger(fee=fee), name, orderly=True)
+            leader = await doubts.lead(cluster, "n1")
+            await doubts.pay(leader, 10)
+            *_, last = [leader.submit_nowait(type(leader.machine).pay(1)) for _ in range(1000)]
+            await leader.verify()
+            with trio.fail_after(10), pytest.raises(trio_raft.NoLeader, match="no majority"):
+                await last.wait()
+
+    run(main, seed=1)
 
 
 # ------------------------------------------------------------------------------------ deadly commands
@@ -422,6 +521,33 @@ ONE_ENTRY_A_BATCH = attrs.evolve(SETTINGS, limits=attrs.evolve(ledger.LIMITS, ap
 def test_a_command_is_applied_together_with_the_expiry_that_it_has_made_due():
     """(L8)"""
     simulated(read_after_overdue_hold, settings=ONE_ENTRY_A_BATCH)
+
+
+def test_what_the_last_command_of_a_batch_makes_due_expires_however_old_it_is():
+    """(L8)"""
+
+    async def story(cluster, leader):
+        await leader.propose(Shop.hold(-1))
+        await leader.propose(Shop.hold_with_deferred_keys(-60))
+        assert await leader.query(Shop.holds()) == 0
+
+    simulated(story)
+
+
+@pytest.mark.parametrize("kind", [MemoryError, ImportError])
+def test_an_expiry_that_lacks_memory_or_a_module_stops_no_leader(kind):
+    async def story(cluster, leader):
+        expiry_errors.append(kind)
+        for ticket in [leader.submit_nowait(each) for each in (Shop.sell("before"), Shop.hold(0), Shop.sell("after"))]:
+            await ticket.wait()
+        assert await names_everywhere(cluster) == ["first", "before", "after"]
+        assert await leader.query(Shop.holds()) == 1
+        assert "expiry_failed" in [each.code for each in (await leader.status()).problems]
+        expiry_errors.clear()
+        await trio.sleep(3)
+        assert await leader.query(Shop.holds()) == 0
+
+    simulated(story)
 
 
 def test_an_idle_leader_runs_an_expiry_and_probes_no_disk(monkeypatch):

@@ -204,7 +204,7 @@ class BatchRun:
         self._add(None, b"", EXPIRE, effects)
 
     def _fail_in_expiry(self, error: Exception) -> NoReturn:
-        """Stop the node, because a hook has met a fault of this host, such as a missing module (X4)."""
+        """Stop the node, because a hook has met a fault of the machine's storage (X4)."""
         if isinstance(error, StorageError):
             raise error
         raise machine_failure(error, self._next_index, self._leadership.term, "expiry at entry") from error

@@ -42,6 +42,7 @@ class EvaluationTask:
             nursery.start_soon(self._stalls.run, leadership, name="evaluation watch")
             while True:
                 if not self._is_batch_due(leadership):
+                    self._refuse_in_tie(leadership)
                     self._release_reads(leadership)
                     await leadership.evaluation.lot.park()
                 elif self._server.host.records_effects:
@@ -84,6 +85,15 @@ class EvaluationTask:
         with server.environment.clock.move_on_after(server.config.timeouts.heartbeat_timeout):
             while not server.host.records_effects:
                 await server.change_lot.park()
+
+    def _refuse_in_tie(self, leadership: Leadership) -> None:
+        """Refuse the accepted commands if no majority shares a state, because that lasts until the operator acts."""
+        trust = self._server.trust
+        accepted = leadership.evaluation.accepted
+        if accepted and trust.is_tied and self._server.leadership is leadership:
+            error = trust.error()
+            while accepted:
+                _refuse(leadership, accepted[0], error)
 
     def _release_reads(self, leadership: Leadership) -> None:
         """Let reads go on if no expiry is due, or if this leader may not run one."""

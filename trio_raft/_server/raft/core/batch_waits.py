@@ -18,6 +18,14 @@ async def wait_for_batch(server: Server, leadership: Leadership) -> None:
         await server.change_lot.park()
 
 
+async def wait_for_earlier_commands(server: Server, leadership: Leadership) -> None:
+    """Wait until the commands that are accepted now are in the log, or cannot be appended.  Later ones do not count."""
+    accepted = leadership.evaluation.accepted
+    last = accepted[-1] if accepted else None
+    while last is not None and not last.is_logged and _will_append(server, leadership):
+        await server.change_lot.park()
+
+
 async def log_accepted(server: Server, leadership: Leadership, *, patience: float = math.inf) -> None:
     """Wait until the accepted commands are in the log, because their senders may be gone (L6).
 
