@@ -67,12 +67,52 @@ class Publishing(Hidden):
 def test_a_hidden_value_of_getattr_is_refused():
     with pytest.raises(trio_raft.ConfigurationError, match="define a property publish"):
         check_machine(Hidden, [Hidden.add()])
-    for program in Flags, OwnFlag, Publishing:
-        check_machine(program, [program.add()])
     assert OwnFlag().publish is False
     machine = Publishing()
     machine.publish("a", 1)
     assert published(machine) == [Message("a", 1)]
+
+
+class ReadsFlag:
+    @trio_raft.query
+    def is_public(self) -> bool:
+        return bool(self.publish)
+
+
+class LaterFlag(Flags, ReadsFlag):
+    """Has no such flag in its first state."""
+
+
+class SettingsDatabase(trio_raft.ReplicatedSQLite):
+    migrations = ["create table settings (name, value)"]
+
+    def __getattr__(self, name):
+        if name != "publish":
+            raise AttributeError(name)
+        return self.db.execute("select max(value) from settings where name = ?", [name]).fetchone()[0]
+
+    @command
+    def add(self) -> None:
+        if not self.publish:
+            raise trio_raft.Rejected("publishing is off")
+
+
+class PublishingFlags(Flags):
+    @command
+    def announce(self) -> None:
+        self.publish("news", 1)
+
+
+@pytest.mark.parametrize("program", [LaterFlag, SettingsDatabase])
+def test_a_value_that_getattr_may_get_later_is_refused_if_a_method_reads_it(program):
+    with pytest.raises(trio_raft.ConfigurationError, match="define a property publish"):
+        check_machine(program, [program.add()])
+
+
+@pytest.mark.parametrize("program", [Flags, OwnFlag, Publishing, PublishingFlags])
+async def test_other_classes_with_getattr_start(raft_cluster, program):
+    async with raft_cluster(program, size=1) as cluster:
+        await (await cluster.wait_leader()).propose(program.add())
 
 
 @pytest.mark.parametrize("base", [trio_raft.Replicated, trio_raft.ReplicatedSQLite])
