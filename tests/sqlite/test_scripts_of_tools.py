@@ -88,6 +88,9 @@ def test_a_mistake_beside_them_still_fails(script):
         ("", "/* Rollback:\n   removes the table */"),
         ("", "-- To roll back, run this\nbegin; commit;"),
         ("", "-- Revert the changes above"),
+        ("", "-- Undo the new table"),
+        ("", "-- Rollback this migration\ndelete from u;"),
+        ("", "-- Undo all of the above\nupdate u set n = null;"),
     ],
 )
 @pytest.mark.parametrize("end", [";\n", ""])
@@ -154,6 +157,15 @@ def test_a_down_section_before_any_change_is_refused(script):
         "create table u (n, m); update u set n = 1;\n-- Downgrade: expired plans\nupdate u set m = 0",
         "create table u (n); create temp table v (n);\n-- Undo: the helper\ndrop table v",
         "create table v (n);\n-- A copy (for rollback)\ncreate table u as select * from v; drop table v",
+        "create table u (n, m); alter table u drop m;\n-- Backwards-compatible column\nalter table u add m as (n)",
+        (
+            "--liquibase formatted sql\n--changeset a:1\ncreate table v (n);\n--changeset a:2\n"
+            "create table u as select * from v;\n--rollback drop table u;\n--changeset a:3\ndrop table v;"
+        ),
+        (
+            "-- Liquibase formatted SQL\n-- changeset a:1\ncreate table u (n); alter table u add m;\n"
+            "-- rollback alter table u drop m\n-- changeset a:2\nalter table u drop m;"
+        ),
         "create table v (n); -- undo\nalter table v rename to u;",
         "create table u (\n  -- upgrade\n  a,\n  -- downgrade\n  b default '\n-- undo\n');",
     ],

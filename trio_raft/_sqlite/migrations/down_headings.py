@@ -10,7 +10,8 @@ script also has the heading of an up section, or if statements below it undo som
 
     the comment                                          is a heading if those above it are undone
     has a title, as in "Down (users)" or "Undo for v3"   by any later statement
-    is a sentence, such as "Revert the changes above"    by the next statement, and not in a way that is usual
+    is about the script, as "Revert the changes above"   by any later statement
+    is another sentence, such as "Undo the new index"    by the next statement, and not in a way that is usual
 
 House rule: the refusal is a rule of the sixth format, this table one of the seventh, and both hold in each trial.  So a
 script that a cluster ran before still runs in each replay of its log.  A later release may refuse more only in the
@@ -43,8 +44,9 @@ _DOWN_WORDS = re.compile(rf"(({_FILLER}) )*(({_DOWN}) )+(({_FILLER}) )*")
 _NAME_OF_TOOL = re.compile(r"[+@][a-z-]+(?=[ :]+[a-z])")
 _TITLE = re.compile(r"(?<=[a-z])( *[:(]| +- ).*", re.DOTALL)
 _LEAD_IN = rf"{_FILLER}|to|for|on|in case of|how to|the|manual|optional|(if|when) (you )?(need|want) to"
-_DOWN_SENTENCE = re.compile(rf"(({_LEAD_IN}) )*({_DOWN}) .*")
-_DOWN_PART = rf"(({_DOWN}) )+(({_FILLER}|procedures?|plan|instructions|commands|v) )*((for|of) .*)?"
+_DOWN_SENTENCE = re.compile(rf"(({_LEAD_IN}) )*({_DOWN}) (?!compat).*")
+_WHOLE_SCRIPT = r"procedures?|plan|instructions|commands|v|this|these|the|all|everything|above"
+_DOWN_PART = rf"(({_DOWN}) )+(({_FILLER}|{_WHOLE_SCRIPT}) )*((for|of) .*)?"
 _FIRST_PART = re.compile(rf"(({_LEAD_IN}) )*{_DOWN_PART}")
 _LATER_PART = re.compile(rf"(({_FILLER}) )*{_DOWN_PART}")
 _END_OF_PART = re.compile(r"[:(\[|\n\u2013\u2014]|(?<=\S) +-+>? ")
@@ -52,6 +54,7 @@ _DENIAL = re.compile(r"[:(-]\s*(not?|none|nothing|n/a|impossible|irreversible|un
 _MENTIONS_DOWN = re.compile(r"down|backward|undo|roll ?back|rever[st]|drop below", re.IGNORECASE)
 _ADDS = re.compile(r"(create|insert)\b|alter\s+table\s+\S+\s+add\b", re.IGNORECASE)
 _END_OF_SQL = re.compile(r"; *(\*/|$)", re.MULTILINE)
+_OF_LIQUIBASE = re.compile(r"\s*--\s*liquibase formatted sql", re.IGNORECASE)
 _MAX_HEADING_CHARS = 200
 
 
@@ -119,6 +122,8 @@ def _line_of_down_heading(text: str) -> int | None:
 
 
 def _line_of_titled_heading(text: str) -> int | None:
+    if _OF_LIQUIBASE.match(text):
+        return None  # Its ``--rollback`` comments hold the undoing themselves, and the next changeset follows them.
     statements = [sql for sql, _ in as_written(text).statements]
     undoings = list(undoings_in(statements))
     changes = [position for position, sql in enumerate(statements) if _is_change(sql)]
