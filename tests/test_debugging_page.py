@@ -15,6 +15,8 @@ from tests.support.ports import held_ports
 from trio_raft._replay import steps
 from trio_raft.recovery import replay
 
+pytestmark = pytest.mark.real_clock
+
 elapsed = []
 
 

@@ -13,6 +13,8 @@ import sentry_sdk
 from tests.support.manual import DOCS
 from trio_raft.sync import LeaseLost, NoLeader, OutcomeUnknown
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.fixture
 def recipe(raft_store):

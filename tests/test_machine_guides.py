@@ -64,6 +64,7 @@ def saved(machine, version):
     return trio_raft.SavedState(trio_raft.LogIndex(1), trio_raft.Term(1), version, iter(machine.snapshot()))
 
 
+@pytest.mark.real_clock
 async def test_seats_are_restored():
     guide = Guide("state-machines")
     await guide.run("Snapshots")
@@ -117,6 +118,7 @@ async def test_stored_names_are_not_applied_again(raft_cluster):
         db.close()
 
 
+@pytest.mark.real_clock
 async def test_seats_beside_the_store(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     await Guide("state-machines").run("With the store in one node")
@@ -150,6 +152,7 @@ async def test_calls_of_nodes_and_sessions(in_memory, autojump_clock):
         assert guide.total == 1005
 
 
+@pytest.mark.real_clock
 async def test_line_is_published():
     guide = Guide("live-updates")
     await guide.run("Tests")

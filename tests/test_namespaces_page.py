@@ -13,6 +13,8 @@ from tests.support.ports import held_ports
 from tests.support.scenario import limits_with
 from trio_raft import TLS, Config, PermissionDenied, Timeouts, open_client, open_node
 
+pytestmark = pytest.mark.real_clock
+
 
 def test_shown_block_is_listed_and_lifted(raft_store, capsys):
     [program] = blocks("namespaces", "Block a namespace")

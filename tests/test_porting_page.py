@@ -14,6 +14,8 @@ from tests.simulation.test_fixtures import run_pytest
 from tests.support.manual import blocks, opening
 from tests.support.ports import held_ports
 
+pytestmark = pytest.mark.real_clock
+
 [WRAPPER] = blocks("porting", "Keep the callers")
 [FIXTURE] = blocks("porting", "Test the application")
 [ORDER] = blocks("replicated-classes", "Helper classes")

@@ -15,7 +15,7 @@ from trio_raft import aio, command, query, store, sync, testing
 
 __all__ = ["awaited_releases", "prompt_founders"]
 
-pytestmark = pytest.mark.usefixtures("awaited_releases", "prompt_founders")
+pytestmark = [pytest.mark.usefixtures("awaited_releases", "prompt_founders"), pytest.mark.real_clock]
 
 SUBSCRIBE = r'a query .* and then .* topics, as in subscribe\(Chat.history\(\), "room"\)'
 

@@ -76,6 +76,7 @@ def test_the_store_s_results_and_answers_skip_the_general_codec():
         assert expected[0] == 0
 
 
+@pytest.mark.gate_cases(17)
 @pytest.mark.parametrize("is_lenient", [False, True])
 @pytest.mark.parametrize("seed", seeds(1, 20))
 @pytest.mark.parametrize("item", ITEM_TYPES, ids=str)

@@ -283,6 +283,7 @@ def test_round_trip_every_kind_of_field() -> None:
         assert type(getattr(back, field.name)) is type(getattr(EVERYTHING, field.name))
 
 
+@pytest.mark.slow
 @hypothesis.settings(max_examples=extent(10, 30))
 @hypothesis.given(
     value=st.builds(

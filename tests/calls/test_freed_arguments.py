@@ -26,6 +26,8 @@ from tests.support.ports import held_ports
 from trio_raft import MethodFailed, NoLeader, NotYet, OutcomeUnknown, ProposalDropped, Rejected, aio, store, sync
 from trio_raft.store import Conflict, StoreFull
 
+pytestmark = pytest.mark.real_clock
+
 __all__ = ["prompt_founders", "site"]
 
 SIZE = 100_000
@@ -341,6 +343,8 @@ def without_collector():
     gc.enable()
 
 
+@pytest.mark.gate_cases(2)
+@pytest.mark.slow
 @pytest.mark.parametrize("style", [OnTrio(), OnAsyncio(), Plain()], ids=["trio", "asyncio", "plain"])
 @pytest.mark.parametrize(
     ("kind", "has_leader"),

@@ -149,6 +149,7 @@ class BadAmount(Rejected, ValueError):
     """An outcome of ``apply``, although it is a ValueError."""
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("errors", "expected"),
     [

@@ -11,6 +11,8 @@ from trio_raft._calls.tickets import Ticket
 from trio_raft._errors import LeadershipLost, Rejected
 from trio_raft._types.entry import LogIndex, Term
 
+pytestmark = pytest.mark.real_clock
+
 
 def make_ticket() -> Ticket[int]:
     return Ticket[int](LogIndex(7), Term(3))

@@ -1,6 +1,5 @@
 """Shared by the tests that run programs written for etcd. They take minutes, and every wait has a deadline."""
 
-import faulthandler
 import importlib.util
 import os
 import time
@@ -26,11 +25,6 @@ def missing(what: str) -> NoReturn:
 def need_modules(*names: str) -> None:
     if absent := [name for name in names if importlib.util.find_spec(name) is None]:
         missing(f"{', '.join(absent)}: pip install -e '.[test-etcd]'")
-
-
-def lift_time_limit() -> None:
-    """Let this test outlast ``faulthandler_timeout``, which would end pytest and leave the servers running."""
-    faulthandler.cancel_dump_traceback_later()
 
 
 def plain_environment() -> dict[str, str]:

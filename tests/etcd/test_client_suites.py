@@ -10,10 +10,10 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.etcd.programs import lift_time_limit, need_modules, plain_environment
+from tests.etcd.programs import need_modules, plain_environment
 from tests.etcd.servers import our_cluster, real_etcd
 
-pytestmark = pytest.mark.usefixtures("warm_starts")
+pytestmark = [pytest.mark.usefixtures("warm_starts"), pytest.mark.real_clock]
 
 # Only these use etcd. The other modules test other drivers, and some would dial those drivers' default ports.
 SUITES = ("etcd3gw.tests.test_etcd3gw", "tooz.tests.test_coordination", "tooz.tests.test_partitioner")
@@ -84,7 +84,6 @@ OUTCOMES = {"passed": 103, "skipped": 17}
 
 def test_sample_of_each_suite_passes(tmp_path):
     need_modules("etcd3gw", "tooz", "oslotest")
-    lift_time_limit()
     tests = [f"{owner}::test_{name}" for owner, names in SAMPLE.items() for name in names.split()]
     with (
         our_cluster(tmp_path / "store") as store,
@@ -96,7 +95,6 @@ def test_sample_of_each_suite_passes(tmp_path):
 @pytest.mark.soak
 def test_suites_pass(tmp_path):
     need_modules("etcd3gw", "tooz", "oslotest")
-    lift_time_limit()
     with our_cluster(tmp_path / "store") as store, running_suites(store.follower(), tmp_path / "ours") as ours:
         assert Counter(ours().values()) == OUTCOMES
 
@@ -104,7 +102,6 @@ def test_suites_pass(tmp_path):
 @pytest.mark.soak
 def test_same_results_as_with_etcd(tmp_path):
     need_modules("etcd3gw", "tooz", "oslotest")
-    lift_time_limit()
     with (
         real_etcd(tmp_path / "etcd") as etcd,
         our_cluster(tmp_path / "store") as store,

@@ -174,6 +174,7 @@ def test_block_ends_the_connections_of_one_namespace_until_it_is_lifted(cluster)
         assert leak.post("/v3/kv/put", key)[0] == 200
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 def test_tooz_needs_the_namespace_tooz(cluster):
     need_modules("tooz", "etcd3gw")

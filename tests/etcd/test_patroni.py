@@ -8,13 +8,13 @@ import time
 
 import pytest
 
-from tests.etcd.programs import eventually, keep_checking, lift_time_limit, need_modules
+from tests.etcd.programs import eventually, keep_checking, need_modules
 from tests.etcd.servers import our_cluster, real_etcd, wait_for
 from tests.support.extent import SOAK
 from tests.support.manual import blocks, section
 from trio_raft.sync import connect_store
 
-pytestmark = pytest.mark.usefixtures("warm_starts")
+pytestmark = [pytest.mark.usefixtures("warm_starts"), pytest.mark.real_clock]
 
 ROWS = "select number from orders order by number"
 STARTED = "select pg_postmaster_start_time()"
@@ -63,7 +63,6 @@ def replicated(tmp_path):
     need_modules("patroni", "etcd", "psycopg")
     from tests.etcd.patroni_nodes import patroni_node
 
-    lift_time_limit()
     with (
         our_cluster(tmp_path / "store", tls=True, patient=False) as store,
         patroni_node(tmp_path / "first", etcd3_section(store)) as first,
@@ -135,7 +134,6 @@ def test_failsafe_primary_stays_while_all_members_are_down_and_one_starts_empty(
     need_modules("patroni", "etcd", "psycopg")
     from tests.etcd.patroni_nodes import SHORTEST_TIMING, patroni_node
 
-    lift_time_limit()
     with (
         our_cluster(tmp_path / "store", tls=True, patient=False) as store,
         patroni_node(tmp_path / "only", etcd3_section(store), SHORTEST_TIMING | {"failsafe_mode": True}) as node,
@@ -173,7 +171,6 @@ def test_patroni_notices_no_expiry_of_a_renewed_certificate_and_goes_on_after_a_
     need_modules("patroni", "etcd", "psycopg")
     from tests.etcd.patroni_nodes import SHORTEST_TIMING, patroni_node
 
-    lift_time_limit()
     seconds, rights = 90, "trio-raft://namespace/service?access=write"
     with our_cluster(tmp_path / "store", tls=True) as store:
         authority = store.authority(tmp_path / "issued")
@@ -203,7 +200,6 @@ def test_patroni_moves_from_etcd_and_outlives_its_store(tmp_path):
     need_modules("patroni", "etcd", "psycopg")
     from tests.etcd.patroni_nodes import SHORTEST_TIMING, patroni_node
 
-    lift_time_limit()
     with (
         real_etcd(tmp_path / "etcd") as etcd,
         our_cluster(tmp_path / "store", 1, tls=True) as store,

@@ -6,12 +6,11 @@ from contextlib import closing
 
 import pytest
 
-from tests.etcd.programs import lift_time_limit
 from tests.etcd.proxies import haproxy, haproxy_of_the_manual, nginx
 from tests.etcd.servers import our_cluster, wait_for
 from tests.support.extent import extent
 
-pytestmark = pytest.mark.usefixtures("warm_starts")
+pytestmark = [pytest.mark.usefixtures("warm_starts"), pytest.mark.real_clock]
 
 KEY, VALUE = "YQ==", "Yg=="
 
@@ -43,7 +42,6 @@ def check_watch_put_and_range(proxy, quiet_seconds=0):
 
 def test_haproxy_of_the_manual_keeps_a_quiet_watch(tmp_path):
     """Without TLS.  The long silence exceeds the usual timeouts of proxies, 50 s and 60 s."""
-    lift_time_limit()
     with our_cluster(tmp_path) as store, haproxy(tmp_path, store, haproxy_of_the_manual(store)) as proxy:
         check_watch_put_and_range(proxy, quiet_seconds=extent(3, 70))
 

@@ -133,6 +133,7 @@ def test_connections_leave_the_node_its_descriptors(lone):
     assert "get only 32 connections, and 24 watches" in member.log
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 def test_the_warning_of_few_descriptors_promises_no_more_watches_than_their_limit(lone):
     if 0 <= resource.getrlimit(resource.RLIMIT_NOFILE)[1] < 6000:
@@ -251,6 +252,7 @@ TRY_ALL = """async ([url, body]) => {
 }"""
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 def test_web_page_can_neither_read_nor_write(plain):
     from tests.processes.browser import open_browser

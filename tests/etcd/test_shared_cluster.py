@@ -10,14 +10,14 @@ import httpx2
 import pytest
 
 from tests.etcd.calling import body_of
-from tests.etcd.programs import keep_checking, lift_time_limit, need_modules
+from tests.etcd.programs import keep_checking, need_modules
 from tests.etcd.servers import our_cluster, run_tool, wait_for
 from tests.etcd.test_patroni import HAS_LOCK, ROWS, STARTED, Orders, etcd3_section, wait_for_log
 from tests.processes.programs import ROOT, TIMEOUT_SECONDS, environment
 from tests.support.manual import blocks
 from trio_raft.sync import connect_store
 
-pytestmark = [pytest.mark.usefixtures("warm_starts"), pytest.mark.soak]
+pytestmark = [pytest.mark.usefixtures("warm_starts"), pytest.mark.soak, pytest.mark.real_clock]
 
 REFUSED = "Username or password not set"
 
@@ -108,7 +108,6 @@ def test_two_applications_and_patroni_share_three_members_through_a_failover(tmp
     need_modules("patroni", "etcd", "psycopg")
     from tests.etcd.patroni_nodes import TIMING, patroni_node
 
-    lift_time_limit()
     with (
         our_cluster(tmp_path / "store", tls=True, patient=False) as cluster,
         patroni_node(tmp_path / "only", {}) as node,
@@ -150,7 +149,6 @@ def test_a_running_patroni_changes_to_a_limited_certificate(tmp_path):
     need_modules("patroni", "etcd", "psycopg")
     from tests.etcd.patroni_nodes import patroni_node
 
-    lift_time_limit()
     with (
         our_cluster(tmp_path / "store", 1, tls=True) as cluster,
         patroni_node(tmp_path / "only", etcd3_section(cluster)) as node,

@@ -16,14 +16,13 @@ from tests.etcd.programs import (
     DEADLINE_SECONDS,
     eventually,
     keep_checking,
-    lift_time_limit,
     need_modules,
     plain_environment,
 )
 from tests.etcd.proxies import haproxy, haproxy_of_the_manual
 from tests.etcd.servers import our_cluster
 
-pytestmark = pytest.mark.usefixtures("warm_starts")
+pytestmark = [pytest.mark.usefixtures("warm_starts"), pytest.mark.real_clock]
 
 TTL = 15
 """Of locks and of membership. tooz renews them at half of it."""
@@ -64,7 +63,6 @@ def tooz_user(name, cluster, server):
 def test_locks_and_membership_outlast_an_outage_but_not_their_holder(tmp_path):
     """One holder's member stays up without a quorum, and the other's is down."""
     need_modules("tooz", "etcd3gw")
-    lift_time_limit()
     with our_cluster(tmp_path, tls=True, patient=False) as store:
         leader = store.leader()
         survivor, follower = (member for member in store.members if member is not leader)
@@ -104,7 +102,6 @@ def test_locks_and_membership_outlast_an_outage_but_not_their_holder(tmp_path):
 def test_lock_outlasts_each_member_behind_haproxy(tmp_path):
     """The holder's member hangs, and then each member is killed in turn.  Each stays down until the next renewal."""
     need_modules("tooz", "etcd3gw")
-    lift_time_limit()
     with (
         our_cluster(tmp_path, tls=True, patient=False) as store,
         haproxy(tmp_path, store, haproxy_of_the_manual(store)) as proxy,

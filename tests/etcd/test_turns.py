@@ -1,9 +1,12 @@
 """The order in which the gateway's requests go on."""
 
+import pytest
 import trio
 import trio.testing
 
 from trio_raft._etcd.turns import WORK_PER_TURN, Line, Turns
+
+pytestmark = pytest.mark.real_clock
 
 
 async def test_small_request_and_other_namespace_pass_a_queue_of_large_ones():

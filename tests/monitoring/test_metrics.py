@@ -181,6 +181,7 @@ async def test_a_pause_is_a_series_across_a_failover(raft_cluster):
         assert value_of(registry_of(second), "problem", second, code="paused", degrades="false") is None
 
 
+@pytest.mark.real_clock
 async def test_a_low_disk_shows_although_nobody_asks_for_the_status(tmp_path, monkeypatch):
     monkeypatch.setattr(OsFiles, "free_bytes", lambda *_: 100 << 20)
     config = with_asyncio.config_of(tmp_path, None, members={"n1": "127.0.0.1:1"}, listen="127.0.0.1:0")
@@ -218,6 +219,7 @@ async def test_a_new_leader_reports_a_fenced_member(raft_cluster):
         assert value_of(registry_of(leader), "diverged_index", leader, member="n1") > 0
 
 
+@pytest.mark.real_clock
 async def test_scrape_from_another_thread_with_markup(tmp_path):
     name = '<b a="\\n">{x},ä'
     config = trio_raft.Config(
@@ -237,6 +239,7 @@ async def test_scrape_from_another_thread_with_markup(tmp_path):
             await trio.to_thread.run_sync(monitoring.Collector, node)
 
 
+@pytest.mark.real_clock
 def test_scrape_after_trio_has_ended(tmp_path):
     async def run():
         config = with_asyncio.config_of(tmp_path, None, members={"n1": "127.0.0.1:1"}, listen="127.0.0.1:0")
@@ -246,6 +249,7 @@ def test_scrape_after_trio_has_ended(tmp_path):
     assert samples_of(generate_latest(trio.run(run)).decode(), "trio_raft_term") == []
 
 
+@pytest.mark.real_clock
 @with_asyncio.on_asyncio
 async def test_scrape_of_asyncio_nodes(tmp_path):
     async with with_asyncio.cluster(tmp_path, 3) as nodes:
@@ -257,6 +261,7 @@ async def test_scrape_of_asyncio_nodes(tmp_path):
     assert samples_of(generate_latest(registry).decode(), "trio_raft_term") == []
 
 
+@pytest.mark.real_clock
 @with_asyncio.on_asyncio
 async def test_scrape_leaves_out_an_asyncio_node_that_hangs(tmp_path, monkeypatch):
     hangs, gate = threading.Event(), threading.Event()

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from tests.etcd.calling import body_of
-from tests.etcd.programs import eventually, lift_time_limit, need_modules
+from tests.etcd.programs import eventually, need_modules
 from tests.etcd.servers import our_cluster, run_tool
 from tests.etcd.test_patroni import ROWS, Orders, etcd3_section
 from trio_raft import store as trio_store
@@ -173,7 +173,6 @@ def full_limits(cluster):
 
 def test_patroni_and_a_third_namespace_go_on_while_one_namespace_fills_a_limit(tmp_path):
     need_modules("patroni", "etcd", "psycopg")
-    lift_time_limit()
     flags = [f"--max-clients={MAX_CLIENTS}"]
     with (
         our_cluster(tmp_path / "store", tls=True, flags=flags, open_files=OPEN_FILES) as cluster,

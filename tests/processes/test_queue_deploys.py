@@ -3,7 +3,6 @@
 A longer test: ``SOAK=1 pytest tests/processes/test_queue_deploys.py -s --queue-jobs 10000 --downstream-seconds 30``.
 """
 
-import faulthandler
 import re
 import signal
 import subprocess
@@ -139,7 +138,6 @@ async def disturb(processes, store, jobs, outage_seconds):
 @pytest.mark.soak
 async def test_every_job_finishes_once(tmp_path, request):
     """With the default attempts and backoff, no job fails, and the writes with ``finish`` happen once."""
-    faulthandler.cancel_dump_traceback_later()  # It may outlast ``faulthandler_timeout``, and each wait has a timeout.
     jobs = request.config.option.queue_jobs
     outage_seconds = request.config.option.downstream_seconds
     with held_ports(3) as ports:

@@ -3,7 +3,6 @@
 It takes eleven minutes: ``SOAK=1 pytest tests/processes/test_schedules.py -s``.  ``--schedule-minutes`` shortens it.
 """
 
-import faulthandler
 import math
 import re
 import signal
@@ -140,7 +139,6 @@ PLAN = (
 
 @pytest.mark.soak
 async def test_each_minute_has_one_run_or_is_made_up(tmp_path, request):
-    faulthandler.cancel_dump_traceback_later()  # It outlasts ``faulthandler_timeout``, and each wait has a timeout.
     with held_ports(3) as ports:
         fleet = Fleet(tmp_path, ports)
         try:

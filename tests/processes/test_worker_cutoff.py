@@ -1,6 +1,5 @@
 """``trio-raft worker --processes``: a job that is cut off writes nothing more, and the parent reports it."""
 
-import faulthandler
 import signal
 import sys
 
@@ -159,7 +158,6 @@ def test_a_signal_handler_of_a_plain_module_may_use_the_store(store, start, name
 @pytest.mark.soak
 def test_deploys_that_outlast_the_grace_period_harm_no_job(terminals, store, start, name):
     """Each cuts off two long jobs, and short ones at any point.  One used attempt would fail a job."""
-    faulthandler.cancel_dump_traceback_later()  # It may outlast ``faulthandler_timeout``, and each wait has a timeout.
     deploys = 5
     share = 100
     flags = "--processes 2 --concurrency 4 --attempts 1 --ttl 1h --grace 100ms"

@@ -1,6 +1,5 @@
 """Two ``trio-raft worker --processes 2``, with jobs that hang, spin or kill, a deploy and a killed leader."""
 
-import faulthandler
 import signal
 import sys
 from collections import Counter
@@ -55,7 +54,6 @@ class Fleet:
 @pytest.mark.soak
 @pytest.mark.parametrize("concurrency", [1, 4])
 def test_exactly_the_bad_jobs_fail_and_no_process_is_left(tmp_path, concurrency):
-    faulthandler.cancel_dump_traceback_later()  # It may outlast ``faulthandler_timeout``, and each wait has a timeout.
     spacing = JOBS // (len(KINDS) * BAD_OF_EACH_KIND)
     bad = {spacing // 2 + turn * spacing: kind for turn, kind in enumerate(KINDS * BAD_OF_EACH_KIND)}
     with open_terminals(tmp_path, members=3) as terminals:

@@ -21,6 +21,8 @@ from trio_raft._server.machine.watchdog import Watchdog
 from trio_raft._server.pacing import quick_writes
 from trio_raft._storage.log_store import FileLogStore
 
+pytestmark = pytest.mark.real_clock
+
 PATIENCE = 30
 
 

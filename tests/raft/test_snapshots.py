@@ -12,6 +12,8 @@ from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Compact, SaveSnapshot
 from trio_raft.events import LogShortened, SnapshotInstalled
 
+pytestmark = pytest.mark.real_clock
+
 SETTINGS = Snapshots(trailing_entries=3, pinned_entries=20)
 
 

@@ -12,6 +12,8 @@ import trio
 import trio_raft
 from tests.support.manual import blocks
 
+pytestmark = pytest.mark.real_clock
+
 DECORATOR = "@dataclass(init=False, eq=False)"
 
 PRELUDE = """

@@ -7,6 +7,8 @@ from tests.support.late_leader import lead_after_the_first_commit
 from trio_raft._rules.state import Role
 from trio_raft._server import services
 
+pytestmark = pytest.mark.real_clock
+
 
 class Points(trio_raft.Replicated):
     points: int = 0

@@ -129,6 +129,7 @@ def test_check_machine_accepts_each_shape_in_all_processes(hash_seeds):
     check_machine(Shapes, [call for shape in SHAPES for call in (Shapes.add(shape), Shapes.clear())])
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("shape", SHAPES)
 def test_check_machine_names_the_place_that_differs(shape):
     with pytest.raises(MachineCheckFailed, match=rf"(?s)two runs differ\n  {SHAPES[shape][1]}.*random numbers"):
@@ -213,6 +214,7 @@ class Careless(Replicated):
         self.tasks[name] = Task([0, makers[kind]()])
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("kind", ["lock", "count"])
 def test_a_value_that_cannot_be_saved_is_reported_at_its_command(kind):
     commands = [Careless.put("a", "int"), Careless.put("a", kind), Careless.put("a", "int")]
@@ -332,6 +334,7 @@ def test_a_graph_survives_faults_wiped_members_and_a_deploy(seed):
     assert run(plan_under_faults, seed, seed=seed) > 10
 
 
+@pytest.mark.real_clock
 def test_a_result_whose_class_has_a_registry_that_raises_for_unknown_names():
     """As the registry of an ORM does.  The rest of such an object is still compared."""
 

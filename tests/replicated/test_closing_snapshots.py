@@ -117,6 +117,7 @@ class OwnStore(trio_raft.FileLogStore):
         super().write_notes(name, data, append=append, sync=sync)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("store", "size", "bytes_per_second"),
     [(trio_raft.FileLogStore, 4 * MIB, MIB / 5), (OwnStore, 12 * MIB, MIB)],
@@ -186,6 +187,7 @@ async def test_a_hung_log_ends_the_close_after_close_timeout(raft_cluster, hung_
         assert await total_after_restart(cluster) == 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_thread", [False, True])
 @pytest.mark.parametrize("seconds", [0.89 * CLOSE_SECONDS, 1.2 * STALL_SECONDS])
 async def test_a_stall_of_the_process_at_any_step_of_a_close_keeps_the_snapshot(
@@ -241,6 +243,7 @@ async def test_a_command_that_hangs_in_its_thread_ends_the_close(raft_cluster):
         assert await total_after_restart(cluster) == 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", ["create", "write", "sync", "rename"])
 async def test_a_full_disk_keeps_the_earlier_snapshot_and_gets_its_space_back(raft_cluster, operation):
     async with raft_cluster(till(2 * MIB), ALONE) as cluster:
@@ -282,6 +285,8 @@ async def test_a_close_that_is_cancelled_midway_leaves_no_part_of_a_snapshot(
 # ------------------------------------------------------------------------------------ real files
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 @pytest.mark.parametrize("chunk", [1 << 16, 24 * MIB])
 async def test_neither_a_close_nor_a_start_holds_a_copy_of_the_state(one_node, chunk):
     machine = till(24 * MIB, chunk=chunk)
@@ -367,6 +372,8 @@ async def test_a_kill_at_each_step_of_a_close_loses_nothing(config, one_node, mo
     assert "skips the snapshot" not in caplog.text
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_removed_command_needs_a_regular_snapshot_even_on_a_single_node(one_node):
     class Renamed(trio_raft.Replicated):
         blobs: list[bytes] = []
@@ -390,6 +397,8 @@ async def test_a_removed_command_needs_a_regular_snapshot_even_on_a_single_node(
 # ------------------------------------------------------------------------------------ a machine's own thread
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_close_reads_chunks_that_only_the_thread_of_the_machine_may_read(tmp_path):
     def rows_of(db, total):
         with closed_after(db):

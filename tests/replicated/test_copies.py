@@ -140,6 +140,7 @@ async def test_a_long_copy_only_delays_commands(raft_cluster, slow, cls, call):
         assert (verification.diverged, verification.missing, leader.term) == ((), (), term)
 
 
+@pytest.mark.slow
 async def test_verify_waits_for_a_member_that_copies(raft_cluster, slow):
     async with raft_cluster(Shelf) as cluster:
         leader = await begin(cluster)
@@ -205,6 +206,7 @@ async def test_an_orderly_close_outlasts_close_timeout_for_its_snapshot(raft_clu
         assert await (await cluster.wait_leader()).propose(Tenfold.add()) == 11
 
 
+@pytest.mark.slow
 async def test_a_copy_that_never_ends_holds_a_close_only_for_a_bounded_time(raft_cluster, slow, caplog, monkeypatch):
     monkeypatch.setattr(closing, "MAX_COPY_SECONDS", 3.0)
     async with raft_cluster(Shelf, size=1) as cluster:
@@ -333,6 +335,7 @@ async def test_a_large_state_is_built_off_the_loop_for_a_digest_that_calls_ours(
         assert trio.current_time() - began >= 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cls", "size", "seconds"),
     [(Shelf, 3, 3), (Shelf, 1, 3), (InThread, 1, 3), (OwnDigest, 1, 3), (ExtendedDigest, 1, 3), (Unguarded, 1, 11)],
@@ -402,6 +405,7 @@ async def test_digests_find_an_unsaveable_value_without_comparisons(raft_cluster
         assert not await reports_unsaveable(leader)
 
 
+@pytest.mark.slow
 async def test_an_unsaveable_value_beside_the_store(raft_cluster):
     async with raft_cluster(lambda: StoreMachine(Shelf()), size=1) as cluster:
         node = await cluster.wait_leader()
@@ -425,6 +429,7 @@ async def test_verify_reports_an_unsaveable_value_at_once(raft_cluster):
         assert (verification.missing, verification.problems) == ((), ())
 
 
+@pytest.mark.slow
 async def test_an_unsaveable_value_is_logged_once_a_minute(raft_cluster):
     async with raft_cluster(Shelf, size=1) as cluster:
         node = await begin(cluster)

@@ -10,6 +10,8 @@ from tests.scenarios.test_pauses import block_loop
 from trio_raft import command, query
 from trio_raft.store import StoreMachine, use_store
 
+pytestmark = pytest.mark.real_clock
+
 
 class Shop(trio_raft.Replicated):
     @command
@@ -35,6 +37,7 @@ def blocking_calls(caplog):
     return re.findall(r": ([^:]*) blocked the event loop", caplog.text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_client", [False, True])
 @pytest.mark.parametrize("has_store", [False, True])
 async def test_a_blocked_loop_names_the_method_once(raft_cluster, caplog, is_client, has_store):

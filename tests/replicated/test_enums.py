@@ -48,6 +48,9 @@ def database_with(kind):
     return Shop
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(2)
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["log", "snapshot"])
 @pytest.mark.parametrize("make", [shop_with, database_with])
 async def test_a_shifted_enum_is_refused_at_the_start(one_node, tmp_path, make, place):
@@ -71,6 +74,8 @@ async def test_a_shifted_enum_is_refused_at_the_start(one_node, tmp_path, make, 
         assert await node.query(first.names()) == ["PAID"]
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_shift_in_two_deploys_is_refused_beside_the_store(one_node):
     kind = status("OPEN PAID")
     first, renamed = shop_with(kind), shop_with(status("OPEN CANCELLED"))
@@ -83,6 +88,7 @@ async def test_a_shift_in_two_deploys_is_refused_beside_the_store(one_node):
             pytest.fail("the block has begun")
 
 
+@pytest.mark.real_clock
 async def test_an_enum_may_shift_before_the_first_command(one_node):
     for members in "OPEN PAID", "PAID OPEN":
         shop = shop_with(status(members))

@@ -164,6 +164,7 @@ def versions(request, load, case):
     return load(program(*case[:2], request.param)), load(program(*case[2:], request.param))
 
 
+@pytest.mark.gate_cases(13)
 @pytest.mark.parametrize("case", KEPT, ids=" ".join)
 def test_a_type_that_converts_nothing_switches_no_check_off(versions):
     old, new = versions
@@ -173,6 +174,7 @@ def test_a_type_that_converts_nothing_switches_no_check_off(versions):
         assert not skipped(parts(old), parts(new, wrong))
 
 
+@pytest.mark.gate_cases(16)
 @pytest.mark.parametrize("case", SKIPPED, ids=" ".join)
 def test_a_conversion_or_a_hidden_entry_excuses_only_its_attribute(versions):
     old, new = versions

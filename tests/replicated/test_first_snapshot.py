@@ -57,6 +57,7 @@ async def check_true_state(cluster):
     assert [await node.query(Second.balance()) for node in cluster.nodes.values()] == [11] * 3
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("delay", [slow_install, new_leader_during_the_install])
 @pytest.mark.parametrize("deploy", [deploy_with_a_pause, deploy_after_snapshots])
 async def test_a_busy_member_gets_it_later_and_the_leader_is_not_blamed(raft_cluster, deploy, delay):

@@ -101,11 +101,13 @@ def test_the_digest_notices(case):
     assert one != other
 
 
+@pytest.mark.slow
 def test_leaves_that_differ_have_different_digests():
     leaves = list(dict.fromkeys(each for each in LEAVES if each not in (Color.RED, Color.BLUE)))
     assert len({digest_with([each]) for each in leaves}) == len(leaves)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 200))
 def test_each_changed_value_and_link_in_a_random_graph_changes_the_digest(seed):
     chance = random.Random(seed)

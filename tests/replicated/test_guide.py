@@ -21,6 +21,7 @@ def defined(*titles):
     return names
 
 
+@pytest.mark.real_clock
 def test_program_prints_what_the_page_shows(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     with held_ports(1) as [port]:
@@ -98,6 +99,7 @@ async def test_points_skip_a_version_and_are_not_spent_before_the_switch(raft_cl
         assert await cluster.client().propose(ThirdPoints.spend(1)) == 49
 
 
+@pytest.mark.real_clock
 async def test_class_that_cannot_read_the_data_is_refused(one_node):
     """The node does not start, and the old class still finds its data (C8)."""
     names = defined("A dict, a counter and a lock")

@@ -67,6 +67,7 @@ def hash_with(load, table, old="", new=""):
     return found.methods["sell"]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("table", TABLES.values(), ids=TABLES)
 def test_a_large_table_takes_a_fraction_of_its_trees_memory(load, table):
     source = RULES.format(table=table.replace(ROWS, ROWS * 4))

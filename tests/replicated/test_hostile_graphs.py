@@ -132,6 +132,7 @@ def test_a_snapshot_cannot_ask_for_a_constructor_that_only_stores():
     assert vars(restored(World(), [snapshot_of(frames)]).anything) == {"a": 1, "b": 1}
 
 
+@pytest.mark.slow
 def test_a_truncated_snapshot_is_refused():
     world = World()
     world.anything = [{"a": (1, 2)}, {3}]

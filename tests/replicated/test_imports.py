@@ -331,12 +331,14 @@ def import_main(start, monkeypatch):
             thread.join(20)
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("module", ["depot.main", "depot.back", "depot; depot.back"])
 def test_a_restore_ends_although_the_module_that_opens_the_node_is_still_imported(import_main, module):
     import_main(f"import {module}; return late_circle()")
     importlib.import_module("depot.back")
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     "statement",
     ["import depot.pages.plain", "from .pages import views", "import depot.optional", "import depot.fallback"],
@@ -345,6 +347,7 @@ def test_a_restore_leaves_no_module_half_imported(import_main, statement):
     import_main(f"{statement}; return late_circle()", then=lambda: importlib.import_module("depot.pages.views").index())
 
 
+@pytest.mark.real_clock
 def test_a_module_that_needs_the_opening_one_only_later_is_loaded(import_main):
     import_main("from depot.typed import Circle")
 

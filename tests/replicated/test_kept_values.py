@@ -21,6 +21,8 @@ from trio_raft._server.machine.lifetime import describe_machine
 from trio_raft.store import StoreMachine
 from trio_raft.testing import MachineCheckFailed, check_machine
 
+pytestmark = pytest.mark.real_clock
+
 log = logging.getLogger("shop")
 GAUGES = {}
 

@@ -8,6 +8,8 @@ from tests.golden.habits import Notebook
 from trio_raft._calls import versions
 from trio_raft.testing import ClusterSettings
 
+pytestmark = pytest.mark.real_clock
+
 
 def forget_latest_format(monkeypatch):
     monkeypatch.setattr(versions, "LATEST_FORMAT", versions.LATEST_FORMAT - 1)

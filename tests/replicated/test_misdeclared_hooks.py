@@ -32,6 +32,7 @@ class App(trio_raft.Replicated):
     """
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("method", "cure"),
     [
@@ -175,6 +176,7 @@ class Raising:
         require(self.__wrapped__(machine, command))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "decorate",
     [raising, raising_and_returning, raising_in_a_helper, Raising, lambda method: traced(raising(traced(method)))],

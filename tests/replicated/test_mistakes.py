@@ -66,6 +66,7 @@ def test_an_override_needs_the_decorator():
         define("def take(self, item): ...", base="Stock")
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("body", "problem"),
     [
@@ -140,6 +141,7 @@ async def test_a_call_that_was_meant_to_run_is_refused(raft_cluster):
             await cluster.client().propose(Forgetful.restock())
 
 
+@pytest.mark.real_clock
 async def test_a_node_refuses_an_instance_that_was_used(one_node):
     stock = Stock()
     stock.put("tea", 1)

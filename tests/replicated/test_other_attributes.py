@@ -51,6 +51,7 @@ class Notes(trio_raft.ReplicatedSQLite):
         return self.log.name
 
 
+@pytest.mark.slow
 async def test_locks_and_loggers_are_no_state(raft_cluster):
     async with raft_cluster(Seats) as cluster:
         assert await cluster.client().propose(Seats.take("ada")) == 1
@@ -79,6 +80,7 @@ async def test_the_trial_of_a_switch_has_its_own_lock(raft_cluster):
         assert (node.machine.state_version, node.machine.lock.locked()) == (1, False)
 
 
+@pytest.mark.real_clock
 async def test_a_method_keeps_none_and_its_error_is_that_of_every_release(one_node):
     text = (
         "Seats.late is not annotated as state, so it would not be replicated. Add it to the class statement, with its "
@@ -93,6 +95,7 @@ async def test_a_method_keeps_none_and_its_error_is_that_of_every_release(one_no
             await node.query(Seats.keep_in_query())
 
 
+@pytest.mark.real_clock
 async def test_a_method_that_raises_frees_its_locks(one_node):
     class Careless(Seats):
         @trio_raft.query
@@ -114,6 +117,7 @@ async def test_a_method_that_raises_frees_its_locks(one_node):
                 node.machine.reentrant.release()
 
 
+@pytest.mark.real_clock
 async def test_the_queries_of_a_database_have_its_logger(one_node, tmp_path):
     async with one_node(Notes(tmp_path / "db")) as node:
         assert await node.query(Notes.logger_name()) == "notes"

@@ -3,11 +3,14 @@
 import json
 
 import attrs
+import pytest
 
 import trio_raft
 from tests.golden.tokens import Wallet
 from tests.replicated.conftest import until_released
 from trio_raft.abc import Configuration, SnapshotMeta, StoredSnapshot, agreement_of
+
+pytestmark = pytest.mark.real_clock
 
 
 class Indexed(trio_raft.MemorySnapshotStore):

@@ -160,6 +160,7 @@ class Plain(trio_raft.StateMachine[int, uuid.UUID]):
         return attrs.evolve(entry, index=1, term=1, time=0.0).uuid()
 
 
+@pytest.mark.real_clock
 async def test_two_clusters_of_one_name_differ_at_equal_entries(config, tmp_path):
     found = set()
     for name in "one", "other":
@@ -169,6 +170,7 @@ async def test_two_clusters_of_one_name_differ_at_equal_entries(config, tmp_path
     assert len(found) == 2
 
 
+@pytest.mark.real_clock
 async def test_changes_have_the_values_that_the_machine_got(one_node):
     class Ids(trio_raft.StateMachine[int, uuid.UUID]):
         def apply(self, entry):

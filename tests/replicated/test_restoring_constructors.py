@@ -349,6 +349,7 @@ def test_the_factory_of_a_new_field_may_read_a_new_field_of_the_records_owner():
     assert order.lines[0].currency == "EUR"
 
 
+@pytest.mark.real_clock
 async def test_a_start_warns_once(one_node, caplog):
     """It reads the snapshot twice, because it first checks the changed class."""
     old = holder(Post)

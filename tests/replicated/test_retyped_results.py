@@ -151,6 +151,7 @@ async def test_an_old_client_of_a_class_refuses_the_union():
         await check_refuses(client, old)
 
 
+@pytest.mark.slow
 @simulated
 async def test_an_old_client_of_a_class_beside_the_store_refuses_the_union():
     old, new = shop(Any), shop(Order | Refund, Order(1))
@@ -159,6 +160,8 @@ async def test_an_old_client_of_a_class_beside_the_store_refuses_the_union():
             await check_refuses(store, old)
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_an_old_client_of_a_database_refuses_the_union(config, tmp_path):
     old, new = shop(Any, base=ReplicatedSQLite), shop(Order | Refund, Order(1), ReplicatedSQLite)
     async with (

@@ -124,6 +124,7 @@ async def test_a_plain_store_has_no_secret(raft_cluster):
         assert await formats_soon(cluster) == {1}
 
 
+@pytest.mark.real_clock
 async def test_the_change_feed_gives_each_entry_the_values_that_it_had(one_node):
     with held_at(4):
         async with one_node(Wallet()) as node:
@@ -136,6 +137,8 @@ async def test_the_change_feed_gives_each_entry_the_values_that_it_had(one_node)
             assert drawn.startswith(str((await anext(changes)).uuid()))
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(2)
 @PROGRAMS
 @pytest.mark.parametrize("way", ["backup", "recovery from the snapshot", "recovery from the log"])
 async def test_a_new_cluster_goes_on_with_the_secret(tmp_path, program, way):
@@ -161,6 +164,7 @@ async def test_a_new_cluster_goes_on_with_the_secret(tmp_path, program, way):
         assert (await node.snapshot()).meta.secret == secret
 
 
+@pytest.mark.real_clock
 async def test_an_import_draws_a_new_secret(tmp_path):
     later = tmp_path / "later"
     later.mkdir()
@@ -174,6 +178,8 @@ async def test_an_import_draws_a_new_secret(tmp_path):
     assert (len(new_digits), new_digits != digits) == (64, True)
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @PROGRAMS
 async def test_nothing_prints_the_secret(tmp_path, capsys, caplog, program):
     caplog.set_level(logging.DEBUG)

@@ -11,7 +11,7 @@ from trio_raft import Replicated, command, query
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings, check_machine
 
-pytestmark = pytest.mark.filterwarnings("ignore:check_machine did not check other hash seeds")
+pytestmark = [pytest.mark.filterwarnings("ignore:check_machine did not check other hash seeds"), pytest.mark.real_clock]
 
 
 class Counter(Replicated):

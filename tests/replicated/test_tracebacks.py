@@ -14,6 +14,8 @@ import trio_raft.sync
 from tests.support.ports import held_ports
 from trio_raft import MethodFailed, command
 
+pytestmark = pytest.mark.real_clock
+
 BASKETS = weakref.WeakSet()
 GENERATORS = []
 
@@ -79,6 +81,8 @@ async def failure_of(caller, call, **options):
     return caught.value
 
 
+@pytest.mark.gate_cases(2)
+@pytest.mark.slow
 @pytest.mark.parametrize("at_once", [1, 20])
 @pytest.mark.parametrize("method", [Shop.buy, Shop.order, Shop.refuse])
 async def test_each_members_session_has_the_line_without_the_locals(raft_cluster, method, at_once):
@@ -121,6 +125,7 @@ async def test_a_suspended_generator_in_the_traceback_goes_on(one_node):
     assert list(GENERATORS.pop()) == ["goes on"]
 
 
+@pytest.mark.slow
 async def test_a_failed_commands_generator_ends_at_once_on_every_member(raft_cluster):
     class Jobs(trio_raft.Replicated):
         busy: int = 0
@@ -143,6 +148,7 @@ async def test_a_failed_commands_generator_ends_at_once_on_every_member(raft_clu
         assert [await node.read(lambda jobs: jobs.busy) for node in cluster.nodes.values()] == [0, 0, 0]
 
 
+@pytest.mark.slow
 async def test_the_traceback_of_an_exception_that_is_raised_again_and_again_is_bounded(one_node):
     sold_out = ValueError("sold out")
 
@@ -194,6 +200,7 @@ class Desk(trio_raft.Replicated):
         return next_number  # noqa: F821  # From Python 3.12 on, the hint "Did you mean" reads the property.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", [Desk.chain, Desk.group, Desk.forget_self])
 async def test_a_traceback_runs_no_code_of_the_program(raft_cluster, method):
     async with raft_cluster(Desk) as cluster, (await cluster.wait_leader()).session() as session:

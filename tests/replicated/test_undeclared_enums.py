@@ -107,6 +107,9 @@ def test_the_third_format_has_no_names(shop):
     assert b"PAID" not in b"".join(snapshot_of(machine))
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(2)
+@pytest.mark.slow
 @pytest.mark.parametrize("more", ["", "note: str = ''"])
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_the_start_is_refused_until_the_member_is_no_longer_stored(shop, one_node, tmp_path, has_snapshot, more):
@@ -129,6 +132,8 @@ async def test_the_start_is_refused_until_the_member_is_no_longer_stored(shop, o
         await node.propose(shifted.put())
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_node_starts_although_unused_members_have_shifted(shop, one_node):
     for members in FIRST, "NEW PAID LOST SENT", FIRST:
         code = shop(members)
@@ -137,6 +142,8 @@ async def test_a_node_starts_although_unused_members_have_shifted(shop, one_node
             await node.verify()
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_the_third_format_is_checked_as_the_annotation_goes(shop, one_node, has_snapshot):
     first = shop(FIRST, more="order: Status | None = None")

@@ -155,6 +155,7 @@ async def test_a_guarded_conversion_runs(load, raft_cluster, body):
         assert await cluster.client().propose(app.first()) == 500
 
 
+@pytest.mark.real_clock
 async def test_a_refused_deploy_leaves_the_data_for_the_guarded_class(load, one_node, config):
     """Version 2 has a single switch, so it needs no guard."""
     app = load(till(CONVERT, version=2))

@@ -193,6 +193,8 @@ def test_two_classes_of_one_name_keep_their_places(version):
     }
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["snapshot", "close", "log"])
 async def test_a_node_starts_with_a_deque_for_its_list_and_can_go_back(version, one_node, tmp_path, source):
     old, new = version("list[int] = []"), version("deque[int] = deque()")
@@ -209,6 +211,8 @@ async def test_a_node_starts_with_a_deque_for_its_list_and_can_go_back(version, 
         assert await node.read(lambda state: state.x) == [0, 1]
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_the_maxlen_of_a_default_must_stay(version, one_node):
     first = version("deque[int] = deque(maxlen=2)")
     async with one_node(first()) as node:
@@ -233,6 +237,8 @@ UNIONS = {
 }
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 @pytest.mark.parametrize("case", UNIONS)
 async def test_a_node_goes_back_from_a_union(version, one_node, case):
     kind, default, value = UNIONS[case]
@@ -245,6 +251,8 @@ async def test_a_node_goes_back_from_a_union(version, one_node, case):
     assert found == repr(reopened(new, value, old, is_first_format=True))
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_field_that_was_added_later_may_widen_and_go_back(version, one_node):
     for field in (
         "",
@@ -259,6 +267,8 @@ async def test_a_field_that_was_added_later_may_widen_and_go_back(version, one_n
     assert [each.cost for each in found] == [1] * 4
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 @pytest.mark.parametrize("declaration", ["{0} = {1}", "dict[str, list[{0}]] = {{'a': [{1}]}}"])
 async def test_a_node_goes_back_from_a_float_to_an_equal_default(version, one_node, declaration):
     for kind, default in ("int", "1"), ("float", "1.0"), ("int", "1"), ("float", "1.0"):
@@ -273,6 +283,8 @@ async def test_a_node_goes_back_from_a_float_to_an_equal_default(version, one_no
                 pass
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_field_that_was_added_later_may_become_a_float_and_go_back(version, one_node):
     for field in "", "    cost: int = 1", "    cost: float = 1.0", "    cost: int = 1":
         program = version("list[Action] = []", ACTION + field)
@@ -282,6 +294,8 @@ async def test_a_field_that_was_added_later_may_become_a_float_and_go_back(versi
     assert [repr(each.cost) for each in found] == ["1"] * 4
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["snapshot", "close"])
 async def test_a_fraction_is_not_lost_on_the_way_back_from_a_float(version, one_node, source):
     new = version("float = 0.0", "half = 0.5")

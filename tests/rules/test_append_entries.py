@@ -682,6 +682,7 @@ def _growing(steps: list[int], *, start: int) -> list[int]:
     return [start + sum(steps[: count + 1]) for count in range(len(steps))]
 
 
+@pytest.mark.slow
 @given(logs=diverging_logs(), commit=st.integers(0, 12))
 def test_repair_takes_one_round_trip_per_conflicting_term(logs: tuple[list[int], list[int]], commit: int) -> None:
     """Repairing any follower's log takes at most one rejection for each of its conflicting terms (R8)."""

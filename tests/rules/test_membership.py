@@ -152,6 +152,7 @@ def test_readmit_a_voter_that_is_leaving() -> None:
         readmit(plan, N3, SECOND, "n3:1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [10, 900])
 def test_members_are_bounded(length: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Servers that are admitted are refused before a message that names all members has no room for them (A2)."""
@@ -291,6 +292,7 @@ def quorums(configuration: Configuration) -> list[set[ServerId]]:
     return found
 
 
+@pytest.mark.slow
 @given(**SEQUENCES)
 def test_quorums_of_successive_configurations_meet(voters: set[ServerId], sequence: list[Change]) -> None:
     """Every quorum of a configuration shares a server with every quorum of the next one (M5)."""
@@ -313,6 +315,7 @@ def test_direct_changes_are_small(voters: set[ServerId], sequence: list[Change])
             assert len(changed) <= 1
 
 
+@pytest.mark.slow
 @given(**SEQUENCES)
 def test_every_plan_is_reached(voters: set[ServerId], sequence: list[Change]) -> None:
     """Once all learners have caught up, the steps end at the planned voters, and never without a voter (M5)."""

@@ -92,6 +92,7 @@ def test_run_on_a_trio_that_ignores_the_switch(monkeypatch: pytest.MonkeyPatch) 
         run(order_of_turns, seed=1)
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 def test_processes_with_other_hash_seeds_agree() -> None:
     """Processes with different hash seeds give the same run of whole nodes under faults."""

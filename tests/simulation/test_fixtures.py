@@ -105,6 +105,7 @@ async def test_wrong(raft_cluster):
     assert "To repeat it: pytest test_module.py::test_wrong --raft-seed 12" in output
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 def test_fixtures(tmp_path: Path) -> None:
     """The fixture works with and without a clock fixture, with each parametrized seed, and passes on settings; naming
@@ -138,6 +139,7 @@ def test_other():
     assert code == 0
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 def test_runs_repeat(tmp_path: Path) -> None:
     """The same seed gives the same run under different hash seeds; another seed gives another run."""
@@ -158,6 +160,7 @@ async def test_print(raft_cluster):
     assert len(set(first)) == 2
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 def test_without_pytest_trio(tmp_path: Path) -> None:
     """Without pytest-trio the fixture says what to install."""

@@ -41,6 +41,8 @@ from trio_raft.testing import InvariantViolation
 from trio_raft.testing._checks.ground_truth import Leadership
 from trio_raft.testing._checks.invariants import Invariants, count_tasks
 
+pytestmark = pytest.mark.real_clock
+
 
 async def test_observe_finds_nothing_wrong() -> None:
     """An election, writes, a change of leader with a truncation, and applying violate no invariant."""

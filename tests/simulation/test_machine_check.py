@@ -37,6 +37,7 @@ def name(mistake: Mistake) -> str:
     return mistake.machine.__name__
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 def test_the_order_of_a_set_is_named_whatever_the_hashes() -> None:
     """Only a few sets of words show their order in no other way than in the run that found it."""
@@ -152,6 +153,7 @@ check_machine(Wrong, ["x", "y"])
 """
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 @pytest.mark.parametrize("guard", ["", "if __name__ == '__main__':\n    "])
 def test_machine_in_the_program_itself(tmp_path: Path, guard: str) -> None:

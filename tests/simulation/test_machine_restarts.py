@@ -233,6 +233,7 @@ def test_correct_machine_passes(machine):
     check_machine(machine, [("expires at once", -1.0), *LOCKS])
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 def test_box_office_passes():
     """A whole machine on SQLite passes, with rejections and expiry (S8)."""

@@ -49,6 +49,7 @@ async def on_writer(node, sql):
     return await node._server.environment.run_blocking(Worker.MACHINE, node.machine._raft_database.writer.db.run, sql)
 
 
+@pytest.mark.real_clock
 async def test_each_pragma_that_is_sent_to_connection_opened_lasts_there(one_node, path):
     machine = Sql(":memory:")
     names = [name for (name,) in plain_rows(":memory:", "pragma pragma_list")]
@@ -72,6 +73,8 @@ async def test_each_pragma_that_is_sent_to_connection_opened_lasts_there(one_nod
             assert "connection_opened" not in await refusal_in_query(node, f"pragma {name} = 1")
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_what_is_sent_to_a_query_can_be_read_there(one_node, path):
     machine = Sql(":memory:")
     pragmas = [f"pragma {name}" for (name,) in plain_rows(":memory:", "pragma pragma_list")]
@@ -85,6 +88,7 @@ async def test_what_is_sent_to_a_query_can_be_read_there(one_node, path):
     assert set(silent) <= {"pragma case_sensitive_like", "pragma temp_store_directory"}
 
 
+@pytest.mark.real_clock
 async def test_the_refusals_of_a_query_lead_to_what_works(one_node, path):
     keys = "create table p (id integer primary key); create table c (p references p); pragma foreign_keys = on"
     async with one_node(with_migrations(keys)(path)) as node:
@@ -121,6 +125,8 @@ def test_the_refusals_of_a_command_lead_to_what_works(refused, advice, followed)
     assert machine.rows("select n from t union all select n = '1970-01-01' from d") == [(1,)]
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_pragma_that_is_in_vain_in_connection_opened_is_reported(one_node, path, caplog):
     class Hopeful(with_migrations("create table t (n primary key); insert into t values (1)")):
         def connection_opened(self, db):

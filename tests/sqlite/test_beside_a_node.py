@@ -12,6 +12,8 @@ import trio_raft
 from tests.sqlite.machines import plain_rows
 from tests.sqlite.test_exactly_once import REBUILT, Ledger, balance_after_start, fill, kill
 
+pytestmark = pytest.mark.real_clock
+
 __all__ = ["kill"]
 
 

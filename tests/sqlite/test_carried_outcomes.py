@@ -12,6 +12,8 @@ from trio_raft import StorageFull
 from trio_raft._formats import LATEST_FORMAT
 from trio_raft._server.notes import NotesFile
 
+pytestmark = pytest.mark.real_clock
+
 __all__ = ["kill"]
 
 
@@ -68,6 +70,7 @@ async def test_a_query_cannot_read_the_results_of_other_callers(one_node, path):
         assert plain_rows(path, sql) != [(None,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [1000, 5000])
 async def test_outcomes_keep_to_the_programs_limit_of_length(one_node, path, limit):
     class Limited(Orders):
@@ -108,6 +111,7 @@ async def test_outcomes_take_no_page_of_a_database_with_a_limit(one_node, path, 
         assert plain_rows(path, "pragma page_count") == before
 
 
+@pytest.mark.slow
 async def test_a_lost_database_gets_its_outcomes_from_the_snapshot_and_the_log(one_node, path):
     results = {}
     async with one_node(Orders(path)) as node, node.session() as session:

@@ -190,6 +190,7 @@ class Counting(with_migrations(f"{TABLES} create table other (id, a, b)")):
         self.db.execute("delete from other")
 
 
+@pytest.mark.real_clock
 async def test_bulk_statements_run_once_among_other_commands_and_in_expire(one_node, path):
     async with one_node(Counting(path)) as node:
         await node.barrier()

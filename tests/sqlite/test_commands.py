@@ -9,6 +9,8 @@ import pytest
 import trio_raft
 from tests.sqlite.machines import Bank, Sql, plain_rows, together, with_migrations
 
+pytestmark = pytest.mark.real_clock
+
 
 def failed(outcomes):
     return [number for number, each in enumerate(outcomes) if isinstance(each, trio_raft.Rejected)]
@@ -66,6 +68,7 @@ async def test_commands_that_are_committed_together_share_a_transaction(one_node
     assert 1 <= sum(each.endswith("commit") for each in statements) < 10
 
 
+@pytest.mark.slow
 async def test_a_restart_applies_no_command_twice_and_keeps_its_result(one_node, path):
     machine = with_migrations("create table t (n integer primary key)")
     insert = Sql.run("insert into t values (null) returning n")
@@ -132,6 +135,7 @@ async def test_a_deferred_foreign_key_is_checked_at_the_end_of_its_command(one_n
         assert await node.query(Sql.rows("select parent from children")) == [(2,)]
 
 
+@pytest.mark.slow
 async def test_savepoints_work_inside_a_command_and_end_with_it(one_node, path):
     async with one_node(with_migrations("create table t (n)")(path)) as node:
         script = "insert into t values (1); savepoint s; insert into t values (2); rollback to s"
@@ -236,6 +240,7 @@ def test_on_an_instance_sql_has_the_time_of_its_entry_and_new_random_numbers():
     assert sql.run("select random()") != sql.run("select random()")
 
 
+@pytest.mark.slow
 async def test_an_instance_only_reads_the_file_of_a_member(one_node, path):
     async with one_node(Bank(path)) as node:
         await node.propose(Bank.open("ada", 1))

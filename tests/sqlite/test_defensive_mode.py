@@ -47,6 +47,8 @@ def defensive_by_default():
         library.sqlite3_cancel_auto_extension(on_open)
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["snapshot", "vacuum"])
 async def test_free_pages_go_and_the_schema_keeps_its_order(application, one_node, path, way):
     with defensive_by_default():

@@ -35,6 +35,7 @@ class NewShop(Shop):
         self.db.execute("insert into orders (item, note) values ('tea', '')")
 
 
+@pytest.mark.slow
 async def test_a_new_leader_awaits_no_version_from_the_member_that_has_closed(raft_cluster):
     later = with_migrations(ORDERS, NOTE)
     async with raft_cluster(with_migrations(ORDERS), REAL) as cluster:
@@ -72,6 +73,8 @@ async def test_a_handover_after_a_full_restart_still_awaits_the_migration(raft_c
         assert await (await cluster.wait_leader()).query(Sql.rows("select count(note) from orders")) == [(3,)]
 
 
+@pytest.mark.gate_cases(4)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "difference", ["no handover", "a handover in an earlier term", "no member", "no failure", "a known version"]
 )

@@ -13,6 +13,8 @@ from trio_raft._sqlite.connections import descriptors
 from trio_raft._sqlite.queries import reads
 from trio_raft._sqlite.storage import DatabaseStorage
 
+pytestmark = pytest.mark.real_clock
+
 ROWS = 100
 
 TABLES = f"""

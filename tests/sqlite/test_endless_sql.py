@@ -109,6 +109,8 @@ async def test_an_endless_command_is_rejected_and_its_neighbours_are_not(raft_cl
         assert await cluster.client().query(ROWS) == expected
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_endless_recursion_with_sql_at_each_level_is_rejected(one_node, path):
     class Walking(Budgeted):
         def connection_opened(self, db):
@@ -166,6 +168,8 @@ def test_an_interrupt_in_the_first_format_is_still_a_fault():
         machine.run(LONG_READ)
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 @pytest.mark.parametrize("base", [Budgeted, Handled])
 async def test_what_has_no_caller_to_reject_is_not_interrupted(one_node, path, base):
     class Later(base):
@@ -191,6 +195,7 @@ async def test_what_has_no_caller_to_reject_is_not_interrupted(one_node, path, b
             await node.propose(Sql.run(LONG_READ))
 
 
+@pytest.mark.real_clock
 async def test_only_a_handler_bounds_a_query(one_node, path):
     async with one_node(Budgeted(path)) as node:
         assert await node.query(Sql.rows(LONG_READ)) == [(4000,)]
@@ -200,6 +205,8 @@ async def test_only_a_handler_bounds_a_query(one_node, path):
         assert await node.query(ROWS) == []
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_handler_spares_repetitions_and_the_statements_of_the_node(one_node, path):
     late = []
 

@@ -19,6 +19,8 @@ from tests.sqlite.mutants import STORAGE_MUTANTS
 from trio_raft._sqlite.file.owned_file import OwnedFile
 from trio_raft._storage.files import OsFiles
 
+pytestmark = pytest.mark.real_clock
+
 REBUILT = "the node builds it again"
 
 
@@ -104,6 +106,7 @@ def kill(tmp_path, tmp_path_factory, monkeypatch):
 # ------------------------------------------------------------------------------------ how a node ends
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [ImportError, OSError(errno.EIO, "I/O error"), MemoryError, SystemExit])
 async def test_a_command_at_which_a_member_stopped_is_applied_after_its_restart(one_node, path, error):
     is_mended = threading.Event()
@@ -143,6 +146,7 @@ async def test_an_expiry_at_which_a_member_stopped_runs_after_its_restart(one_no
         assert await node.query(Ledger.balance()) == 10
 
 
+@pytest.mark.slow
 async def test_a_transaction_that_was_lost_unseen_stops_the_node(one_node, path):
     """The node ignores an error of the last ``next_expiry`` of a batch, with which SQLite may have rolled back."""
     is_mended = threading.Event()
@@ -189,6 +193,7 @@ class Buffered(trio_raft.StateMachine[int, None]):
         self.db.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "command", "count"),
     [(Ledger, Ledger.deposit(), "select n from balance"), (Buffered, 1, "select count(*) from entries")],
@@ -316,6 +321,7 @@ MISHAPS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mishap", MISHAPS)
 async def test_a_file_that_may_be_torn_is_built_again(one_node, path, killed, mishap, caplog):
     MISHAPS[mishap](path)
@@ -326,6 +332,7 @@ async def test_a_file_that_may_be_torn_is_built_again(one_node, path, killed, mi
     assert plain_rows(path, "pragma integrity_check") == [("ok",)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "mishap"), [("lost-wal-trusted", "no wal"), ("old-file-trusted", "an older file")])
 async def test_a_mutant_that_trusts_a_torn_file_is_caught(one_node, path, killed, name, mishap, caplog):
     with STORAGE_MUTANTS[name].applied(), pytest.raises(AssertionError):
@@ -333,6 +340,7 @@ async def test_a_mutant_that_trusts_a_torn_file_is_caught(one_node, path, killed
     assert REBUILT not in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_restart_after_a_kill_builds_nothing_again(one_node, path, killed, kill, caplog):
     for _ in range(2):
         async with one_node(Ledger(path)) as node:
@@ -342,6 +350,7 @@ async def test_a_restart_after_a_kill_builds_nothing_again(one_node, path, kille
     assert REBUILT not in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_refused_start_and_an_instance_leave_a_killed_file_whole(one_node, config, path, killed, caplog):
     machine = Ledger(path)
     assert machine.balance() == 2
@@ -378,6 +387,7 @@ async def test_a_checkpoint_that_a_kill_has_cut_short_needs_its_wal(one_node, pa
     assert plain_rows(path, "pragma integrity_check") == [("ok",)]
 
 
+@pytest.mark.slow
 async def test_a_file_that_is_ahead_of_the_log_is_not_emptied(one_node, config, path, kill, tmp_path_factory):
     assert await balance_after_start(one_node, path) == 0
     old = shutil.copytree(config.data_directory, tmp_path_factory.mktemp("old") / "data")
@@ -394,6 +404,7 @@ async def test_a_file_that_is_ahead_of_the_log_is_not_emptied(one_node, config, 
 # ------------------------------------------------------------------------------------ under a running node
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "mistake", ["mv n1.db.old n1.db", "cp n1.db.old n1.db", "cp n1.db.vacuumed n1.db", "rm n1.db", "rm n1.db-wal"]
 )
@@ -416,6 +427,7 @@ async def test_a_file_that_is_replaced_answers_nothing_and_loses_nothing(one_nod
     assert await balance_after_start(one_node, path) == 2
 
 
+@pytest.mark.slow
 async def test_no_query_passes_while_another_one_checks_an_overwritten_file(one_node, path, monkeypatch):
     has_begun, goes_on, stage_of_main = threading.Event(), threading.Event(), OwnedFile._stage_of_main
 
@@ -463,6 +475,7 @@ async def checkpoint_in_part(node, path, reader):
     await fill(node, deposits=0)
 
 
+@pytest.mark.slow
 async def test_a_file_from_before_a_partial_checkpoint_is_noticed(one_node, path):
     assert await balance_after_start(one_node, path) == 0
     with pytest.raises(trio_raft.StorageError):
@@ -477,6 +490,7 @@ async def test_a_file_from_before_a_partial_checkpoint_is_noticed(one_node, path
     assert await balance_after_start(one_node, path) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_replaced", [False, True])
 async def test_a_start_notices_such_a_file_while_a_reader_keeps_the_shm(one_node, path, is_replaced, caplog):
     """Without one, SQLite forgets what it has copied, and reads all of the WAL again."""
@@ -507,6 +521,7 @@ async def test_touching_and_checkpoints_stop_nothing_after_a_partial_checkpoint(
             assert await node.query(Ledger.balance()) == 2
 
 
+@pytest.mark.slow
 async def test_the_file_may_be_behind_a_link(one_node, path, tmp_path):
     (link := tmp_path / "link.db").symlink_to(path)
     path.touch()

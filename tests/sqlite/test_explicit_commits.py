@@ -77,6 +77,7 @@ def outcome(method, steps):
         return getattr(error, "exception", type(error).__name__)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schema", [TABLES, TABLES + SEARCH], ids=["plain", "search"])
 @pytest.mark.parametrize("seed", seeds(1, 30))
 def test_drawn_commands_without_a_node(seed, schema):
@@ -196,6 +197,7 @@ def test_a_conflict_fails_a_command_that_catches_everything_but_leaves_its_commi
     assert machine.rows(NUMBERS) == [(1,)]
 
 
+@pytest.mark.real_clock
 async def test_a_second_run_gets_the_arguments_that_the_first_has_used_up(one_node, path):
     statements = [ONE, "commit", TWO, *ENDINGS["conflict"], "commit"]
     async with one_node(Logins(path)) as node:
@@ -207,6 +209,7 @@ async def test_a_second_run_gets_the_arguments_that_the_first_has_used_up(one_no
     assert machine.rows(NUMBERS) == [(1,)]
 
 
+@pytest.mark.real_clock
 async def test_a_command_that_runs_again_for_its_neighbour_publishes_as_usual(one_node, path):
     async with one_node(ExplicitPlayer(path)) as node, node.subscribe(Player.log(), "log") as subscription:
         await anext(subscription)
@@ -214,6 +217,7 @@ async def test_a_command_that_runs_again_for_its_neighbour_publishes_as_usual(on
         assert not isinstance(await anext(subscription), State)
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("last", ["insert into children values (9)", ENDLESS])
 async def test_a_deferred_key_or_the_budget_undoes_all_commits(one_node, path, last):
     async with one_node(Logins(path)) as node:
@@ -222,6 +226,7 @@ async def test_a_deferred_key_or_the_budget_undoes_all_commits(one_node, path, l
         assert await node.query(Sql.rows(NUMBERS)) == []
 
 
+@pytest.mark.slow
 async def test_a_retry_after_a_crash_gets_the_rejection_and_commits_nothing_again(raft_cluster):
     refusal = Logins.refuse(["insert into t select count(*) from t", "commit"])
     async with raft_cluster(Logins, size=1) as cluster:
@@ -237,6 +242,7 @@ async def test_a_retry_after_a_crash_gets_the_rejection_and_commits_nothing_agai
         assert await cluster.client().query(Sql.rows(NUMBERS)) == [(0,)]
 
 
+@pytest.mark.slow
 async def test_a_hold_that_a_failed_command_has_committed_expires_without_a_commit(raft_cluster):
     async with raft_cluster(Logins) as cluster:
         client = cluster.client()
@@ -247,12 +253,15 @@ async def test_a_hold_that_a_failed_command_has_committed_expires_without_a_comm
         assert await client.query(Sql.rows("select count(*) from holds")) == [(0,)]
 
 
+@pytest.mark.real_clock
 async def test_the_operator_needs_no_commit(one_node, path):
     async with one_node(Logins(path)) as node:
         await operator_sql(node, "write", ONE)
         assert await node.query(Sql.rows(NUMBERS)) == [(1,)]
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_entries_from_before_the_switch_keep_their_outcomes_in_a_rebuild(one_node, path):
     with held_at(4):
         async with one_node(Logins(path)) as node:
@@ -453,6 +462,7 @@ DOUBTFUL = [SkipsItsCommit, RaisesAfterCommit, RaisesAfterBlock, HasTwoBlocks, C
 DOUBTFUL += [CallsItsCommand, RaisesAfterItsBase, RenamesItsConnection, SwallowsAnError, ReturnsInLoop]
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("program", DOUBTFUL)
 async def test_a_doubtful_commit_is_refused_until_the_class_has_chosen(one_node, path, program):
     with pytest.raises(ConfigurationError, match=rf"{program.__name__}\.\w+ commits in line \d+.*explicit_commits = "):
@@ -462,6 +472,7 @@ async def test_a_doubtful_commit_is_refused_until_the_class_has_chosen(one_node,
         await together(node, program.add())
 
 
+@pytest.mark.real_clock
 async def test_correct_commands_need_no_choice_and_keep_their_writes(one_node, path):
     async with one_node(NeedsNoChoice(path)) as node:
         calls = NeedsNoChoice.add(), NeedsNoChoice.catch_duplicate(), NeedsNoChoice.note(4)
@@ -469,11 +480,13 @@ async def test_correct_commands_need_no_choice_and_keep_their_writes(one_node, p
         assert await node.query(NeedsNoChoice.numbers()) == [1, 2, 3, 4]
 
 
+@pytest.mark.real_clock
 async def test_a_final_commit_needs_no_choice(one_node, path):
     async with one_node(CommitsAtTheEnd(path)) as node:
         assert await node.propose(CommitsAtTheEnd.add()) == 1
 
 
+@pytest.mark.real_clock
 async def test_a_commit_that_is_skipped_only_without_writes_needs_no_choice(one_node, path):
     async with one_node(EndsEachTransaction(path)) as node:
         calls = EndsEachTransaction.add(), EndsEachTransaction.add(), EndsEachTransaction.add_carefully()
@@ -508,6 +521,7 @@ def choosing(choice):
     return Chosen
 
 
+@pytest.mark.slow
 async def test_a_change_of_the_choice_is_an_edit(raft_cluster):
     async with raft_cluster(choosing(None), settings=ClusterSettings(compares_code=True)) as cluster:
         await cluster.client().propose(CommitsAtTheEnd.add())
@@ -519,6 +533,7 @@ async def test_a_change_of_the_choice_is_an_edit(raft_cluster):
         await cluster.deploy(choosing(False), "n1")
 
 
+@pytest.mark.real_clock
 async def test_a_changed_choice_does_not_replay_logged_commands(one_node, path):
     async with one_node(choosing(False)(path)) as node:
         await node.propose(CommitsAtTheEnd.add())

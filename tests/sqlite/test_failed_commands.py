@@ -46,6 +46,7 @@ class Failing(Sql):
             self.db.execute(insert, [type("Adapted", (), {"__conform__": tag_twice})()])
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("number", [6, LATEST_FORMAT])
 @pytest.mark.parametrize("module", ["fts4", "fts5"])
 async def test_a_rejected_command_leaves_no_full_text_table(one_node, path, module, number):
@@ -60,6 +61,7 @@ async def test_a_rejected_command_leaves_no_full_text_table(one_node, path, modu
             assert await node.query(USES) == [("kept",)] * 4
 
 
+@pytest.mark.real_clock
 async def test_a_command_may_roll_back_its_full_text_table(one_node, path):
     async with one_node(Failing(path)) as node:
         for ending in ("rollback", "rollback to before"):
@@ -67,6 +69,7 @@ async def test_a_command_may_roll_back_its_full_text_table(one_node, path):
         assert await node.query(TABLES) == []
 
 
+@pytest.mark.real_clock
 async def test_in_format_6_such_a_rollback_stops_no_node(one_node, path):
     with held_at(6):
         async with one_node(Failing(path)) as node:
@@ -76,6 +79,7 @@ async def test_in_format_6_such_a_rollback_stops_no_node(one_node, path):
             assert await node.query(USES) == [("kept",)] * 2
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("way", ["generator", "adapter"])
 async def test_a_statement_writes_nothing_after_a_caught_rollback(one_node, path, way):
     async with one_node(Failing(path)) as node:
@@ -84,6 +88,7 @@ async def test_a_statement_writes_nothing_after_a_caught_rollback(one_node, path
         assert await node.query(USES) == [("kept",)] * 2
 
 
+@pytest.mark.real_clock
 async def test_an_entry_of_format_6_replays_with_the_rows_that_it_has_left(one_node, path):
     with held_at(6):
         async with one_node(Failing(path)) as node:

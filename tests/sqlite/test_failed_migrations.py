@@ -207,6 +207,8 @@ async def test_the_switch_finds_what_its_trial_has_found(raft_cluster):
     assert len(set(SEEN)) == 1
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_lone_node_serves_the_old_version_after_a_failure_and_tries_at_each_start(one_node, path):
     async with one_node(OLD(path)) as node:
         await node.barrier()
@@ -218,6 +220,7 @@ async def test_a_lone_node_serves_the_old_version_after_a_failure_and_tries_at_e
         assert await node.migrate() == 3
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("leading", [lead, lead_after_the_first_commit])
 async def test_the_first_query_of_a_lone_node_finds_the_new_tables(one_node, path, monkeypatch, leading):
     async with one_node(OLD(path)) as node:
@@ -227,6 +230,7 @@ async def test_the_first_query_of_a_lone_node_finds_the_new_tables(one_node, pat
         assert await node.query(Sql.rows("select domain from users")) == [("example.org",)]
 
 
+@pytest.mark.real_clock
 async def test_a_leader_job_of_a_lone_node_finds_the_new_tables(one_node, path):
     async with one_node(OLD(path)) as node:
         await node.barrier()
@@ -234,6 +238,8 @@ async def test_a_leader_job_of_a_lone_node_finds_the_new_tables(one_node, path):
         assert await node.query(Sql.rows("select * from users")) == [("ada", "example.org")]
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_lone_node_rejects_a_command_that_needs_the_failed_migration(one_node, path):
     command = Sql.run("insert into users (email, domain) values ('bob', 'example.com')")
     async with one_node(OLD(path)) as node:
@@ -246,6 +252,8 @@ async def test_a_lone_node_rejects_a_command_that_needs_the_failed_migration(one
         assert await node.query(Sql.rows("select email from users")) == [("ada",), ("bob",)]
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_passing_fault_of_the_leader_fails_no_deploy(one_node, path):
     faults = [MemoryError()]
 
@@ -261,6 +269,7 @@ async def test_a_passing_fault_of_the_leader_fails_no_deploy(one_node, path):
         assert await node.query(Sql.rows("select domain from users")) == [("example.org",)]
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("statement", ["from temp.sqlite_master", "insert into _trio_raft_migrations"])
 async def test_a_passing_disk_error_around_a_script_fails_no_deploy(one_node, path, monkeypatch, statement):
     error = sqlite3.OperationalError("disk I/O error")

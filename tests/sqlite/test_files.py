@@ -16,6 +16,8 @@ from tests.sqlite.machines import Bank, Sql, plain_rows, with_migrations
 from trio_raft._sqlite.file import owned_file
 from trio_raft.testing import ClusterSettings
 
+pytestmark = pytest.mark.real_clock
+
 Blobs = with_migrations("create table t (n integer primary key, data)")
 COUNT = Sql.rows("select count(*) from t")
 
@@ -105,6 +107,7 @@ def no_free_space(path, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_caught", [False, True])
 async def test_a_full_disk_stops_the_node_and_loses_no_command(one_node, path, stored, no_free_space, is_caught):
     class Full(Blobs):
@@ -121,6 +124,7 @@ async def test_a_full_disk_stops_the_node_and_loses_no_command(one_node, path, s
         assert await node.query(COUNT) == [(2,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["expire", "migration"])
 async def test_a_full_disk_is_no_failure_of_a_hook(one_node, path, no_free_space, place):
     fill = "insert into t (data) values (zeroblob(500000))"
@@ -152,6 +156,7 @@ def damage(path):
         file.write(b"\xff" * 100)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", ["select 1", "create virtual table words using fts5 (text)"])
 async def test_a_damaged_file_is_no_rejection_and_can_be_built_again(one_node, path, stored, statement):
     async with one_node(Blobs(path)) as node:
@@ -197,6 +202,7 @@ def test_a_snapshot_has_the_state_of_its_call(path, tmp_path):
     assert not list(tmp_path.glob("*-snapshot*")) + list(tmp_path.glob("*-restore*"))
 
 
+@pytest.mark.slow
 async def test_a_start_restores_no_snapshot_of_the_present_state(one_node, path, stored):
     async with one_node(Blobs(path)) as node:
         await node.verify()  # Its entry has no command.

@@ -12,6 +12,8 @@ from tests.sqlite.test_operator_sql import sql
 from trio_raft._sqlite.file import room
 from trio_raft._sqlite.operator_sql.operator_requests import SqlFailed
 
+pytestmark = pytest.mark.real_clock
+
 TABLES = ["fts5 (text, content = '')", "fts4 (text, content='')"]
 
 NUMBERS = "with recursive numbers (n) as (select 1 union all select n + 1 from numbers limit 2000)"
@@ -38,6 +40,7 @@ def limited(table, *later, hook=""):
     return Limited
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", TABLES)
 async def test_an_index_that_does_not_fit_rejects_its_own_command(one_node, path, table):
     async with one_node(limited(table)(path)) as node:
@@ -48,6 +51,8 @@ async def test_an_index_that_does_not_fit_rejects_its_own_command(one_node, path
         assert await node.query(FOUND) == [(1,), (2,)]
 
 
+@pytest.mark.gate_cases(2)
+@pytest.mark.slow
 @pytest.mark.parametrize("table", TABLES)
 @pytest.mark.parametrize(("script", "hook"), [(FILL, ""), ("", FILL)], ids=["script", "hook"])
 async def test_an_index_that_does_not_fit_fails_the_trial_of_its_migration(one_node, path, table, script, hook):
@@ -68,6 +73,7 @@ async def test_an_index_that_does_not_fit_fails_an_operators_dry_run(one_node, p
             await sql(node, "dry run", FILL)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sqlite3.sqlite_version_info < (3, 35), reason="this SQLite has no returning")
 async def test_an_unfinished_cursor_passes_the_trial(one_node, path):
     cursors = []

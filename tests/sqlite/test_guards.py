@@ -181,6 +181,8 @@ def test_a_statement_that_the_caller_has_sent_stays_a_rejection():
     assert guard_for(Unguarded, Unguarded.run(INSERT)) is None
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 def test_check_machine_names_the_missing_guard():
     with pytest.raises(MachineCheckFailed, match=r"has no column named slug(.|\n)*if self.entry.version < 3"):
         check_machine(Unguarded, [Unguarded.add("a"), Unguarded.add("b")])
@@ -401,6 +403,8 @@ async def test_a_new_command_without_a_guard_is_rejected_until_the_switch(raft_c
         await (await cluster.wait_leader()).propose(WithNewCommand.tag("late"))
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_rebuild_without_the_guard_stops_and_names_it(one_node, config, path):
     async with one_node(Old(path)) as node:
         await node.propose(Old.add("before"))
@@ -412,6 +416,8 @@ async def test_a_rebuild_without_the_guard_stops_and_names_it(one_node, config, 
         assert await node.query(Old.titles()) == ["first", "before"]
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_lone_node_switches_before_its_first_new_command(one_node, config, path):
     async with one_node(Old(path)) as node:
         await node.propose(Old.add("before"))

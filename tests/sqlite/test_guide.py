@@ -20,6 +20,8 @@ from tests.sqlite.machines import plain_rows
 from tests.support.manual import blocks, opening
 from tests.support.ports import held_ports
 
+pytestmark = pytest.mark.real_clock
+
 PAGE = "sqlite"
 
 

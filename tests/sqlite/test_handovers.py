@@ -134,6 +134,7 @@ def in_hook(first, sql):
 in_both = pytest.mark.parametrize("place", [in_script, in_hook])
 
 
+@pytest.mark.gate_cases(18)
 @in_both
 @pytest.mark.parametrize("sql", HANDOVERS)
 def test_a_handover_is_refused_whatever_the_action(place, sql):
@@ -153,6 +154,7 @@ def test_a_parent_may_be_given_again_unless_its_key_would_have_acted(sql):
     assert refilled == deployed(database(roles(), f"pragma foreign_keys = off; {sql}; pragma foreign_keys = on"))
 
 
+@pytest.mark.gate_cases(20)
 @in_both
 @pytest.mark.parametrize(("sql", "expected"), VALID)
 def test_a_valid_change_passes(place, sql, expected):
@@ -387,6 +389,7 @@ def test_other_orphans_are_not_blamed_on_cascades(action, sql):
         deployed(database(roles(action), sql))
 
 
+@pytest.mark.real_clock
 async def test_a_node_keeps_the_old_version_until_the_advice_is_followed(one_node, path):
     async with one_node(with_migrations(roles())(path)) as node:
         await node.barrier()

@@ -8,6 +8,8 @@ import pytest
 import trio_raft
 from tests.sqlite.machines import Sql, plain_rows
 
+pytestmark = pytest.mark.real_clock
+
 
 class Custom(Sql):
     direction = 1
@@ -78,6 +80,7 @@ async def test_what_sql_has_stored_gives_a_snapshot_and_a_digest(one_node, path,
         assert not (await node.verify()).missing
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later", [Sql, type("Custom", (Custom,), {"direction": -1})])
 async def test_a_function_or_collation_that_has_changed_is_no_damage(one_node, path, later):
     async with one_node(Custom(path)) as node:
@@ -116,6 +119,7 @@ async def test_a_false_alarm_hides_no_damage(one_node, path, script, overwrite):
             await node.snapshot()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("finder", ["snapshot", "verify"])
 async def test_the_remedy_of_the_status_repairs_a_damaged_database(one_node, path, finder):
     async with one_node(Custom(path)) as node:
@@ -190,6 +194,7 @@ async def test_a_name_hides_nothing_from_the_digest(raft_cluster, script, change
     assert await digest_after(raft_cluster, script) != await digest_after(raft_cluster, script, change)
 
 
+@pytest.mark.slow
 async def test_the_digest_of_a_database_changes_only_with_its_rules(raft_cluster):
     """Members compare only digests with one text before the colon.  Release 0.6.0 has no slash there."""
     assert await digest_after(raft_cluster, LINKS, HEALTHY["odd names"]) == "0/3:77268bff645991e0b9de1b8810ea6dcd"

@@ -6,6 +6,8 @@ import trio_raft
 from tests.sqlite.machines import Sql, with_migrations
 from trio_raft.testing import NodeFailed, check_machine
 
+pytestmark = pytest.mark.real_clock
+
 TABLES = "create table users (id integer primary key); create table notes (user REFERENCES users on delete cascade);"
 ON = "PRAGMA foreign_keys=ON;"
 OFF = "pragma foreign_keys = off;"

@@ -8,6 +8,8 @@ import pytest
 
 from tests.sqlite.machines import Sql
 
+pytestmark = pytest.mark.real_clock
+
 TABLES = "".join(f"create table t{number} (n);" for number in range(100))
 UNSWEPT = 450
 """Python drops the dead references of a connection after each 200 cursors."""
@@ -24,6 +26,7 @@ def dead_references():
     return sum(type(each) is weakref.ref and each() is None for each in get_objects())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("use", "times"),
     [(lambda node: node.verify(), 8), (lambda node: node.read(lambda _machine: None), 800)],

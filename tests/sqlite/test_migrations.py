@@ -9,6 +9,8 @@ from tests.sqlite.machines import Sql, plain_rows, with_migrations
 from trio_raft._sqlite import switching
 from trio_raft.testing import ClusterSettings
 
+pytestmark = pytest.mark.real_clock
+
 FIRST = "create table t (n)"
 SECOND = "alter table t add column note default 'none'"
 COLUMNS = Sql.rows("select name from pragma_table_info('t')")
@@ -55,6 +57,7 @@ async def test_the_first_query_of_a_new_cluster_finds_the_tables(raft_cluster):
             assert await cluster.nodes[name].query(COLUMNS) == [("n",), ("note",)]
 
 
+@pytest.mark.slow
 async def test_an_edited_migration_is_refused(one_node, path, stored):
     refusal = await refusal_of(one_node, with_migrations("create table t (n, m)", SECOND)(path))
     assert "migration 1 of Sql was edited after it had run. Put it back" in refusal
@@ -63,6 +66,7 @@ async def test_an_edited_migration_is_refused(one_node, path, stored):
         assert await node.query(Sql.rows("select * from t")) == [(1,), (1,)]
 
 
+@pytest.mark.slow
 async def test_a_class_with_an_edited_migration_restores_no_snapshot(one_node, path, stored):
     async with one_node(with_migrations(FIRST)(path)) as node:
         await node.snapshot()
@@ -125,6 +129,7 @@ async def test_a_class_without_a_migration_that_has_run_is_too_old(one_node, pat
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("migration", "text"),
     [
@@ -181,6 +186,7 @@ async def test_a_script_that_needs_rows_is_not_refused(one_node, path, stored, m
         assert await node.migrate() == 4
 
 
+@pytest.mark.slow
 async def test_only_syntax_counts_after_a_call_of_switch_version(one_node, path, stored):
     class Making(Sql):
         migrations = [FIRST, "", "alter table made add m"]
@@ -197,6 +203,7 @@ async def test_only_syntax_counts_after_a_call_of_switch_version(one_node, path,
         assert await node.migrate() == 4
 
 
+@pytest.mark.slow
 async def test_a_script_may_name_what_the_empty_tables_lack(one_node, path):
     indexed = f"{FIRST}; create index sorted on t (n collate own); analyze"
 
@@ -225,6 +232,7 @@ async def test_a_migration_that_failed_at_its_entry_can_be_corrected(one_node, p
         assert await node.query(COLUMNS) == [("n",), ("note",)]
 
 
+@pytest.mark.slow
 async def test_switch_version_runs_after_the_migrations(one_node, path, stored):
     class Converted(with_migrations(FIRST, SECOND)):
         def switch_version(self, entry):
@@ -235,6 +243,7 @@ async def test_switch_version_runs_after_the_migrations(one_node, path, stored):
         assert await node.query(Sql.rows("select distinct note from t")) == [("from 2 to 3",)]
 
 
+@pytest.mark.slow
 async def test_foreign_keys_last_through_a_rebuilt_table_a_restart_and_a_restore(one_node, path):
     first = """
         pragma foreign_keys = on;
@@ -279,6 +288,7 @@ async def test_the_first_reads_find_the_tables_beside_a_leader_job(raft_cluster)
     assert answers == [[("n",)]] * 4
 
 
+@pytest.mark.slow
 async def test_a_read_of_a_database_without_migrations_waits_for_no_table(raft_cluster):
     async with raft_cluster(Sql) as cluster:
         leader = await cluster.wait_leader()

@@ -71,6 +71,7 @@ def from_other_process(result):
     return CODEC.decode(CODEC.prepare_wide(result).replace(b"Old", b"New"))
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("maker", MAKERS)
 async def test_rows_keep_their_columns_in_answers_results_and_rejections(one_node, path, maker):
     async with one_node(Bank(path)) as node, node.session() as session:
@@ -81,6 +82,7 @@ async def test_rows_keep_their_columns_in_answers_results_and_rejections(one_nod
         assert columns(caught.value.args[0]) == EXPECTED
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("maker", MAKERS)
 async def test_a_namesake_from_a_concurrent_query_fails_no_command(one_node, path, monkeypatch, maker):
     namesake = MAKERS[maker]("Row", ["other"])

@@ -7,6 +7,8 @@ from tests.sqlite.machines import Sql, with_migrations
 from tests.support.formats import held_at
 from trio_raft._sqlite.migrations.migrations import MigrationFailed
 
+pytestmark = pytest.mark.real_clock
+
 PASTED = "select 1;\ncreate table u (n text\xa0not null)"
 KEEP = "-- keep odd spaces"
 PROBLEM = rf'migration 2 failed: .*U\+00A0 \(no-break space\).*append the migration "{KEEP}" \(line 2\)'
@@ -35,6 +37,7 @@ async def test_a_deploy_is_refused_at_the_start(one_node, path):
             pytest.fail("it has started")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_rebuilt", [False, True])
 async def test_a_script_that_ran_in_an_earlier_format_needs_no_step(one_node, path, is_rebuilt):
     with held_at(4):

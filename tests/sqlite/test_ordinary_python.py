@@ -35,6 +35,7 @@ class Numbers(trio_raft.ReplicatedSQLite):
         return self.db.execute("select min(n) from t").fetchone()[0] and None
 
 
+@pytest.mark.real_clock
 async def test_a_node_does_not_check_a_query_that_was_bound_before_it_opened(one_node, path):
     async with one_node(Numbers(path)) as node:
         assert await node.propose(Numbers.add_half(3)) == 1.5

@@ -10,6 +10,8 @@ import trio
 import trio_raft
 from tests.sqlite.machines import Sql, plain_rows
 
+pytestmark = pytest.mark.real_clock
+
 ROWS = "select x from t"
 
 

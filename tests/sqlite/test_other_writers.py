@@ -16,6 +16,8 @@ from tests.sqlite.machines import Bank, plain_rows
 from trio_raft._sqlite.tools.vacuuming import vacuum
 from trio_raft._storage.files import no_progress
 
+pytestmark = pytest.mark.real_clock
+
 FCNTL_PERSIST_WAL = 10
 
 
@@ -52,6 +54,7 @@ async def open_first_account(node):
     await node.propose(Bank.open("ada", 10))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", ["update accounts set balance = 99", "vacuum"])
 async def test_no_command_runs_on_edited_rows(one_node, path, statement):
     with pytest.raises(trio_raft.StorageError, match="another program has written to it"):
@@ -114,6 +117,7 @@ async def test_an_edit_is_undone_after_a_close_that_has_found_the_wal_empty(one_
         assert await node.query(Bank.balances()) == {"ada": 10}
 
 
+@pytest.mark.slow
 async def test_a_stopped_node_s_file_may_be_read_touched_moved_and_shrunk(one_node, path, caplog, sqlite_build):
     def move():
         shutil.copyfile(path, f"{path}.copy")
@@ -140,6 +144,7 @@ async def test_a_stopped_node_s_file_may_be_read_touched_moved_and_shrunk(one_no
     assert "builds it again" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_node_starts_and_stops_during_a_long_read(one_node, path, caplog, sqlite_build):
     async with one_node(Bank(path)) as node:
         await open_first_account(node)
@@ -162,6 +167,7 @@ async def test_a_vacuum_hides_no_edit(one_node, path):
         assert await node.query(Bank.balances()) == {"ada": 10}
 
 
+@pytest.mark.slow
 async def test_another_program_may_read_and_checkpoint(one_node, path):
     statements = ["select * from accounts", "begin immediate", "vacuum into ':memory:'"]
     statements += [f"pragma wal_checkpoint({mode})" for mode in ("passive", "full", "restart", "truncate")]

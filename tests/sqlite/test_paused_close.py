@@ -1,9 +1,12 @@
 """A pause of the whole process during a close is not taken for a machine that hangs."""
 
+import pytest
 import trio
 
 from tests.sqlite.machines import Bank
 from trio_raft._server.machine.opener import MachineOpener
+
+pytestmark = pytest.mark.real_clock
 
 
 async def test_the_database_is_released_although_its_thread_had_no_turn_in_time(

@@ -76,6 +76,7 @@ def test_what_belongs_to_one_connection_is_refused_from_the_sixth_format_on(sql)
     assert machine.run("pragma integrity_check") == [("ok",)]
 
 
+@pytest.mark.real_clock
 async def test_a_query_may_read_the_data_version(one_node, path):
     async with one_node(with_migrations(KEYS)(path)) as node:
         assert len(await node.query(Sql.rows("pragma data_version"))) == 1

@@ -27,6 +27,8 @@ from trio_raft._runtime.environment import QUERIES_AT_ONCE, Worker
 from trio_raft._types.entry import no_op_data_in
 from trio_raft.monitoring._readiness import readiness
 
+pytestmark = pytest.mark.real_clock
+
 PATIENCE = 60
 """Seconds after which a test that hangs fails."""
 
@@ -202,6 +204,7 @@ async def test_writes_complete_while_a_read_function_runs(consistency, config, w
         gate.permits.release()
 
 
+@pytest.mark.slow
 async def test_queries_of_one_batch_do_not_wait_for_each_other(config, words, gate):
     async with opened("client", config, words) as (_, client, nursery):
         await client.propose(Words.add("a"))
@@ -490,6 +493,7 @@ async def test_waiting_query_does_not_spin_under_other_writes(kind, config, word
         assert await answer.receive() == 1
 
 
+@pytest.mark.slow
 async def test_waiting_queries_race_with_their_commands(kind, config, words, gate):
     """They hold no place while they wait, and leave no waiter behind (Q6)."""
     async with opened(kind, config, words) as (node, caller, nursery):

@@ -23,6 +23,8 @@ from trio_raft._runtime.environment import TrioClock
 from trio_raft._sqlite.queries import loop_reads
 from trio_raft._sqlite.queries.quick import QuickConnection
 
+pytestmark = pytest.mark.real_clock
+
 __all__ = ["config"]
 
 runs = []
@@ -205,6 +207,7 @@ async def test_endless_one_can_be_cancelled(config, path):
         assert [await node.query(Items.last()), await node.query(Items.undeclared())] == [0, 0]
 
 
+@pytest.mark.slow
 async def test_progress_handler_of_the_program_holds_beside_the_budget(config, path):
     interrupts = threading.Event()
 
@@ -283,6 +286,7 @@ async def test_those_of_one_turn_share_no_attribute(config, path):
         assert [await node.query(Items.cached(number), consistency="lease") for number in range(9)] == [*range(9)]
 
 
+@pytest.mark.slow
 async def test_later_one_of_a_turn_sees_a_commit_of_that_turn(config, path):
     """A reader in a thread may have seen it already, and reads must not go backwards."""
     has_begun, may_go_on, seen = threading.Event(), threading.Event(), []

@@ -13,6 +13,8 @@ from tests.advice.test_refused_rebuilds import other_causes
 from tests.sqlite.machines import Sql, plain_rows, with_migrations
 from trio_raft.testing import ClusterSettings
 
+pytestmark = pytest.mark.real_clock
+
 TABLE = "create table fees (id integer primary key, amount)"
 AMOUNTS = Sql.rows("select amount from fees")
 USUAL_SNAPSHOTS = ClusterSettings(snapshots=trio_raft.Snapshots())
@@ -62,6 +64,7 @@ async def wait_for_snapshot(node, index):
 # ------------------------------------------------------------------------------------ changed code
 
 
+@pytest.mark.slow
 async def test_a_rebuild_under_changed_code_is_refused_and_commits_nothing_wrong(config, path, charged):
     path.unlink()
     with pytest.raises(trio_raft.StateMachineError, match="accept_replay"):
@@ -70,6 +73,7 @@ async def test_a_rebuild_under_changed_code_is_refused_and_commits_nothing_wrong
     assert await amounts_after_start(config, Fees(path)) == [(5,), (7,)]
 
 
+@pytest.mark.slow
 async def test_a_refused_rebuild_blames_no_commit(config, path, charged, caplog):
     class Committing(Fees):
         @trio_raft.command
@@ -83,6 +87,7 @@ async def test_a_refused_rebuild_blames_no_commit(config, path, charged, caplog)
     assert "after a commit" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_rebuild_after_a_refactoring_names_that_cause_and_can_be_accepted(config, path, charged):
     path.unlink()
     with pytest.raises(trio_raft.StateMachineError, match=rf"accept_replay={charged}\b") as refusal:
@@ -91,6 +96,7 @@ async def test_a_rebuild_after_a_refactoring_names_that_cause_and_can_be_accepte
     assert await amounts_after_start(attrs.evolve(config, accept_replay=charged), Refactored(path)) == [(5,), (7,)]
 
 
+@pytest.mark.slow
 async def test_a_rebuild_that_meets_another_order_in_a_parameter_names_sorted(one_node, config, path):
     order = ["red", "green"]  # As a set has it in one process.
 
@@ -137,6 +143,7 @@ async def test_a_rebuild_with_another_sqlite_is_refused(config, path, charged, m
     assert await amounts_after_start(config, Fees(path)) == [(5,), (7,)]
 
 
+@pytest.mark.slow
 async def test_the_operator_may_accept_a_rebuild_with_another_sqlite(config, path, charged, monkeypatch):
     path.unlink()
     upgrade_sqlite(monkeypatch)
@@ -148,6 +155,7 @@ async def test_the_operator_may_accept_a_rebuild_with_another_sqlite(config, pat
     assert await amounts_after_start(config, Fees(path)) == [(5,), (7,)]
 
 
+@pytest.mark.slow
 async def test_after_an_upgrade_of_sqlite_a_snapshot_allows_a_rebuild(one_node, config, path, charged, monkeypatch):
     upgrade_sqlite(monkeypatch)
     async with one_node(Fees(path)) as node:

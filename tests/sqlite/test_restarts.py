@@ -174,6 +174,7 @@ def test_a_text_that_no_collation_can_take_gets_into_no_index():
         machine.call()
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(("bad", "text"), [("'bad'", "ValueError"), ("cast(x'ff' as text)", "UnicodeDecodeError")])
 async def test_an_exception_in_a_collation_fails_only_its_call(one_node, path, bad, text):
     class Iterating(calling(None, with_collation(ValueError))):
@@ -376,6 +377,7 @@ FIRST_BY_PLAN = Sql.rows("select id from t where a = 0 and b = 0 limit 1")
 REVERSED = "update t set a = b, b = 0; analyze"
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     "script",
     [REVERSED, "update sqlite_stat1 set stat = iif(idx = 'by_a', '200 1', '200 200 200')"],

@@ -193,6 +193,7 @@ async def test_a_misfit_rolls_its_command_back(tmp_path, autojump_clock):
         assert await node.propose(Results.nested()) == "[None, None]"
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("name", ["write_misfit_0", "write_fitting_0"])
 async def test_earlier_entries_keep_their_rule(name, one_node, path):
     async with one_node(Results(path)) as node:

@@ -21,6 +21,7 @@ class Debit:
     amount: int
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("base", [trio_raft.Replicated, trio_raft.ReplicatedSQLite])
 async def test_a_row_of_another_class_with_the_same_fields_is_refused(base, autojump_clock):
     class Ledger(base):

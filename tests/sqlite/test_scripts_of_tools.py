@@ -57,6 +57,7 @@ def test_a_mistake_beside_them_still_fails(script):
         migrated(script).rows(TABLES)
 
 
+@pytest.mark.gate_cases(17)
 @pytest.mark.parametrize(
     ("up", "down"),
     [

@@ -14,6 +14,8 @@ from tests.support.scenario import running_scenario
 from tests.sync.support import in_thread, plain_node
 from trio_raft._runtime.environment import QUERIES_AT_ONCE, TrioClock
 
+pytestmark = pytest.mark.real_clock
+
 __all__ = ["config"]
 
 

@@ -235,6 +235,7 @@ def test_an_index_that_was_rolled_back_refuses_nothing(sql):
     assert sql.run("select due from t") == [("2031-02-03",)] * 2
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("key", ["integer primary key", "integer primary key autoincrement"])
 @pytest.mark.parametrize(
     "command",
@@ -278,6 +279,7 @@ def test_a_comment_hides_no_table_without_rowid(sql):
     assert sql.run("select * from t") == [(1,)]
 
 
+@pytest.mark.real_clock
 async def test_a_full_text_index_that_is_out_of_date_stops_neither_node_nor_snapshot(one_node, path):
     machine = with_migrations("""
         create table texts (body);
@@ -291,6 +293,7 @@ async def test_a_full_text_index_that_is_out_of_date_stops_neither_node_nor_snap
         await node.snapshot()
 
 
+@pytest.mark.real_clock
 async def test_ranking_with_a_stale_index_fails_only_its_command(one_node, path):
     machine = with_migrations("""
         create table texts (body);
@@ -319,6 +322,7 @@ def test_statements_in_the_generator_of_executemany_hide_nothing(row, text):
         Nested(":memory:").insert()
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     "script",
     [
@@ -357,6 +361,7 @@ def test_a_fault_of_the_host_in_a_function_cannot_be_caught():
         Reading(":memory:").careless(["select read()"])
 
 
+@pytest.mark.real_clock
 async def test_each_connection_gets_the_functions_and_settings_of_the_class(one_node, path):
     class Custom(Sql):
         migrations = ["create table t (name collate backwards, n); create index doubled on t (twice(n))"]
@@ -383,6 +388,7 @@ async def test_each_connection_gets_the_functions_and_settings_of_the_class(one_
         assert db.execute("select count(n) from t not indexed").fetchall() == [(2,)]
 
 
+@pytest.mark.real_clock
 async def test_foreign_keys_are_no_setting_of_a_connection(one_node, path):
     class Local(Sql):
         def connection_opened(self, db):

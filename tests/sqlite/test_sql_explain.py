@@ -7,6 +7,8 @@ import pytest
 import trio_raft
 from tests.sqlite.test_sql_command import shared_parser, start
 
+pytestmark = pytest.mark.real_clock
+
 __all__ = ["shared_parser", "start"]
 
 EXPLAIN = "explain query plan select * from tickets where team = 7 and state = 7"
@@ -31,6 +33,7 @@ def index_used(shell, mode):
     return re.findall(r"by_\w+", shell.output(*mode, EXPLAIN))
 
 
+@pytest.mark.slow
 @modes
 def test_the_plan_follows_each_analyze(start, path, mode):
     shell = start(Tickets(path))

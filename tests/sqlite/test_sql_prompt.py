@@ -175,6 +175,7 @@ def test_the_prompt_outlasts_a_restart_of_the_node(config, path, start, open_pro
     assert terminal.status() == 0
 
 
+@pytest.mark.real_clock
 def test_no_prompt_opens_for_a_pipe_a_write_or_a_wrong_directory(shell, tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "stdin", io.StringIO())
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
@@ -185,6 +186,7 @@ def test_no_prompt_opens_for_a_pipe_a_write_or_a_wrong_directory(shell, tmp_path
     assert shell.run(str(tmp_path / "absent"))[:2] == (5, "")
 
 
+@pytest.mark.real_clock
 def test_a_listing_may_be_the_argument(shell, monkeypatch):
     assert shell.output(".schema TOOL%").splitlines() == [
         "CREATE TABLE tools (",
@@ -202,6 +204,7 @@ def test_a_listing_may_be_the_argument(shell, monkeypatch):
     assert shell.run(".tables") == (0, TABLES, "")
 
 
+@pytest.mark.real_clock
 def test_no_comment_swallows_a_semicolon_of_the_schema(start, path):
     class Commented(trio_raft.ReplicatedSQLite):
         migrations = [

@@ -119,6 +119,7 @@ def open_files():
     return names
 
 
+@pytest.mark.real_clock
 @pytest.mark.skipif(not Path("/proc/self/fd").is_dir(), reason="only /proc names the open files")
 async def test_a_failed_snapshot_of_a_database_keeps_no_copy_open(config, tmp_path, monkeypatch):
     """The copy has no name any more, but it holds its space for as long as it is open."""
@@ -143,6 +144,7 @@ async def test_a_failed_snapshot_of_a_database_keeps_no_copy_open(config, tmp_pa
     assert [name for name in open_files() if name.startswith(str(tmp_path))] == []
 
 
+@pytest.mark.real_clock
 async def test_remains_are_removed_although_the_database_cannot_write(config, tmp_path, monkeypatch):
     """They may have filled the disk, and then no start would get as far as removing them."""
     async with trio_raft.open_node(config, Notes(tmp_path / "app.db")) as node:

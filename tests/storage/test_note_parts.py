@@ -89,6 +89,7 @@ def test_a_power_cut_leaves_the_old_notes_or_the_new(seed):
             break
 
 
+@pytest.mark.slow
 def test_a_reader_notices_each_flipped_byte():
     disk, file = disk_with_old_notes()
     write_new(file)

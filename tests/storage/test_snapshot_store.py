@@ -458,6 +458,7 @@ def test_receiver_remembers_what_was_wrong() -> None:
 # ---------------------------------------------------------------------------------------------- who closes
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("ending", ["close", "abort"])
 def test_hung_thread_keeps_its_file_until_it_returns(tmp_path: Path, ending: str) -> None:
     """A thread that was abandoned in a sync closes its file itself, and its snapshot never becomes visible (S10)."""
@@ -502,6 +503,7 @@ class HangingReads(HangingFiles):
         return super().read(descriptor, size=size, offset=offset)
 
 
+@pytest.mark.real_clock
 def test_hung_reader_does_not_keep_the_directory(tmp_path: Path) -> None:
     """A reader that hangs does not keep the next node from opening the directory (S10)."""
     files = HangingReads()

@@ -31,6 +31,8 @@ from trio_raft import (
 )
 from trio_raft.testing._world.network import MemoryNetwork
 
+pytestmark = pytest.mark.real_clock
+
 __all__ = ["without_syncs"]
 
 CLASSES = ARCHIVES.with_name("classes")
@@ -45,6 +47,7 @@ def names_in(archives):
     return sorted(path.name.removesuffix(".tar.xz") for path in archives.iterdir())
 
 
+@pytest.mark.gate_cases
 @pytest.mark.parametrize("source", CLASS_SOURCES)
 @pytest.mark.parametrize("name", names_in(CLASSES))
 async def test_class_opens_whole(name, source, tmp_path):
@@ -52,6 +55,7 @@ async def test_class_opens_whole(name, source, tmp_path):
     await check_class(name, source, tmp_path, unpack(name, tmp_path, CLASSES))
 
 
+@pytest.mark.gate_cases
 @pytest.mark.parametrize("source", DATABASE_SOURCES)
 @pytest.mark.parametrize("name", names_in(DATABASES))
 async def test_database_opens_whole(name, source, tmp_path):
@@ -76,6 +80,7 @@ def test_database_of_0_6_0_shows_the_rules_of_its_entries(tmp_path):
     assert sum("'misfit'" in row for row in contents["items"]) == 2
 
 
+@pytest.mark.gate_cases
 @pytest.mark.parametrize("source", habit_programs.SOURCES)
 @pytest.mark.parametrize("name", names_in(REFUSALS))
 async def test_refused_commands_keep_their_outcomes(name, source, tmp_path):
@@ -95,6 +100,7 @@ async def test_one_replay_has_the_old_rules_before_the_switch_and_the_new_ones_a
         await habit_programs.check_outcomes(name, "log", tmp_path, facts | {"contents": after["contents"]})
 
 
+@pytest.mark.gate_cases
 @pytest.mark.parametrize("source", token_programs.SOURCES)
 @pytest.mark.parametrize("name", names_in(FORMAT_5))
 async def test_format_5_keeps_its_secret_its_values_and_its_commits(name, source, tmp_path):

@@ -18,7 +18,7 @@ from trio_raft import aio, sync
 from trio_raft.store._client import renewal
 from trio_raft.sync import Put
 
-pytestmark = pytest.mark.usefixtures("prompt_founders")
+pytestmark = [pytest.mark.usefixtures("prompt_founders"), pytest.mark.real_clock]
 
 REQUEST = contextvars.ContextVar("request")
 
@@ -164,6 +164,7 @@ def test_an_error_in_a_task_fails_the_job_and_is_logged(place, caplog, error):
 # ---------------------------------------------------------------------------------------- threads
 
 
+@pytest.mark.slow
 def test_no_thread_sees_half_a_commit(store):
     def write():
         for number in range(1, commits + 1):
@@ -185,6 +186,7 @@ def test_no_thread_sees_half_a_commit(store):
             keys["1"] = 1
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_a_forked_child_cannot_read_stale_keys(store):
     with store.mirror() as keys, warnings.catch_warnings(action="ignore", category=DeprecationWarning):
@@ -240,6 +242,7 @@ def test_an_error_in_a_thread_that_was_given_up_is_logged(store, caplog):
     wait_until(lambda: "ValueError: no paper" in caplog.text)
 
 
+@pytest.mark.slow
 def test_a_thread_is_told_to_stop_and_keeps_its_lock_until_it_does(store, caplog):
     locks, may_end = [], threading.Event()
 
@@ -309,6 +312,7 @@ def test_closing_the_store_does_not_wait_for_a_thread(place, monkeypatch):
         block.__exit__(None, None, None)
 
 
+@pytest.mark.slow
 def test_sys_exit_in_a_thread_fails_the_job(store):
     store.push("q", 1)
     with store.worker("q", lambda _: sys.exit(1), attempts=1), store.take("q/failed", timeout=PATIENCE) as failed:

@@ -13,6 +13,8 @@ from trio_raft.store import HistoryGone, StoreMachine, use_store
 from trio_raft.store._machine import state
 from trio_raft.store.raw import RawStore, Write
 
+pytestmark = pytest.mark.real_clock
+
 SECRET = "swordfish"
 
 

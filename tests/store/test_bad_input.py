@@ -179,6 +179,7 @@ def wrong_commands_of_format_2():
         yield from (v2.StoreRepairJobV2(stamp, delete=True), v2.StoreEndLockV2("k", stamp))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [1, 2])
 async def test_the_server_refuses_what_bypasses_the_caller(raft_cluster, version):
     async with raft_cluster(StoreMachine, MEDIUM, size=1) as cluster, cluster.open_client() as client:

@@ -40,7 +40,7 @@ from trio_raft.store._client import lease_renewer
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.testing import MemoryStore
 
-pytestmark = pytest.mark.usefixtures("awaited_releases", "prompt_founders")
+pytestmark = [pytest.mark.usefixtures("awaited_releases", "prompt_founders"), pytest.mark.real_clock]
 
 MOMENTS = (0, 0.0002, 0.0005, 0.001, 0.002, 0.004, 0.02)
 """Timeouts in seconds that end a call at its different steps."""
@@ -656,6 +656,7 @@ async def test_a_write_that_timed_out_keeps_its_value(store, style, name):
 # ---------------------------------------------------------------------------------------- cancels and closing
 
 
+@pytest.mark.gate_cases(3)
 @in_every_variant
 async def test_timeouts_of_a_watch_skip_nothing(store, style, name):
     async def write():

@@ -135,6 +135,7 @@ async def test_bad_names_and_too_many_blocks(raft_cluster, monkeypatch):
             await store.block_namespace("web")
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("style", [TRIO, ASYNCIO, PLAIN], ids=lambda style: style.name)
 def test_each_style_has_the_calls(style, raft_store):
     async def use():

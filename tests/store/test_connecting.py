@@ -11,6 +11,8 @@ from tests.support.ports import held_ports
 from trio_raft import TLS, Config, ConfigurationError, Timeouts, sync
 from trio_raft.__main__ import main
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.fixture(autouse=True)
 def variables(monkeypatch):

@@ -58,6 +58,7 @@ def daemon(zone, start, stop):
     return ticks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "zone", [*extent([], [BERLIN, NEW_YORK]), LORD_HOWE, *extent(AT_MIDNIGHT[:2], AT_MIDNIGHT), BY_TWO_HOURS]
 )

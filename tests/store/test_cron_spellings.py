@@ -14,6 +14,8 @@ from tests.store.test_schedules import NOON, hours, live, memory, raft_store  # 
 from trio_raft.store import InvalidArgument
 from trio_raft.sync import connect_store
 
+pytestmark = pytest.mark.real_clock
+
 
 class ForeignUtc(tzinfo):
     """Like those of pytz and dateutil."""

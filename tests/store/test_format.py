@@ -129,6 +129,7 @@ def unpack_directory(source, tmp_path):
         snapshot.unlink()
 
 
+@pytest.mark.real_clock
 @both_sources
 async def test_keys_of_format_1_get_versions(source, tmp_path):
     """Each counts as created by its last write.  Their history has no versions, so it is not offered."""
@@ -150,6 +151,7 @@ async def test_keys_of_format_1_get_versions(source, tmp_path):
         assert (await store.list()).items[1:] == items[1:]
 
 
+@pytest.mark.real_clock
 @both_sources
 async def test_the_directory_opens_whole(source, tmp_path):
     unpack_directory(source, tmp_path)

@@ -14,6 +14,8 @@ from tests.support.manual import DOCS, blocks
 from trio_raft.sync import Delete, InvalidArgument, Store, connect_store
 from trio_raft.testing import MemoryStore
 
+pytestmark = pytest.mark.real_clock
+
 
 def text_of(page):
     return (DOCS / f"{page}.md").read_text(encoding="utf-8")

@@ -13,6 +13,8 @@ import pytest
 from trio_raft._cli.worker.function import load_function
 from trio_raft.testing import MemoryStore
 
+pytestmark = pytest.mark.real_clock
+
 BEGINNING = """
 import asyncio, contextlib, functools, logging, time, typing
 from concurrent.futures import ThreadPoolExecutor

@@ -21,6 +21,8 @@ from trio_raft.sync import connect_store
 from trio_raft.testing import MemoryStore
 from trio_raft.testing._store import settling
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.fixture(params=["asyncio", "trio", "trio, autojump", "trio, no time"])
 def run(request, raft_store):

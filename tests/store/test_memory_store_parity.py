@@ -15,6 +15,8 @@ from trio_raft import NoLeader, Rejected, StateMachine, StateMachineError, Timeo
 from trio_raft.sync import Put, connect_store, open_store
 from trio_raft.testing import MemoryStore
 
+pytestmark = pytest.mark.real_clock
+
 MEBIBYTE = 1 << 20
 
 

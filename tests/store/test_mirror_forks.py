@@ -11,6 +11,8 @@ import pytest
 from tests.store.styles import PATIENCE, place_for
 from trio_raft.testing import MemoryStore
 
+pytestmark = pytest.mark.real_clock
+
 # On Trio, in one thread: after a fork in C, a child hangs if another thread has just asked for the GIL.
 PROGRAM = """
 import copy, ctypes, os, sys, trio, trio_raft.store

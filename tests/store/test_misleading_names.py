@@ -12,6 +12,8 @@ from trio_raft._cli.store.advice import for_the_shell
 from trio_raft._etcd.replies import Code, refusal_for
 from trio_raft.store import Conflict, InvalidArgument, connect_store, open_store
 
+pytestmark = pytest.mark.real_clock
+
 UPGRADE = "this call needs format 2 of the store. Upgrade all members"
 NO_MACHINE = "the command has the class 'OwnMachineCommand', but this node knows only StoreCommitV1"
 LIMITS = Limits(max_command_bytes="64KiB", max_batch_bytes="128KiB", max_frame_body="128KiB")

@@ -121,6 +121,7 @@ def test_dying_workers_cost_only_the_attempts_that_they_accepted(seed):
     assert poisoned <= set(failed)
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize("commands", [store.COMMANDS, store_v2.COMMANDS], ids="12")

@@ -11,6 +11,8 @@ from trio_raft.store import ConfigurationError, LeaseLost
 from trio_raft.store.raw import RawStore, Read, Write
 from trio_raft.testing import MemoryStore
 
+pytestmark = pytest.mark.real_clock
+
 # ruff: noqa: F811
 
 

@@ -19,6 +19,8 @@ from tests.store.test_background import Runs, jobs, lines
 from trio_raft import aio, sync
 from trio_raft.store import Job, Push
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.fixture
 def log(monkeypatch):
@@ -76,6 +78,7 @@ def cancelled_of_another_task():
     return caught[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("style", ["trio", "asyncio", "threads"])
 def test_an_odd_exception_fails_its_job_once_and_is_logged(style, tmp_path, log):
     def function(job):
@@ -101,6 +104,7 @@ def test_an_odd_result_is_ignored(style, tmp_path):
     assert failures_of(style, tmp_path, lambda job: results[job.value], len(results)) == {}
 
 
+@pytest.mark.slow
 async def test_an_odd_exception_fails_only_one_run_of_a_singleton(raft_cluster, log):
     async def function(_):
         raise makers.pop()()

@@ -12,6 +12,8 @@ from trio_raft import Config, Snapshots, recovery
 from trio_raft.store import Change, HistoryGone, connect_store, open_store
 from trio_raft.store._machine.snapshot_timing import with_store_thresholds
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.mark.slow
 async def test_a_store_of_one_grows_to_three(tmp_path):

@@ -17,7 +17,7 @@ from trio_raft import sync
 from trio_raft._bridge import blocking
 from trio_raft.store import Change, Conflict
 
-pytestmark = pytest.mark.usefixtures("awaited_releases")
+pytestmark = [pytest.mark.usefixtures("awaited_releases"), pytest.mark.real_clock]
 
 
 @pytest.fixture(scope="module")

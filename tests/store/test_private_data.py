@@ -15,6 +15,8 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._log_text import foreign_log_text
 from trio_raft.store import connect_store, open_store
 
+pytestmark = pytest.mark.real_clock
+
 MARK = "hunter2"
 
 

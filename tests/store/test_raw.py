@@ -155,6 +155,7 @@ def test_a_read_counts_the_bytes_of_its_keys(monkeypatch):
         driver.apply(v2.StoreTransactV2(pack_operation(Transaction([], [EVERYTHING, Write("a", b"")]))))
 
 
+@pytest.mark.slow
 async def test_the_largest_revision_fits_into_the_answer_to_a_watch(raft_cluster):
     async with one_store(raft_cluster, LARGE) as store:
         raw, value = RawStore(store), b"x" * ((1 << 20) - 500)
@@ -214,6 +215,7 @@ async def test_changes_wait_for_a_later_revision(raft_cluster):
         assert seen == [(Record("a/3", b"", 5, 5, 1, 0), None)]
 
 
+@pytest.mark.slow
 async def test_a_stale_read_and_the_urls_need_no_quorum(raft_cluster):
     async with raft_cluster(StoreMachine, SETTINGS) as cluster, use_store(cluster.nodes["n1"]) as store:
         raw = RawStore(store)

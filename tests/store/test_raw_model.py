@@ -17,6 +17,8 @@ from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._machine import apply as _machine
 from trio_raft.store.raw import AFTER_ALL_KEYS, Compare, Erase, Outcome, RawStore, Read, Record, Transaction, Write
 
+pytestmark = pytest.mark.real_clock
+
 KEYS = ["a", "a/1", "a/2", "a/é", "b", "b/😀", "c"]
 VALUES = [b"", b"1", b"2", b"\xff", b"text"]
 LEASES = [1, 2, -3]

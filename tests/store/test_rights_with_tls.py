@@ -12,6 +12,8 @@ from trio_raft._types.rights import Rights
 from trio_raft.store import ConfigurationError, PermissionDenied, StoreFull, StoreMachine, connect_store, open_store
 from trio_raft.store._format.commands_v1 import StoreGetV1
 
+pytestmark = pytest.mark.real_clock
+
 SHOP = Rights("shop", may_write=True).uri
 
 

@@ -317,6 +317,7 @@ def test_a_run_by_hand_after_a_failure_is_for_the_same_instant(memory):
     assert hours(runs) == [11, 11, 26]
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe"])
 def test_a_year_of_nights_has_one_run_each(memory, zone):

@@ -152,6 +152,7 @@ def test_the_limits_apply_to_subclasses(monkeypatch):
         pack(Counter([1]), "k")
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("name", [Size.SMALL, Safe("s")])
 def test_a_subclass_names_keys_queues_and_locks(name):
     with MemoryStore() as store:

@@ -19,7 +19,7 @@ from trio_raft.store import Add, Conflict, InvalidArgument, Push, Put
 
 # ruff: noqa: F811
 
-pytestmark = pytest.mark.usefixtures("awaited_releases")
+pytestmark = [pytest.mark.usefixtures("awaited_releases"), pytest.mark.real_clock]
 
 
 @dataclass

@@ -570,6 +570,7 @@ def test_an_older_pydantic_is_named(monkeypatch):
         stored(model())
 
 
+@pytest.mark.real_clock
 def test_threads_may_meet_a_new_class_at_once():
     def convert(cls):
         start.wait(30)

@@ -276,6 +276,7 @@ def test_one_command_refunds_a_bounded_number_of_deliveries(monkeypatch):
     assert [status(driver, job)[2] for job in jobs] == [0, 0, 0, 1, 1]
 
 
+@pytest.mark.alone
 def test_isolated_job_that_nobody_takes_does_not_slow_the_deal():
     def seconds_to_deal(*, has_isolated):
         driver = Driver()

@@ -176,6 +176,7 @@ async def test_a_clients_subscriber_leaves_a_member_that_is_cut_off(patience):
         assert found == paid("a", 1)
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("busy_for", [0, 0.4, 3])
 @simulated
 async def test_a_clients_subscriber_learns_of_an_outage_within_17_seconds(busy_for):

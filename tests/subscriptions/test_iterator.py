@@ -137,6 +137,7 @@ async def test_end_of_the_block_cancels_the_only_reader(is_too_late, autojump_cl
     assert trio.current_time() == (6 if is_too_late else 2)
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("during_request", [False, True])
 async def test_client_that_learns_of_a_fence_has_one_gap(during_request):
     codecs = subscriber_codecs()

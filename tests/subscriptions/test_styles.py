@@ -19,7 +19,7 @@ from trio_raft import State, aio, query
 
 __all__ = ["awaited_releases", "prompt_founders"]
 
-pytestmark = pytest.mark.usefixtures("awaited_releases", "prompt_founders")
+pytestmark = [pytest.mark.usefixtures("awaited_releases", "prompt_founders"), pytest.mark.real_clock]
 
 both_sides = pytest.mark.parametrize("place", ["node", "client"])
 

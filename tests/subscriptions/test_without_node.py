@@ -41,6 +41,7 @@ def test_bad_message_raises(ledger, what, size, error):
         new(ledger).pay_and_say("a", what, size)
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("one_hash_seed")
 def test_check_machine_publishes_as_a_node_does():
     """Messages are no state, and a bad one changes no outcome, which would be a warning here."""

@@ -1,95 +1,135 @@
-"""A plugin that learns which tests use the real clock.  ``--real-clock`` runs only those.
+"""A plugin that lets a test use the real clock only with the marker ``real_clock``, and bounds the time of such a test.
 
-A test uses it if it starts Trio without a mock clock, asyncio, a thread or a process, or has a fixture of its module.
-As for ``--last-failed``, pytest's cache keeps what the earlier runs found.  A test that has not passed yet is run.
+A test uses the real clock if it or one of its fixtures starts Trio without a mock clock, asyncio, a thread or a
+process.  No seed repeats such a test, and a busy machine changes its course.
+
+A marked test that exceeds its bound gets a Ctrl-C, so that it stops its servers and fails alone.  If that does not end
+it, ``faulthandler`` ends the process, as it does for a test without the marker.  ``-o faulthandler_timeout=0`` lifts
+both limits.
 """
 
 import asyncio
+import faulthandler
 import functools
 import os
+import signal
 import subprocess
+import sys
 import threading
+from contextlib import contextmanager
 
 import pytest
 import trio._core._run
 import trio._core._thread_cache
+from _pytest.faulthandler import fault_handler_stderr_fd_key, get_timeout_config_value
 
-SIGNS = (
-    (trio._core._run.SystemClock, "start_clock"),
-    (trio._core._thread_cache.ThreadCache, "start_thread_soon"),
-    (asyncio.BaseEventLoop, "__init__"),
-    (threading.Thread, "start"),
-    (subprocess.Popen, "__init__"),
-)
-CACHE_KEY = "trio_raft/without_real_clock"
+from tests.support.extent import extent
+
+BOUND_SECONDS = extent(300, 1800)
+"""For a test with its fixtures.  It only ends a hang, so it leaves a busy machine much room."""
+
+CLEANUP_SECONDS = 60
+
+SIGNS = {
+    "Trio without a mock clock": (trio._core._run.SystemClock, "start_clock"),
+    "a worker thread of Trio": (trio._core._thread_cache.ThreadCache, "start_thread_soon"),
+    "asyncio": (asyncio.BaseEventLoop, "__init__"),
+    "a thread": (threading.Thread, "start"),
+    "a process": (subprocess.Popen, "__init__"),
+}
 
 
-class RealClock:
-    def __init__(self, config):
-        self._config = config
-        self._is_used = False
-        self._used_by = {}
-        os.register_at_fork(before=self._note)
-        for owner, name in SIGNS:
-            setattr(owner, name, self._noting(getattr(owner, name)))
+class Permission:
+    """Fails a test that has used the real clock without the marker."""
 
-    def _note(self):
-        self._is_used = True
+    def __init__(self):
+        self._started = None
+        os.register_at_fork(before=functools.partial(self._note, "a process"))
+        for what, (owner, name) in SIGNS.items():
+            setattr(owner, name, self._noting(what, getattr(owner, name)))
 
-    def _noting(self, method):
+    def _note(self, what):
+        # Another thread was noted when it started, perhaps in an earlier test.
+        if threading.current_thread() is threading.main_thread():
+            self._started = self._started or what
+
+    def _noting(self, what, method):
         @functools.wraps(method)
         def noting(*arguments, **options):
-            self._note()
+            self._note(what)
             return method(*arguments, **options)
 
         return noting
 
-    def pytest_collection_modifyitems(self, items):
-        if self._config.option.real_clock:
-            others = self._known_without()
-            self._config.hook.pytest_deselected(items=[item for item in items if name_of(item) in others])
-            items[:] = [item for item in items if name_of(item) not in others]
-
     def pytest_runtest_logstart(self):
-        self._is_used = False
+        self._started = None
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_makereport(self, item):
-        """A worker's report carries the finding to the process that stores it."""
-        report = yield
-        report.uses_real_clock = self._is_used or shares_a_fixture(item)
-        return report
-
-    def pytest_runtest_logreport(self, report):
-        name = name_of(report)
-        # One that failed or was skipped may not have come so far.
-        self._used_by[name] = self._used_by.get(name) or not report.passed or report.uses_real_clock
-
-    def pytest_sessionfinish(self):
-        if hasattr(self._config, "workerinput"):
-            return
-        without = {name for name, is_used in self._used_by.items() if not is_used}
-        self._config.cache.set(CACHE_KEY, sorted((self._known_without() - self._used_by.keys()) | without))
-
-    def _known_without(self):
-        return set(self._config.cache.get(CACHE_KEY, []))
+    def pytest_runtest_call(self, item):
+        yield
+        if self._started and not (item.get_closest_marker("real_clock") or item.get_closest_marker("slow")):
+            pytest.fail(
+                f"This test has started {self._started}, so it depends on the real clock. If it needs that, mark it "
+                "with @pytest.mark.real_clock. Otherwise run it on trio_raft.testing, or with autojump_clock.",
+                pytrace=False,
+            )
 
 
-def name_of(item_or_report):
-    """Unlike the node id, it does not contain xdist's group."""
-    _, _, test = item_or_report.location
-    return f"{item_or_report.nodeid.partition('::')[0]}::{test}"
+class Bound:
+    """Interrupts a marked test that takes too long."""
 
+    def __init__(self):
+        self._is_exceeded = False
 
-def shares_a_fixture(item):
-    """With the other tests of its file.  Such a fixture is a server or a browser."""
-    return any(each.scope == "module" for found in item._fixtureinfo.name2fixturedefs.values() for each in found)
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_setup(self, item):
+        if item.get_closest_marker("real_clock"):
+            stderr = item.config.stash[fault_handler_stderr_fd_key]
+            faulthandler.dump_traceback_later(BOUND_SECONDS + CLEANUP_SECONDS, file=stderr, exit=True)
+            signal.signal(signal.SIGALRM, self._interrupt)
+            signal.setitimer(signal.ITIMER_REAL, BOUND_SECONDS)
+        with self._as_failure():
+            yield
 
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_call(self):
+        with self._as_failure():
+            yield
 
-def add_option(parser):
-    parser.addoption("--real-clock", action="store_true", help="skip the tests that have passed without the real clock")
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_teardown(self):
+        with self._as_failure():
+            try:
+                yield
+            finally:
+                self._disarm()
+
+    def pytest_enter_pdb(self):
+        self._disarm()
+
+    def _disarm(self):
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+
+    def _interrupt(self, *_):
+        self._is_exceeded = True
+        faulthandler.dump_traceback(sys.__stderr__)
+        signal.raise_signal(signal.SIGINT)
+
+    @contextmanager
+    def _as_failure(self):
+        """pytest would take the ``KeyboardInterrupt`` for the user's, and end the run."""
+        try:
+            yield
+        finally:
+            if self._is_exceeded:
+                self._is_exceeded = False
+                pytest.fail(
+                    f"This test was interrupted after {BOUND_SECONDS} s. Its stderr has the stack of each thread."
+                )
 
 
 def register(config):
-    if config.pluginmanager.hasplugin("cacheprovider"):
-        config.pluginmanager.register(RealClock(config))
+    config.pluginmanager.register(Permission())
+    if get_timeout_config_value(config) and hasattr(signal, "SIGALRM"):
+        config.pluginmanager.register(Bound())

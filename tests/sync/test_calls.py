@@ -96,6 +96,7 @@ def test_key_outlives_its_session(node):
         other.propose("a", key=key)
 
 
+@pytest.mark.slow
 def test_forgotten_session_ends(node):
     session = node.session()
     session.propose("a")

@@ -480,6 +480,7 @@ def test_call_inside_trio_is_refused(scene):
         trio.run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_forked_child_leaves_the_loan_alone(scene):
     scene.lend()
@@ -498,6 +499,7 @@ def test_forked_child_leaves_the_loan_alone(scene):
 # ------------------------------------------------------------------------------------ the store
 
 
+@pytest.mark.slow
 def test_store_with_a_lease_reads_on_the_short_way_but_does_not_write(tmp_path, monkeypatch):
     # Otherwise the holder soon waits for the end of its lease, and a query that waits prevents loans.
     monkeypatch.setattr(lease_renewer, "WATCH_AFTER", 1000)
@@ -542,6 +544,7 @@ def test_fail_fast_ends_a_write_that_the_client_has_taken_over(tmp_path):
         member.close()
 
 
+@pytest.mark.slow
 def test_block_of_its_namespace_stops_a_client_on_the_short_way(tmp_path):
     limited = {"certificate": Rights("shop", may_write=True).uri, "namespace": "shop"}
     with open_stores(tmp_path / "n1", **limited) as (member, _, store):

@@ -12,6 +12,8 @@ import trio_raft
 from tests.aio.support import PATIENCE
 from trio_raft._runtime import threads
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.fixture
 def config(tmp_path, held_address):

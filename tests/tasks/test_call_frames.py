@@ -10,6 +10,8 @@ import trio_raft
 from trio_raft._runtime import frames
 from trio_raft._server.machine import call_frames
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.mark.skipif(sys.version_info >= (3, 12), reason="later versions collect only between instructions")
 def test_no_garbage_is_collected_while_a_frame_is_read(monkeypatch):

@@ -17,6 +17,8 @@ from trio_raft._sqlite.writer import reporting_faults
 from trio_raft._storage.note_files import NoteFiles
 from trio_raft.testing._world.network import MemoryNetwork
 
+pytestmark = pytest.mark.real_clock
+
 NO_ROOM = pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT], ids=errno.errorcode.get)
 NEED_ROOM = "pwrite", "pwritev", "fsync", "fdatasync", "posix_fallocate", "rename", "mkdir", "unlink", "open"
 LIMITS = Limits(

@@ -20,6 +20,8 @@ from trio_raft._runtime.environment import (
 from trio_raft._runtime.threads import WorkerThreads, real_environment
 from trio_raft.testing._world.environment import test_environment
 
+pytestmark = pytest.mark.real_clock
+
 INTERVAL = 1.0
 
 

@@ -139,6 +139,7 @@ def test_small_buffer_counts_the_findings_that_it_loses() -> None:
         assert (events.receive_nowait(), events.dropped) == (TornTailCut("/data/log", 2), 2)
 
 
+@pytest.mark.real_clock
 async def test_receive_waits_and_ends(nursery: trio.Nursery) -> None:
     """Iterating waits for events, and ends after the last one once the node is closed."""
     hub, seen = make_hub(), list[Event]()

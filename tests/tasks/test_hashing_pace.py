@@ -8,6 +8,8 @@ import trio
 from trio_raft._server.divergence import hashing
 from trio_raft._values.digest import StateOnDisk
 
+pytestmark = pytest.mark.real_clock
+
 STEPS = 400
 STEP_SECONDS = 0.002
 TURN_SECONDS = 0.00002

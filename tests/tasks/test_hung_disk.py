@@ -20,6 +20,8 @@ from trio_raft._settings.config import KIBIBYTE
 from trio_raft._storage.files import OsFiles
 from trio_raft._storage.log_segments import Upkeep
 
+pytestmark = pytest.mark.real_clock
+
 CLOSE_TIMEOUT = 0.1
 
 PATIENCE = 30.0

@@ -6,6 +6,8 @@ import trio
 import trio_raft
 from trio_raft._server.requests import client_service
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.fixture
 def config(tmp_path, held_address):

@@ -223,6 +223,7 @@ def test_each_command_gets_its_own_outcome_or_returns_in_order(monkeypatch, seed
         assert [each.outcome for each in model.commands] == [outcome(each.ticket) for each in model.commands]
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("seed", seeds(1, 20))
 async def test_reads_share_only_a_request_that_has_not_left(monkeypatch, seed):
     """It leaves at once, unless a reply is late, the last request has only just left, or too many are under way."""
@@ -260,6 +261,7 @@ async def test_reads_share_only_a_request_that_has_not_left(monkeypatch, seed):
         link.join_read()
 
 
+@pytest.mark.real_clock
 async def test_each_call_is_answered_withdrawn_or_left_to_the_next_leader(nursery):
     link = make_link()
     calls = []
@@ -289,6 +291,7 @@ async def test_each_call_is_answered_withdrawn_or_left_to_the_next_leader(nurser
     assert frames_of(link) == []
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("work", [submit_to, LeaderLink.join_read, LeaderLink.ask_whether_alive])
 async def test_work_wakes_the_sender_and_leaves_once(nursery, work):
     link = make_link()
@@ -358,6 +361,7 @@ def test_commands_of_a_crashed_node_name_the_crash():
         assert raised.value.__cause__ is crash
 
 
+@pytest.mark.real_clock
 async def test_one_request_for_reads_fits_beside_the_most_calls(monkeypatch, nursery):
     monkeypatch.setattr(leader_link, "READ_GAP", 0)
     link = make_link()

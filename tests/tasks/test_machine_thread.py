@@ -16,6 +16,8 @@ from tests.support.ports import held_ports
 from trio_raft._runtime import threads
 from trio_raft._server.machine.hooks import expire_of
 
+pytestmark = pytest.mark.real_clock
+
 TENANT = contextvars.ContextVar("TENANT", default="")
 
 

@@ -18,6 +18,8 @@ from trio_raft._server.machine.host import MachineHost
 from trio_raft._types.entry import LogPosition
 from trio_raft.events import Fenced, FenceLifted
 
+pytestmark = pytest.mark.real_clock
+
 TRUSTED, CHOSEN, DISPUTED, COPY, WRONG, REPLACED = Trust
 REFUSAL = RefusedReplay("entry 7 differs", last=9, can_resume=True)
 

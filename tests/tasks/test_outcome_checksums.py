@@ -221,6 +221,7 @@ class Leader:
         self.mismatches.compare(member, (4, 6, 1), 20)
 
 
+@pytest.mark.real_clock
 async def test_a_span_is_compared_once_the_leader_has_applied_it():
     leader = Leader()
     for span in None, (1, 2, 1), (3, 4, leader.outcomes.checksum(3, 4)), (5, 7, 1), (8, 9, 1):
@@ -262,6 +263,7 @@ async def test_a_mismatch_ends_sooner_after_a_comparison_that_includes_it(mock_c
     assert N2 not in leader.mismatches.current()
 
 
+@pytest.mark.real_clock
 async def test_a_mismatch_ends_at_once_when_different_states_have_become_equal():
     leader = Leader()
     leader.hear_of_difference(N2)

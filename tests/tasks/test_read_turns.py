@@ -10,6 +10,8 @@ import trio.testing
 from tests.support.extent import seeds
 from trio_raft._runtime.read_turns import ReadTurns
 
+pytestmark = pytest.mark.real_clock
+
 
 class Loop(trio.abc.Instrument):
     def __init__(self, heartbeat_timeout=1):

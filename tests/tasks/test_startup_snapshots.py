@@ -31,6 +31,8 @@ from trio_raft.events import SnapshotIgnored
 from trio_raft.testing._world.environment import test_environment
 from trio_raft.testing._world.network import MemoryNetwork
 
+pytestmark = pytest.mark.real_clock
+
 
 def point(index: int, term: int) -> LogPosition:
     return LogPosition(LogIndex(index), Term(term))

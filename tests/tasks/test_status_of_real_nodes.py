@@ -14,6 +14,8 @@ from tests.support.tls import Authority
 from trio_raft._storage.files import OsFiles
 from trio_raft._transport import credentials
 
+pytestmark = pytest.mark.real_clock
+
 HOUR = 1 / 24
 
 

@@ -20,6 +20,8 @@ from trio_raft._client.client import settings_of
 from trio_raft._client.members import Members
 from trio_raft._runtime.threads import client_environment
 
+pytestmark = pytest.mark.real_clock
+
 PATIENCE = 20
 """Seconds after which a call is taken for hung."""
 

@@ -112,6 +112,7 @@ async def test_a_crowd_is_woken_in_turns_and_the_server_is_not_current_before(au
     assert ([None] * len(crowd), 5.0) == (woken, waiters.current_at)
 
 
+@pytest.mark.real_clock
 async def test_a_wait_tells_whether_commands_may_have_been_missed(nursery):
     waiters = Waiters()
     nursery.start_soon(waiters.run, ReadTurns(environment.test_environment(1).clock, 1), trio.lowlevel.checkpoint)
@@ -149,6 +150,7 @@ async def test_the_leader_is_asked_only_while_there_are_waiters(autojump_clock, 
         assert about(began + PROBE_INTERVAL) == server.waiters.current_at
 
 
+@pytest.mark.real_clock
 async def test_other_tasks_run_while_a_crowd_is_woken(nursery):
     waiters = Waiters()
     for _ in range(10):

@@ -102,6 +102,7 @@ def test_node_accepts_its_files(tmp_path: Path) -> None:
         load_credentials(config, trio_raft.TLS.from_directory(tmp_path / "tls/n2"))
 
 
+@pytest.mark.real_clock
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the command openssl")
 def test_certificate_of_an_own_authority(tmp_path: Path) -> None:
     """The commands of docs/security.md create a certificate that a node can use."""

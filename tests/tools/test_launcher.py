@@ -3,7 +3,11 @@
 import subprocess
 import sys
 
+import pytest
+
 from trio_raft._cli import launcher
+
+pytestmark = pytest.mark.real_clock
 
 INTERRUPTED_IMPORT = """
 import runpy, sys

@@ -85,6 +85,8 @@ def entry_of(data, index=1, kind=EntryKind.COMMAND):
     return make_entry(index=index, term=1, kind=kind, data=data)
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_calls_of_a_class_are_found_beside_its_node_and_after_its_stop(config, find, capsys):
     directory = config.data_directory
     note = {"day": date(2026, 3, 2), 7: (UUID(int=1), ["a", {"b": 1}])}
@@ -113,12 +115,15 @@ async def test_calls_of_a_class_are_found_beside_its_node_and_after_its_stop(con
     check()
 
 
+@pytest.mark.real_clock
 async def test_calls_of_a_database_are_found(config, find, tmp_path):
     async with trio_raft.open_node(config, Ledger(tmp_path / "ledger.db")) as node:
         await node.propose(Ledger.charge(57))
         assert find(config.data_directory, "cents=57") == ["charge(cents=57)"]
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_store_shows_its_values_and_the_calls_of_its_class(config, find):
     async with trio_raft.open_node(config, StoreMachine(Billing())) as node, use_store(node) as store:
         await store.propose(Billing.charge("ada"))
@@ -134,6 +139,8 @@ async def test_a_store_shows_its_values_and_the_calls_of_its_class(config, find)
         assert (len(found), any(call.startswith("StoreBatchV2(commits=[") for call in found)) == (4, True)
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_records_print_as_their_fields_and_are_found_by_them(config, find):
     async with trio_raft.open_node(config, Licences()) as node:
         patch = Patch.model_validate({"seats": 20, "tags": [{"note": "a: b"}]})
@@ -162,6 +169,7 @@ def test_only_a_model_and_a_stores_holder_are_unpacked(command, text):
     assert calls.call_text(entry_of(msgpack.packb(command))) == text
 
 
+@pytest.mark.real_clock
 async def test_a_key_finds_the_deletes_of_its_prefixes_only(config, find):
     async with trio_raft.open_node(config, StoreMachine()) as node:
         async with use_store(node) as store:

@@ -507,6 +507,7 @@ def test_recover_refuses_what_makes_no_sense(place: Place) -> None:
 # ------------------------------------------------------------------------------------ crashes and full disks
 
 
+@pytest.mark.slow
 def test_recover_killed_at_any_point(place: Place) -> None:
     """After a kill at any point, the target is complete, or is reserved and takes the same command again (O7).
 
@@ -546,6 +547,7 @@ def test_recover_makes_everything_durable_before_a_node_may_start(place: Place) 
     assert files.operations[end - 1] == files.operations[end + 1] == "sync_directory new"
 
 
+@pytest.mark.slow
 def test_recover_on_a_full_disk(place: Place) -> None:
     """On a full disk, at any write, the error names a file, and no data is left behind."""
     directory = directory_with_snapshot(place.root / "old1")

@@ -43,6 +43,7 @@ class Words(StateMachine[bytes, int]):
         self.words = b"".join(state).split()
 
 
+@pytest.mark.real_clock
 async def test_node_starts_on_a_recovered_directory(tmp_path: Path) -> None:
     """What the snapshot holds and what follows it in the log is there, and commands go on from it."""
     entries = [commands(1, 6, term=1), commands(7, 8, term=2, data=b"later")]

@@ -29,7 +29,7 @@ from trio_raft.store import StoreMachine, use_store
 
 __all__ = ["config", "short_first_start"]
 
-pytestmark = pytest.mark.usefixtures("shared_parser")
+pytestmark = [pytest.mark.usefixtures("shared_parser"), pytest.mark.real_clock]
 
 POISON = 13
 EXIT = 66
@@ -149,6 +149,7 @@ def files_of(config):
     return {path.name: path.read_bytes() for path in config.data_directory.iterdir() if path.is_file()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_the_printed_command_rejects_the_entry_in_every_later_start(config, kind, capsys):
     """The commands before and after it count, also those of its batch."""
@@ -171,6 +172,7 @@ async def test_the_printed_command_rejects_the_entry_in_every_later_start(config
         assert files_of(config) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_retry_with_the_key_gets_the_rejection(config, kind):
     with pytest.raises(StateMachineError) as caught:
@@ -201,6 +203,7 @@ async def test_a_snapshot_follows(config):
     assert found[0].index >= error.index
 
 
+@pytest.mark.slow
 async def test_a_second_copy_is_named_next(config):
     first = await stopped(config, Numbers, POISON, POISON, 2)
     run_printed(first)
@@ -211,6 +214,7 @@ async def test_a_second_copy_is_named_next(config):
         assert await numbers_of(node) == [1, 2]
 
 
+@pytest.mark.slow
 async def test_the_own_machine_of_a_store(config):
     with pytest.raises(StateMachineError) as caught:
         async with trio_raft.open_node(config, StoreMachine(Numbers())) as node, use_store(node) as store:

@@ -169,6 +169,7 @@ def test_fenced_member_and_the_others(name, tmp_path):
     assert sorted(each[:6] for each in found["n3"]["owners"]) == ["('ANN'", "('ann'"]
 
 
+@pytest.mark.slow
 @samples("doubts")
 def test_members_in_doubt(name, tmp_path):
     facts = unpack_sample("doubts", name, tmp_path)

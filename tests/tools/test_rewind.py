@@ -56,6 +56,8 @@ async def numbers_in(config, kind):
         return await numbers_of(node)
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Plain, Stored, Numbers, pytest.param(Table, marks=pytest.mark.slow)])
 async def test_the_new_cluster_has_the_earlier_state_and_goes_on(config, kind):
     """Neither the snapshots of a close nor a later backup bring the wrong command back."""
@@ -77,6 +79,8 @@ async def test_the_new_cluster_has_the_earlier_state_and_goes_on(config, kind):
     assert await numbers_in(go_back(back, first, "again"), kind) == [1]
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_store_gets_a_deleted_key_back(config, capsys):
     async with trio_raft.open_node(config, StoreMachine()) as node, use_store(node) as store:
         await store.put("users/ada", 1)
@@ -89,6 +93,7 @@ async def test_a_store_gets_a_deleted_key_back(config, capsys):
             assert ((await store.get("users/ada")).value, await store.get("later")) == (1, None)
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("kind", [Stored, Table])
 async def test_the_old_storage_is_refused(config, kind, monkeypatch):
     monkeypatch.setattr(startup, "PLACEHOLDERS", 1)  # As conftest.py has it for the recovery.
@@ -101,6 +106,8 @@ async def test_the_old_storage_is_refused(config, kind, monkeypatch):
         await numbers_in(back, kind)
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_a_rejected_entry_stays_rejected(config):
     error = await stopped(config, Numbers, POISON)
     reject(config, error)
@@ -110,6 +117,8 @@ async def test_a_rejected_entry_stays_rejected(config):
     assert recovery.inspect_log(go_back(config, error.index - 1, "before").data_directory).rejected == ()
 
 
+@pytest.mark.real_clock
+@pytest.mark.slow
 async def test_the_replay_is_still_checked(config):
     """Code that gives the kept commands other outcomes does not change the past in silence (V2)."""
 

@@ -71,6 +71,7 @@ async def refusal(config, code):
     return str(caught.value)
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("code", [FIRST, WITH_BRANCH, Extended], ids=["old", "branch", "harmless"])
 async def test_newer_code_is_refused_and_code_with_the_same_past_then_starts(config, code):
     good, *_ = await buy_with(config, FIRST, FIRST, SECOND)
@@ -89,6 +90,7 @@ async def test_an_accepted_replay_is_the_past_from_then_on(config):
     assert await total(go_back(back, first, "again"), SECOND) == 10
 
 
+@pytest.mark.real_clock
 async def test_a_replay_across_a_deploy_without_a_version_is_refused_with_either_code(config):
     _, good, *_ = await buy_with(config, FIRST, UNVERSIONED, UNVERSIONED, UNVERSIONED)
     back = go_back(config, good)
@@ -108,12 +110,14 @@ async def test_digests_of_lost_entries_refuse_nothing_and_the_others_check_a_sec
         assert await total(again, FIRST) == expected
 
 
+@pytest.mark.real_clock
 async def test_an_ordinary_restart_checks_only_the_last_digest(config):
     await buy_with(config, FIRST, FIRST)
     await refusal(config, release(2))
     assert await total(config, release(2, most=2)) == 2
 
 
+@pytest.mark.real_clock
 async def test_a_close_records_the_digest_whose_write_it_has_cancelled(config, monkeypatch):
     machine = FIRST()
     is_writing = trio.Event()

@@ -169,6 +169,7 @@ def test_save_refuses_a_copy_that_lacks_commands(tmp_path: Path, is_damaged: boo
     assert [path.name for path in tmp_path.iterdir()] == ["n1"]
 
 
+@pytest.mark.real_clock
 async def test_save_needs_no_consent_if_nothing_is_lacking(tmp_path: Path) -> None:
     """The entries of a restart are no data, and a directory without a log holds only its snapshot."""
     async with open_store(tmp_path / "n1") as store:

@@ -7,6 +7,8 @@ from tests.support.ports import held_ports
 from trio_raft import recovery
 from trio_raft.__main__ import main
 
+pytestmark = pytest.mark.real_clock
+
 
 class Stored(trio_raft.StateMachine[int, int]):
     def __init__(self, applied):

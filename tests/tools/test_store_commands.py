@@ -111,6 +111,7 @@ def test_bad_input_is_refused(monkeypatch, data, kind):
         read_value(None, kind)
 
 
+@pytest.mark.real_clock
 def test_help_does_not_load_the_store():
     command = [sys.executable, "-X", "importtime", "-m", "trio_raft", "--help"]
     imports = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stderr

@@ -436,6 +436,7 @@ def test_singleton_shows_its_process(store, tool):
         assert f"process {os.getpid()} on {socket.gethostname()}" in tool("locks", "report").out
 
 
+@pytest.mark.real_clock
 def test_token_ends_one_holder_of_a_semaphore(store, tool):
     with (
         store.lock("two", ttl=60, limit=2) as kept,

@@ -62,6 +62,7 @@ def test_load_must_have_done_everything() -> None:
     assert tally.table().splitlines()[-1] == "batches: 1,200, lock handovers: 0"
 
 
+@pytest.mark.real_clock
 def test_missing_things_are_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """What prevents power cuts is named, with what to do about it."""
     monkeypatch.setattr(sys, "platform", "linux")

@@ -25,6 +25,8 @@ from trio_raft._transport.names import host_name
 from trio_raft._transport.tcp import TCPTransport
 from trio_raft.store import StoreMachine, use_store
 
+pytestmark = pytest.mark.real_clock
+
 MISSING = "2001:db8::1"
 """An address that no machine has: it is reserved for documentation."""
 

@@ -167,6 +167,7 @@ def test_a_system_that_never_tells_refuses_nobody(fail_look_ups, monkeypatch, tm
         assert not is_other_user(accepted)
 
 
+@pytest.mark.real_clock
 async def test_only_a_slow_look_up_leaves_the_event_loop(fail_look_ups):
     """It needs no token of Trio's default limiter, which the application may have taken."""
     threads = []
@@ -186,6 +187,7 @@ async def test_only_a_slow_look_up_leaves_the_event_loop(fail_look_ups):
     assert [each is threading.current_thread() for each in threads] == [True, False]
 
 
+@pytest.mark.real_clock
 async def test_a_node_without_netlink_serves_only_its_own_user(tmp_path, monkeypatch, fail_look_ups):
     read_table = local_users._read_table
 

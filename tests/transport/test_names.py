@@ -150,6 +150,7 @@ async def test_lookup_never_ends_the_program(autojump_clock: MockClock) -> None:
 # ------------------------------------------------------------------------------------ the system's resolver
 
 
+@pytest.mark.real_clock
 async def test_lookups_do_not_take_trios_threads(monkeypatch: pytest.MonkeyPatch) -> None:
     """A silent name server blocks one thread for each address, and none that the program shares (A6)."""
     silence, threads = threading.Event(), list[str]()
@@ -176,6 +177,7 @@ async def test_lookups_do_not_take_trios_threads(monkeypatch: pytest.MonkeyPatch
         silence.set()
 
 
+@pytest.mark.real_clock
 async def test_answers_of_the_system(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each address once; the second is of the other family; a link-local one keeps its interface."""
     stream = socket.SOCK_STREAM
@@ -190,6 +192,7 @@ async def test_answers_of_the_system(monkeypatch: pytest.MonkeyPatch) -> None:
     assert await name.addresses(patience=60.0) == ("2001:db8::1", OLD, "fe80::1%3")
 
 
+@pytest.mark.real_clock
 async def test_resolver_of_the_program() -> None:
     """A resolver that the program gives to Trio is asked, and stays in place."""
 
@@ -214,6 +217,7 @@ async def test_resolver_of_the_program() -> None:
     assert trio.socket.set_custom_hostname_resolver(None) is resolver
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("host", ["[fe80::1%" + 70 * "x" + "]", "[::1%a..b]", "a..b", "\udc80"])
 async def test_address_that_cannot_be_encoded(host: str) -> None:
     """A wrong address that another server told fails like one where nobody answers, and does not stop the node (W1)."""
@@ -221,6 +225,7 @@ async def test_address_that_cannot_be_encoded(host: str) -> None:
         await TCPTransport().dial(f"{host}:7000")
 
 
+@pytest.mark.real_clock
 async def test_numbers_need_no_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
     """An IP address is its own answer."""
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_: time.sleep(60))
