@@ -12,6 +12,8 @@ import trio_raft.sync
 from tests.support.manual import blocks, opening
 from tests.support.ports import held_ports
 
+pytestmark = pytest.mark.real_clock
+
 [ORDER] = blocks("replicated-classes", "Helper classes")
 ADVICE = r"@query.*node\.read.*@command"
 
