@@ -11,6 +11,9 @@ Such a machine gets all commands in its version, and all in version 1.
 A ``ReplicatedSQLite`` has no tables in version 1.  So its upgrades begin with a switch to the version before its last
 migration.  There it gets only the commands that a new cluster accepts: the migration may add what refuses the others.
 
+If that migration only adds, a node runs it before the class's first command or expiry (D4).  Then the commands that
+work without it stand in for the earlier release: they give it rows, and they must still work on the new tables.
+
 House rule: a command that raises an exception in version 1 is left out there, because it may be new in a later one.
 """
 
@@ -20,6 +23,7 @@ from typing import NamedTuple
 import attrs
 
 from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._errors import MethodFailed
 from trio_raft._server.machine.host import host_of
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.testing._checks.equality import AnyMachine
@@ -61,6 +65,12 @@ class Timeline:
     """The log index from which ``version`` is in force."""
     earlier_version: int = FIRST_VERSION
     """The state version before ``switch_index``.  Unless it is the first version, the first step switches to it."""
+    only_adds: bool = False
+    """Whether the switch is a database's migration that only adds.  Then nothing expires before it."""
+    why_waits: str = ""
+    """Why a database's migration at ``switch_index`` waits for all members."""
+    must_work: Step | None = None
+    """A command after that addition, which would have worked in its place."""
     records: list[list[Record]] = attrs.Factory(list[list[Record]])
     """For a database, the records of each step that the check's leader has run so far."""
 
@@ -76,6 +86,15 @@ class Trial(NamedTuple):
     refused: list[Step]
     failing: Step | None
     """The first step that raised an exception other than a rejection, or None.  No later step was applied."""
+    broken: Sequence[Step] = ()
+    """Those of ``refused`` that seem to have a bug (``is_bug``)."""
+    why_waits: str = ""
+    """If the log ends before a database's last migration: why that waits for all members; empty if it only adds."""
+
+
+def is_bug(outcome: object) -> bool:
+    """Has a command failed, and neither by choice nor at a constraint?"""
+    return isinstance(outcome, MethodFailed) and outcome.exception != "IntegrityError"
 
 
 TryOut = Callable[[Timeline], Trial]
@@ -111,14 +130,32 @@ def _timelines_of_database(steps: list[Step], version: int, try_out: TryOut) -> 
     earlier = version - 1
     if earlier == FIRST_VERSION:
         return [new_cluster]
-    trial = try_out(new_cluster)
-    old = [first_switch, *(step for step in steps if step not in trial.refused and step != trial.failing)]
-    while failing := try_out(Timeline(old, earlier, 1)).failing:
-        if failing == first_switch:  # Perhaps no cluster has ever had the earlier version.
+    in_new_cluster = try_out(new_cluster)
+    why_waits = try_out(Timeline([first_switch], version, 2, earlier, only_adds=True)).why_waits
+
+    def upgrade(before: Sequence[Step], after: Sequence[Step] = ()) -> Timeline:
+        log = [*before, *after]
+        return Timeline(log, version, len(before) + 1, earlier, only_adds=not why_waits, why_waits=why_waits)
+
+    refused = [*in_new_cluster.refused, in_new_cluster.failing]
+    old = [first_switch, *(step for step in steps if step not in refused)]
+    while left_out := _left_out(try_out(upgrade(old)), only_adds=not why_waits):
+        if first_switch in left_out:  # Perhaps no cluster has ever had the earlier version.
             return [new_cluster]
-        old.remove(failing)
-    found = [new_cluster]
-    for last in sorted({len(steps) // 2, len(steps)} - {0}):
-        before = [step for step in old if step.number <= last]
-        found.append(Timeline([*before, Step(last, None), *steps[last:]], version, len(before) + 1, earlier))
+        old = [step for step in old if step not in left_out]
+
+    def up_to(number: int) -> list[Step]:
+        return [step for step in old if step.number <= number]
+
+    places = sorted({len(steps) // 2, len(steps)} - {0})
+    found = [new_cluster, *(upgrade(up_to(last), [Step(last, None), *steps[last:]]) for last in places)]
+    for step in () if why_waits else in_new_cluster.broken:
+        before = up_to(step.number)
+        if not _left_out(try_out(upgrade([*before, step])), only_adds=True):
+            found.append(attrs.evolve(upgrade(before, [Step(step.number - 1, None), step]), must_work=step))
     return found
+
+
+def _left_out(trial: Trial, *, only_adds: bool) -> list[Step]:
+    """The steps that the old tables do not get.  Before a migration that waits, a rejection may be a finding."""
+    return [*filter(None, [trial.failing]), *(trial.refused if only_adds else ())]
