@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from tests.scenarios.test_edits import NEW, OLD, edit_of, open_shop, restart, sales, sell, sell_without_n3, start
-from tests.simulation.careless_deploys import delete_notes
+from tests.simulation.careless_operator import delete_notes
 from tests.simulation.careless_shops import Sales
 from trio_raft._legacy.hash_generation_2 import fingerprint
 from trio_raft._rules.log import Log

@@ -1,16 +1,19 @@
 """A sample of the careless deploys.  ``make soak`` runs 500 seeds."""
 
+from functools import partial
+
 import pytest
 
 from tests.simulation import careless_deploys
+from tests.sqlite.rollout_mutants import ROLLOUT_MUTANTS
 from tests.support.catching import check_some_seed_fails
 from tests.support.extent import extent
 from trio_raft._server import start_steps
 
 
-@pytest.mark.parametrize("seed", extent(range(8, 14), range(40)))
+@pytest.mark.parametrize("seed", extent(range(8, 15), range(40)))
 def test_a_careless_deploy_gives_no_wrong_result_and_no_dead_end(seed):
-    """The seeds of the gate have each program, a learner, refused starts and accepted edits (C10)."""
+    """The seeds of the gate have each program.  (C10, D1, D3)"""
     careless_deploys.run_seed(seed)
 
 
@@ -20,4 +23,15 @@ def test_the_run_catches_members_that_refuse_nothing(monkeypatch):
         pass
 
     monkeypatch.setattr(start_steps, "check_start", check)
-    check_some_seed_fails(careless_deploys.run_seed, range(8, 60), match="a wrong result")
+    check_some_seed_fails(partial(careless_deploys.run_seed, program="class"), range(8, 60, 4), match="a wrong result")
+
+
+@pytest.mark.fixed_seeds
+@pytest.mark.parametrize(
+    ("mutant", "first_seed", "finding"),
+    [("edit-before-conversion", 0, "a wrong conversion"), ("missed-member-deploys", 0, "an undone deploy")],
+)
+def test_the_run_catches_a_wrong_rollout(mutant, first_seed, finding):
+    run_seed = partial(careless_deploys.run_seed, program="database")
+    with ROLLOUT_MUTANTS[mutant].applied():
+        check_some_seed_fails(run_seed, range(first_seed, first_seed + 100), match=finding)
