@@ -142,6 +142,14 @@ async def test_a_deployed_addition_is_used_at_once_and_old_code_meets_it(raft_cl
         assert await leader.propose(Old.sell(5)) == 5
 
 
+async def test_the_final_check_accepts_a_snapshot_after_an_addition(raft_cluster):
+    async with raft_cluster(Old) as cluster:
+        await (await cluster.wait_leader()).propose(Old.sell(5))
+        await cluster.deploy(Positive)
+        await (await cluster.wait_leader()).snapshot()
+        assert {each.state_version for each in cluster.machines.values()} == {3}
+
+
 def test_an_edit_beside_a_conversion_is_refused_unless_the_writes_are_paused():
     async def deploy(is_paused):
         async with running_cluster(Old) as cluster:
