@@ -397,7 +397,7 @@ async def test_a_new_command_without_a_guard_is_rejected_until_the_switch(raft_c
         await trio.sleep(1)
         await cluster.kill("n2")
         await cluster.deploy(WithNewCommand, "n3")
-        with pytest.raises(trio_raft.MethodFailed, match="no such table: tags"):
+        with pytest.raises(trio_raft.NotDeployed, match="the new code of tag cannot run"):
             await (await cluster.wait_leader()).propose(WithNewCommand.tag("early"))
         await cluster.start("n2")
         await cluster.until(lambda: all(each.state_version == 3 for each in cluster.machines.values()), "the switch")

@@ -186,7 +186,7 @@ async def test_a_later_migration_is_followed_by_a_snapshot_and_the_first_is_not(
         await cluster.restart(*cluster.ids)
         await trio.sleep(5)
         assert [node.statistics().snapshots.index for node in cluster.nodes.values()] == [0, 0, 0]
-        await cluster.deploy(with_migrations(TABLE, "alter table fees add column note"))
+        await cluster.deploy(with_migrations(TABLE, "alter table fees add column note; update fees set note = ''"))
         await trio.sleep(5)
         assert [node.statistics().snapshots.taken for node in cluster.nodes.values()] == [1, 1, 1]
 
