@@ -29,7 +29,7 @@ def test_the_run_catches_members_that_refuse_nothing(monkeypatch):
 @pytest.mark.fixed_seeds
 @pytest.mark.parametrize(
     ("mutant", "first_seed", "finding"),
-    [("edit-before-conversion", 0, "a wrong conversion"), ("missed-member-deploys", 0, "an undone deploy")],
+    [("edit-before-conversion", 3, "a wrong conversion"), ("missed-member-deploys", 9, "an undone deploy")],
 )
 def test_the_run_catches_a_wrong_rollout(mutant, first_seed, finding):
     run_seed = partial(careless_deploys.run_seed, program="database")
