@@ -17,10 +17,12 @@ from trio_raft._types.entry import LogIndex, Recorded, Term
 from trio_raft.abc import Committed
 from trio_raft.testing._checks.equality import AnyMachine
 from trio_raft.testing._checks.sqlite_rows import database_of
-from trio_raft.testing._machine_check.timelines import Record
+from trio_raft.testing._machine_check.timelines import LoggedEffects
 
 
-def run_once(machine: AnyMachine, entry: Committed[Any], method: Callable[[], Any], records: list[Record]) -> Any:
+def run_once(
+    machine: AnyMachine, entry: Committed[Any], method: Callable[[], Any], records: list[LoggedEffects]
+) -> Any:
     """Call a command or ``expire``, and add what it has written to ``records``.  Also raises as ``repeat``."""
     database = _database_of(machine)
     data = None
@@ -34,7 +36,7 @@ def run_once(machine: AnyMachine, entry: Committed[Any], method: Callable[[], An
         database.writer.drop_dry_run()
         if data:
             name = "expire" if entry.command is None else type(entry.command).__name__
-            records.append(Record(entry.index, entry.time, entry.version, name, data))
+            records.append(LoggedEffects(entry.index, entry.time, entry.version, name, data))
             repeat(machine, records[-1])
 
 
@@ -48,7 +50,7 @@ def apply_command(machine: AnyMachine, entry: Committed[Any], call: bytes) -> An
         raise failure_of(call, error) from error
 
 
-def repeat(machine: AnyMachine, record: Record) -> None:
+def repeat(machine: AnyMachine, record: LoggedEffects) -> None:
     """Write what a method has written, or switch the version.  Raises EffectsDiffer, and what a migration raises."""
     entry = Committed[Any](LogIndex(record.at), Term(1), None, record.time, record.version)
     if record.data is None:

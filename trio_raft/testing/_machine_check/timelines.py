@@ -43,7 +43,7 @@ class Step(NamedTuple):
         return "switch_version()" if self.data is None else "apply()"
 
 
-class Record(NamedTuple):
+class LoggedEffects(NamedTuple):
     """What a database's leader logs for a command or an expiry that has written, or for a switch."""
 
     at: int
@@ -71,7 +71,7 @@ class Timeline:
     """Why a database's migration at ``switch_index`` waits for all members."""
     must_work: Step | None = None
     """A command after that addition, which would have worked in its place."""
-    records: list[list[Record]] = attrs.Factory(list[list[Record]])
+    records: list[list[LoggedEffects]] = attrs.Factory(list[list[LoggedEffects]])
     """For a database, the records of each step that the check's leader has run so far."""
 
     def version_at(self, index: int) -> int:
