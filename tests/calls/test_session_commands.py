@@ -29,7 +29,7 @@ class Machine:
         self.applied = []
         self.skipped = []
         self.while_applying = bool
-        host = SimpleNamespace(storage=self, seed="", end_failed_command=lambda _: None)
+        host = SimpleNamespace(storage=self, seed="", records_effects=False, end_failed_command=lambda _: None)
         switches = SimpleNamespace(version=1)
         self.commands = SessionCommands(member, host, self, CODEC, self, switches, member.history, member.notes)
         self.take(1, OPEN_SESSION, encode_lifetime(60))

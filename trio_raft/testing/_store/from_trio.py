@@ -72,6 +72,9 @@ class TrioPortal:
                 raise
         return cast("T", call.outcome())
 
+    write = call
+    """Only ``aio.Middleware`` counts writes, and it does not run on Trio."""
+
     async def checkpoint(self) -> None:
         await trio.lowlevel.checkpoint()
 
