@@ -9,6 +9,7 @@ TABLES = "create table prices (item text, since text, cents integer check (cents
 
 class Prices(trio_raft.ReplicatedSQLite):
     migrations = [TABLES]
+    logs_arguments = True
 
     @trio_raft.command
     def publish(self, since: date, prices: dict[str, int]) -> None:
