@@ -28,6 +28,7 @@ SETTINGS = {
     # A member that was away needs a snapshot, and a busy machine does not change the leader.
     "snapshots": trio_raft.Snapshots(trailing_entries=0, pinned_entries=0, chunk_bytes=4096),
     "timeouts": trio_raft.Timeouts(**TIMEOUTS),
+    "max_clients": 4,
 }
 
 
@@ -81,13 +82,16 @@ class Member:
     async def write(self, file, *, outages):
         """Any error ends the process.  With ``outages`` it goes on after NoLeader, which a member raises in seconds."""
         process = uuid.uuid4().hex
-        await self.node.wait_leader()
-        async with self.node.session() as session:
+        async with await self.open_session() as session:
             for number in itertools.count():
                 with suppress(*[trio_raft.NoLeader] if outages else []):
                     print(await session.propose(self.command_for(f"{process} {number}")), file=file, flush=True)
                     self.written.set()
                 await trio.sleep(PAUSE_SECONDS if self.is_awaited else BACKGROUND_PAUSE_SECONDS)
+
+    async def open_session(self):
+        await self.node.wait_leader()
+        return self.node.session()
 
     def command_for(self, text):
         return Write(text)
@@ -193,7 +197,13 @@ class Member:
 
 
 async def main(member_class, config, machine, file, outages):
-    async with trio_raft.open_node(config, machine) as node, trio.open_nursery() as nursery:
+    async with trio_raft.open_node(config, machine) as node:
+        await obey(member_class, node, file, outages=outages)
+
+
+async def obey(member_class, node, file, *, outages):
+    """Write, and answer each line of the input until it ends."""
+    async with trio.open_nursery() as nursery:
         member = member_class(node, nursery)
         nursery.start_soon(partial(member.write, file, outages=outages))
         while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):

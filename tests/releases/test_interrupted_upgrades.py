@@ -6,7 +6,7 @@ import trio
 from tests.golden.tokens import Vault, Wallet
 from tests.releases.member import until
 from tests.releases.test_class_upgrade import check_equal, wait_format
-from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, OLD, cluster, ports
+from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, OLD, Cluster, cluster, ports
 from tests.support.formats import RELEASED_FORMAT
 from trio_raft._formats import LATEST_FORMAT
 
@@ -51,6 +51,43 @@ async def test_the_leader_is_killed_at_each_step(cluster, program):
     await wait_format(cluster, LATEST_FORMAT)
     await kill_all(cluster)
     await cluster.start_founders(NEW, NEW, NEW)
+    await check_whole(cluster)
+    await check_equal(cluster)
+
+
+@pytest.fixture
+async def clients(tmp_path, python_of, ports):
+    running = Cluster(tmp_path, python_of, ports)
+    running.program = "tests.releases.database_client"
+    try:
+        yield running
+    finally:
+        with trio.CancelScope(shield=True):
+            for name in list(running.processes):
+                await running.kill(name)
+
+
+async def test_clients_of_both_releases_write_through_the_upgrade_of_a_database(cluster, clients):
+    """The releases number a session's commands differently.  A key keeps its outcome for both."""
+    await begin(cluster, Vault)
+    await clients.start("n1", OLD)
+    await clients.start("n2", NEW)
+    await clients.wait_writes()
+    parts = await clients.call_all("facts")
+    for name in FOUNDERS:
+        await cluster.call(name, "lead")
+        await cluster.restart(name, NEW)
+        await clients.wait_writes()
+    await wait_format(cluster, LATEST_FORMAT)
+    parts += await clients.call_all("facts")
+    await cluster.call("n1", "lead")
+    await cluster.restart("n1", NEW)
+    await clients.wait_writes()
+
+    for part in parts:
+        assert part["outcomes"] == parts[0]["outcomes"]
+        assert [await clients.call(name, "facts", part["keys"]) for name in clients.processes] == [part] * 2
+    assert (await cluster.call("n1", "commands")).count("token") == len(parts)
     await check_whole(cluster)
     await check_equal(cluster)
 
