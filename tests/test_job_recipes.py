@@ -238,6 +238,7 @@ def test_sentry_learns_of_a_job_that_died(raft_store, events, recipe):
     assert [event["level"] for event in events] == ["fatal"]
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_sentry_learns_of_a_job_that_hangs(raft_store, events, recipe):
     recipe("errors")

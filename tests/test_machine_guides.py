@@ -158,6 +158,7 @@ async def test_line_is_published():
     guide.test_a_line_is_published()
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_plain_thread_subscribes(tmp_path):
     guide, shown = Guide("live-updates"), []
@@ -273,6 +274,7 @@ def test_many_leases_expire():
         assert machine.next_expiry() == following
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_tests_of_the_manual_pass(tmp_path):
     """The tests of testing.md, saved in one file beside the bank."""

@@ -207,6 +207,7 @@ def _run_in_memory(program: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, o
     return names
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_kit_example_passes(tmp_path: Path) -> None:
     """The tutorial's tests pass, saved and run as it says."""

@@ -6,6 +6,8 @@ import textwrap
 
 import pytest
 
+pytestmark = pytest.mark.real_clock
+
 MACOS = """
 import fcntl, os, sys, time, trio, zoneinfo
 for name in ("fdatasync", "posix_fadvise", "posix_fallocate", "O_DIRECT", "RWF_DSYNC"):

@@ -30,6 +30,7 @@ async def test_counter_counts_on_every_server(raft_cluster):
         assert totals == [1, 2, 3]
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 @pytest.mark.processes
 async def test_programs_continue_in_one_directory(tmp_path):

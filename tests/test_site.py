@@ -10,6 +10,8 @@ import pytest
 
 from tests.support.manual import DOCS
 
+pytestmark = pytest.mark.real_clock
+
 meaning = runpy.run_path(str(DOCS / "_ext" / "public_names.py"))["meaning"]
 
 

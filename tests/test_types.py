@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.real_clock
+
 ROOT = Path(__file__).parent.parent
 
 SECONDS = 300

@@ -32,6 +32,7 @@ async def test_a_copy_from_the_time_alone_serves_nothing(open_site, autojump_clo
         await site.require_whole(6)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("seconds_later", [2.0, 2.5, 3.0])
 async def test_of_two_restores_at_most_one_serves(open_site, autojump_clock, seconds_later):
     """The second starts while the others join the first, which is far away (O6)."""

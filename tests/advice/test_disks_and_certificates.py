@@ -76,6 +76,7 @@ def members_to_repair(status, code):
     return remedies
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("size", [1, 3])
 async def test_full_disks_need_only_space(raft_cluster, size):
     async with raft_cluster(Notes, ClusterSettings(size=size)) as cluster:
@@ -131,6 +132,7 @@ async def test_a_disk_that_refuses_data_despite_free_space_is_not_called_full(ra
         await check_recovers(cluster, acknowledged)
 
 
+@pytest.mark.real_clock
 async def test_the_longest_remedy_for_a_disk_is_not_cut(tmp_path):
     class Table(trio_raft.ReplicatedSQLite):
         migrations = ["create table t (x)"]
@@ -149,6 +151,7 @@ def config_of(name, ports, directory, **settings):
     return trio_raft.Config(node_id=name, cluster_id="notes", members=members, data_directory=directory, **settings)
 
 
+@pytest.mark.real_clock
 async def test_a_copy_over_an_earlier_copy_is_made_again(tmp_path):
     old, new = tmp_path / "old", tmp_path / "new"
     settings = {
@@ -182,6 +185,7 @@ async def test_a_copy_over_an_earlier_copy_is_made_again(tmp_path):
             await check_all_have([node], list(range(100)))
 
 
+@pytest.mark.real_clock
 async def test_an_expired_ca_is_changed_without_waiting_after_the_first_step(tmp_path, monkeypatch):
     assert "do not wait after step 1" in section("security", "Change the CA")
     names = "n1", "n2"

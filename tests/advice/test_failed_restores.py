@@ -16,6 +16,7 @@ def restore(backup):
     return main(["snapshot", "restore", backup, "--to", "n1", "--node-id", "n1", "--cluster-id", "shop2"])
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("others_serve", [False, True])
 async def test_the_refusal_leads_back_to_the_data(open_site, autojump_clock, monkeypatch, others_serve):
     """Either the command is repeated, or the node gets the data from the cluster that still serves (O7)."""

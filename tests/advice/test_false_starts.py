@@ -89,6 +89,7 @@ async def test_listed_nodes_ask_nobody_to_add_them(open_site, autojump_clock, ca
         await site.require_whole(5)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("settings", [joining("n4", *IDS), {"members": listed(*IDS, "n4")}], ids=["join", "members"])
 @pytest.mark.parametrize("admission", ["automatic", "manual"])
 async def test_a_new_node_asks_to_be_added_only_if_it_must(open_site, autojump_clock, caplog, admission, settings):

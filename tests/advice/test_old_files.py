@@ -27,6 +27,8 @@ from trio_raft._sqlite import snapshots as copying
 from trio_raft._sqlite.file import runtimes
 from trio_raft._sqlite.old_file import OldFile
 
+pytestmark = pytest.mark.real_clock
+
 __all__ = ["config", "short_first_start", "without_syncs"]
 
 
@@ -111,6 +113,7 @@ class Killed(Exception):
     pass
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("step", ["copy_all_pages", "empty", "the replay"])
 async def test_a_kill_during_a_rebuild_keeps_the_rows(edited, monkeypatch, caplog, step):
     def kill(*_):

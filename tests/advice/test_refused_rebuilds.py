@@ -15,6 +15,8 @@ from tests.replicated.deploys import DEARER, OLD
 from tests.sqlite.machines import plain_rows
 from trio_raft import recovery
 
+pytestmark = pytest.mark.real_clock
+
 __all__ = ["config", "short_first_start"]
 
 RUNBOOK = Path(__file__).parents[2] / "docs" / "runbook.md"
@@ -97,6 +99,7 @@ async def leave_unchecked(config, *quantities):
         file.unlink()
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("cause", ["recover", "a missing file", "a missing file and a snapshot"])
 async def test_obeying_a_refused_rebuild_gives_the_right_rows(config, cause):
     await serve(config, FIRST, 1)

@@ -44,6 +44,7 @@ async def go_back(cluster, program, running):
     assert await problems(leader, "fenced") == {}
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.usefixtures("in_format_6")
 @both_kinds
 @pytest.mark.parametrize(("size", "dead"), [(3, ["n3"]), (5, ["n5"]), (5, ["n4", "n5"])])
@@ -87,6 +88,7 @@ async def test_the_voters_go_back_without_waiting_for_a_learner(raft_cluster):
         await go_back(cluster, hotel, voters)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("has_refused", [False, True])
 @pytest.mark.parametrize(
     ("size", "wrong", "dead"), [(3, ["n2"], "n3"), (5, ["n2", "n3"], "n5"), (3, ["n2"], "learner")]

@@ -130,6 +130,7 @@ def test_the_advice_fits_into_the_status_with_a_long_path():
     assert len(advice_for_hang(reject_command(Path("/" + "d" * 150), 10**12, 10**6))) <= MAX_TEXT
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("passed", [["n3"], ["n2", "n3"]])
 async def test_members_that_cannot_undo_a_rejection_are_replaced_one_at_a_time(raft_cluster, passed):
     async with raft_cluster(Ledger, left_in_doubt(WITH_LOG)) as cluster:
@@ -165,6 +166,7 @@ async def test_members_that_cannot_undo_a_rejection_are_replaced_one_at_a_time(r
 # ------------------------------------------------------------------------------------------------ a halted member
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("halted", [["n1"], ["n1", "n2", "n3"]])
 @held_at(6)
 async def test_only_status_offers_to_reject_the_entry_of_a_halted_member(raft_cluster, halted):
@@ -271,6 +273,8 @@ async def assert_all_start_with_the_payment(configs):
         assert not (await nodes[0].verify()).diverged
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("is_lost", [False, True])
 async def test_all_members_rebuild_a_missing_database_by_each_way_of_the_error(configs, monkeypatch, is_lost):
     await pay_on_all(configs)
@@ -295,6 +299,7 @@ async def test_all_members_rebuild_a_missing_database_by_each_way_of_the_error(c
     await assert_all_start_with_the_payment(configs)
 
 
+@pytest.mark.real_clock
 async def test_recover_asks_for_the_volumes_of_the_other_members_first(configs, capsys):
     await pay_on_all(configs)
     assert main(["recover", str(configs[0].data_directory)]) == 0

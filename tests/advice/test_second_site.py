@@ -81,6 +81,7 @@ async def test_no_write_that_has_reached_the_learner_is_lost(two_sites, recover,
         await site.require_whole(10, NEW_IDS)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("seconds", "kept"), [(0.05, 9), (0.13, 10)])
 async def test_a_burst_needs_a_round_trip_more(two_sites, recover, autojump_clock, seconds, kept):
     """With four requests in flight, the fifth write waits for the learner's first reply."""

@@ -92,6 +92,7 @@ async def test_cancelled_call_is_never_applied(tmp_path, cancel):
                 assert await commands_of(node) == ["later"]
 
 
+@pytest.mark.gate_cases(2)
 @each_way
 @on_asyncio
 async def test_changes_skip_nothing(tmp_path, cancel):
@@ -381,6 +382,7 @@ async def test_cancelled_node_frees_its_directory(tmp_path, cancel):
 # ------------------------------------------------------------------------------------ jobs
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @on_asyncio
 async def test_transfer_cancels_the_job(tmp_path):

@@ -94,6 +94,7 @@ waiting.join()
 """
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @on_asyncio
 async def test_fork_during_a_call(tmp_path):

@@ -95,6 +95,7 @@ def test_command_of_a_patient_sender(route):
     run(main, seed=1)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.usefixtures("strict_members")
 def test_queries():

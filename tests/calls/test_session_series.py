@@ -85,6 +85,7 @@ async def effects_of(records: list[bytes]) -> tuple[list[object], int]:
     return [*tables, *machine.applied, *map(repr, tickets), history.not_applied], series
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("most_bytes", [module.MAX_OUTCOME_BYTES, 1000])
 @pytest.mark.parametrize("seed", seeds(1, 10))
 async def test_series_equals_single_commands(

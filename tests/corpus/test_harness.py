@@ -14,6 +14,7 @@ from tests.corpus.comparisons import Difference, compare, complaint
 from tests.corpus.descriptions import describe
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("program", "comparison", "actual"),
     [

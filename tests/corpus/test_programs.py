@@ -8,6 +8,7 @@ from tests.corpus.program import NAMES, load
 from tests.support.releases import LAST_NUMBER
 
 
+@pytest.mark.gate_cases(12)
 @pytest.mark.parametrize("name", NAMES)
 def test_a_program_observes_the_same_in_every_run(name):
     program = load(name)

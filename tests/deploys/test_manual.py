@@ -65,6 +65,7 @@ def test_each_row_of_the_guide_has_its_changes():
     assert sorted(ROWS) == sorted(rows)
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("change", "kind", "places", "expected"),
     [pytest.param(*each, id=f"{each[0]} ({each[2][0]})") for row in ROWS.values() for each in row],
@@ -80,6 +81,7 @@ def test_a_change_goes_as_the_guide_says(change, kind, places, expected):
     assert case.is_allowed == (expected in (WORKS, CALLS_WAIT))
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("has_writes", "faults"), [(False, []), (True, [trial.Fault.ORDER_DIFFERS])])
 def test_a_set_becomes_a_list_safely_only_without_writes(has_writes, faults):
     kind = Type("set", (Type("int"),), mark=Mark("change a collection", DATE, 0))

@@ -31,6 +31,7 @@ async def try_to_sell(node, number):
         await node.propose(type(node.machine).sell(number))
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("program", ["class", "database", "class with expire", "database with expire"])
 async def test_a_leader_that_must_refuse_logs_no_call(open_shop, program):
     """Otherwise the log would have unapplied calls of both builds, and neither build could serve."""
@@ -73,6 +74,7 @@ async def test_a_leader_without_old_calls_logs_what_has_waited(open_shop):
         assert await sales(cluster) == {0: 1, 1: 1}
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("program", WITH_EXPIRE)
 async def test_a_change_of_members_during_the_search_keeps_the_log_time(open_shop, program):
     """With a later time, the configuration would count as a call of the edited ``expire``."""
@@ -102,6 +104,7 @@ async def test_a_change_of_members_during_the_search_keeps_the_log_time(open_sho
             assert await cluster.nodes[member].query(old.all()) == {0: 1, 1: 1}
 
 
+@pytest.mark.soak
 async def test_nothing_expires_between_a_trial_that_began_during_the_search_and_its_switch(open_shop):
     """Otherwise the migration would pass its trial, and then fail on every member."""
     old, _ = edit_of("database with expire")

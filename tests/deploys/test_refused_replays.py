@@ -70,6 +70,7 @@ def test_the_earlier_commands_start_with_the_successor_of_an_inner_defaultdict()
         assert testing.run(deploy, programs, seed=0) == (3, {"xx": 2, "": 0})
 
 
+@pytest.mark.soak
 def test_a_class_that_has_got_over_its_refusal_binds_the_next_one():
     """It has run, so the default of its new parameter is what the older calls mean."""
     orders = Slot("orders", INT, (STATE,), mark=Mark(WRONG, INT, 1))

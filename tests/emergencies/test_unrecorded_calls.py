@@ -9,9 +9,12 @@ from tests.emergencies import messages
 from tests.emergencies.conftest import both_kinds, three_members, without_snapshots
 from tests.emergencies.shops import CODES, EDITED, OLD
 
+pytestmark = pytest.mark.real_clock
+
 HARMLESS, BRANCH, WITHOUT_BRANCH = CODES[2], CODES[4], CODES[5]
 
 
+@pytest.mark.gate_cases(1)
 @both_kinds
 @pytest.mark.parametrize("goes_back", [False, True])
 async def test_a_recovered_node_refuses_an_edit_until_the_earlier_code_has_run(shop, autojump_clock, goes_back):
@@ -25,6 +28,7 @@ async def test_a_recovered_node_refuses_an_edit_until_the_earlier_code_has_run(s
     assert await shop.serve(EDITED) == totals
 
 
+@pytest.mark.gate_cases(1)
 @both_kinds
 async def test_a_recovered_node_takes_an_accepted_edit(shop, autojump_clock):
     await shop.order(1)
@@ -34,6 +38,7 @@ async def test_a_recovered_node_takes_an_accepted_edit(shop, autojump_clock):
     assert await shop.serve(HARMLESS, accept_code=accept_code) == {1: 100}
 
 
+@pytest.mark.gate_cases(1)
 @both_kinds
 @pytest.mark.parametrize("tries_the_edit", [False, True])
 async def test_a_recovery_from_before_a_deploy_needs_the_code_of_that_time(shop, autojump_clock, tries_the_edit):
@@ -48,6 +53,7 @@ async def test_a_recovery_from_before_a_deploy_needs_the_code_of_that_time(shop,
     assert await shop.serve(OLD) == {1: 100, 2: 200}
 
 
+@pytest.mark.gate_cases(1)
 @both_kinds
 async def test_a_recovery_from_before_two_deploys_takes_the_code_of_that_time(shop, autojump_clock):
     index = await shop.order(1)
@@ -60,6 +66,7 @@ async def test_a_recovery_from_before_two_deploys_takes_the_code_of_that_time(sh
     assert await shop.serve(OLD) == {1: 100}
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("is_database", [True])
 @pytest.mark.parametrize("has_served", [False, True])
 @without_snapshots
@@ -101,6 +108,7 @@ async def test_a_rebuild_takes_the_oldest_code_after_a_rollback(shop, autojump_c
     assert await shop.serve(OLD) == {1: 100}
 
 
+@pytest.mark.soak
 @three_members
 @pytest.mark.parametrize("is_database", [True])
 async def test_a_leader_that_never_ran_the_earlier_code_does_not_rule_it_out(shop, autojump_clock):
@@ -147,6 +155,7 @@ async def test_entries_that_replaced_an_uncommitted_tail_belong_to_the_new_code(
     assert await shop.serve(EDITED) == {1: 100, 2: 205}
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("is_database", "way_back"), [(True, OLD), (False, BRANCH)], ids=str)
 async def test_a_branch_leads_back_only_to_the_code_that_it_keeps(shop, autojump_clock, way_back):
     """The recovery undoes the version switch, so a code of the earlier version may start, and looks like a rollback."""

@@ -82,6 +82,7 @@ OUTCOMES = {"passed": 103, "skipped": 17}
 """With etcd.  The suites skip what the client itself lacks."""
 
 
+@pytest.mark.real_clock
 def test_sample_of_each_suite_passes(tmp_path):
     need_modules("etcd3gw", "tooz", "oslotest")
     tests = [f"{owner}::test_{name}" for owner, names in SAMPLE.items() for name in names.split()]

@@ -13,6 +13,8 @@ import pytest
 from tests.etcd.random_requests import KEYS, LEASES, LONG_TTL, Requests
 from tests.etcd.servers import our_cluster, real_etcd
 
+pytestmark = pytest.mark.real_clock
+
 REQUESTS = 300
 DUPLICATE = "etcdserver: duplicate key given in txn request"
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}

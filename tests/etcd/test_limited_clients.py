@@ -15,7 +15,11 @@ from tests.etcd.test_tooz_outage import tooz_user
 from tests.support.warm_starts import warmly
 from trio_raft.sync import connect_store
 
-pytestmark = [pytest.mark.xdist_group("etcd_limited_clients"), pytest.mark.usefixtures("warm_starts")]
+pytestmark = [
+    pytest.mark.xdist_group("etcd_limited_clients"),
+    pytest.mark.usefixtures("warm_starts"),
+    pytest.mark.real_clock,
+]
 
 OWN, FOREIGN = body_of({"key": b"shop/k"}), body_of({"key": b"shop2/k"})
 WRITER = "trio-raft://namespace/shop?access=write"
@@ -71,6 +75,7 @@ def ask(connection, path, body=None, method="POST"):
     return response.status, json.loads(response.read() or "{}")
 
 
+@pytest.mark.soak
 def test_each_connection_has_its_own_rights_and_goes_on_after_refusals_that_are_not_logged(cluster):
     [member], [writer] = cluster.members, cluster.limited_to("shop").members
     [reader] = cluster.limited_to("shop", read_only=True).members
@@ -150,6 +155,7 @@ def test_watch_ends_without_an_error_when_its_certificate_expires(tmp_path, name
             client_named(name, days=(-2, -1)).post("/v3/kv/range", OWN)
 
 
+@pytest.mark.soak
 def test_block_ends_the_connections_of_one_namespace_until_it_is_lifted(cluster):
     [leak], [shop] = cluster.limited_to("leak").members, cluster.limited_to("shop").members
     key = body_of({"key": b"leak/k"})
@@ -174,7 +180,6 @@ def test_block_ends_the_connections_of_one_namespace_until_it_is_lifted(cluster)
         assert leak.post("/v3/kv/put", key)[0] == 200
 
 
-@pytest.mark.real_clock
 @pytest.mark.soak
 def test_tooz_needs_the_namespace_tooz(cluster):
     need_modules("tooz", "etcd3gw")

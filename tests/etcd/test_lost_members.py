@@ -60,6 +60,7 @@ async def check_answers(cluster):
         assert len((await etcd.ok("cluster/member/list"))["members"]) == 3
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("writes", [1, 120], ids=["log", "snapshot"])
 async def test_an_empty_member_refuses_until_it_has_caught_up(raft_cluster, writes):
     async with cluster_with_key(raft_cluster, writes) as cluster:
@@ -78,6 +79,7 @@ async def test_an_empty_member_refuses_until_it_has_caught_up(raft_cluster, writ
         await check_answers(cluster)
 
 
+@pytest.mark.soak
 async def test_a_member_with_only_an_old_part_of_the_data_refuses_also_after_a_restart(raft_cluster):
     async with cluster_with_key(raft_cluster, 60) as cluster:
         await cluster.restart("n3", disk="wiped")
@@ -90,6 +92,7 @@ async def test_a_member_with_only_an_old_part_of_the_data_refuses_also_after_a_r
         await check_refuses(cluster)
 
 
+@pytest.mark.soak
 async def test_all_members_have_one_cluster_id_which_a_new_cluster_does_not_have(autojump_clock):
     ids = []
     for seed in range(2):

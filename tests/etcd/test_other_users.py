@@ -15,7 +15,7 @@ from tests.support.ports import held_ports
 from tests.support.users import needs_another_user, without_root
 from trio_raft.sync import connect_store
 
-pytestmark = pytest.mark.usefixtures("warm_starts")
+pytestmark = [pytest.mark.usefixtures("warm_starts"), pytest.mark.real_clock]
 
 EACH_STYLE = """
 import asyncio, sys, trio
@@ -70,6 +70,7 @@ def test_another_user_is_told_why_at_once(tmp_path):
         assert names_both_cures(member.log)
 
 
+@pytest.mark.soak
 @needs_another_user
 def test_an_insecure_node_serves_another_user(tmp_path):
     with our_cluster(tmp_path, 1, flags=["--insecure"]) as cluster:

@@ -77,6 +77,7 @@ def replicated(tmp_path):
         yield store, first, second, orders
 
 
+@pytest.mark.real_clock
 def test_primary_outlives_the_leader_of_the_store_and_then_its_replica_takes_over(replicated):
     """Two stories, which share the cost of starting PostgreSQL.  The gate has only the second."""
     if SOAK:

@@ -215,6 +215,7 @@ async def test_every_request_is_refused_outside_and_served_inside(raft_cluster, 
         assert (await full.ok("kv/range", EVERYTHING))["kvs"] == [each for each in before if has_secret(each)]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("role", ["leader", pytest.param("follower", marks=pytest.mark.soak)])
 async def test_a_reader_reads_only_inside_and_writes_nowhere(raft_cluster, applied, role):
     async with gateway_of(raft_cluster, role) as full:
@@ -230,6 +231,7 @@ async def test_a_reader_reads_only_inside_and_writes_nowhere(raft_cluster, appli
                 assert (status, timeless(messages)) == (200, expected), (call, request)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("role", [pytest.param("leader", marks=pytest.mark.soak), "follower"])
 async def test_calls_without_data_are_open_whatever_their_body_names(raft_cluster, applied, role):
     async with gateway_of(raft_cluster, role) as full:

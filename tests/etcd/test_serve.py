@@ -24,7 +24,7 @@ from tests.support.ports import held_ports
 from tests.support.tls import Authority
 from tests.support.warm_starts import warmly
 
-pytestmark = [pytest.mark.xdist_group("etcd_serve"), pytest.mark.usefixtures("warm_starts")]
+pytestmark = [pytest.mark.xdist_group("etcd_serve"), pytest.mark.usefixtures("warm_starts"), pytest.mark.real_clock]
 
 PUT, KEY = {"key": "YQ==", "value": "Yg=="}, {"key": "YQ=="}
 WITHOUT_EXTRA = "import runpy, sys; sys.modules['httptools'] = None; runpy.run_module('trio_raft', None, '__main__')"
@@ -76,6 +76,7 @@ def lone(tmp_path):
 # ---------------------------------------------------------------------------------------------- settings
 
 
+@pytest.mark.gate_cases(3)
 @pytest.mark.parametrize(
     ("program", "variables", "words"),
     [
@@ -106,6 +107,7 @@ def test_advertised_url_is_listed_and_its_host_accepted(lone):
     assert {each: member.post("/v3/kv/range", KEY, {"Host": each})[0] for each in hosts} == hosts
 
 
+@pytest.mark.soak
 def test_leader_hands_over_despite_a_watch_and_withdraws_its_url_without_the_flag(tmp_path):
     with our_cluster(tmp_path) as cluster:
         leader, other = cluster.leader(), cluster.follower()
@@ -122,6 +124,7 @@ def test_leader_hands_over_despite_a_watch_and_withdraws_its_url_without_the_fla
         wait_for(lambda: urls_at(other) == expected)
 
 
+@pytest.mark.soak
 def test_connections_leave_the_node_its_descriptors(lone):
     member = lone("--etcd=127.0.0.1:{port}", before=("sh", "-c", 'ulimit -n 128 && exec "$@"', "sh"))
     with ExitStack() as stack:
@@ -133,7 +136,6 @@ def test_connections_leave_the_node_its_descriptors(lone):
     assert "get only 32 connections, and 24 watches" in member.log
 
 
-@pytest.mark.real_clock
 @pytest.mark.soak
 def test_the_warning_of_few_descriptors_promises_no_more_watches_than_their_limit(lone):
     if 0 <= resource.getrlimit(resource.RLIMIT_NOFILE)[1] < 6000:
@@ -143,6 +145,7 @@ def test_the_warning_of_few_descriptors_promises_no_more_watches_than_their_limi
     assert "get only 1500 connections, and 1000 watches" in member.log
 
 
+@pytest.mark.soak
 def test_a_low_soft_limit_of_descriptors_is_raised(lone):
     member = lone("--etcd=127.0.0.1:{port}", before=("sh", "-c", 'ulimit -Sn 128 && exec "$@"', "sh"))
     with ExitStack() as stack:
@@ -169,6 +172,7 @@ def test_only_a_client_certificate_of_the_cluster_is_accepted(secure, tmp_path):
     wait_for(lambda: "the TLS handshake of" in secure.log)
 
 
+@pytest.mark.soak
 def test_renewal_adds_the_missing_name_without_a_restart_and_tls_is_always_required(lone, tmp_path):
     run_tool("certificates", tls := tmp_path / "tls", "n1=127.0.0.1", "client")
     flags = (
@@ -224,6 +228,7 @@ def test_etcdctl_shows_the_refusal(request, kind):
     assert "does not serve gRPC" in ended.stderr
 
 
+@pytest.mark.soak
 def test_fetch_of_node_is_served(plain):
     script = "fetch(process.argv[1], {method: 'POST', body: process.argv[2]}).then(r => r.text()).then(console.log)"
     assert "revision" in run("node", "-e", script, f"{plain.url}/v3/kv/put", json.dumps(PUT)).stdout
@@ -252,7 +257,6 @@ TRY_ALL = """async ([url, body]) => {
 }"""
 
 
-@pytest.mark.real_clock
 @pytest.mark.soak
 def test_web_page_can_neither_read_nor_write(plain):
     from tests.processes.browser import open_browser

@@ -67,6 +67,7 @@ async def test_a_quiet_watch_reports_its_progress_on_request(raft_cluster, monke
         assert ([*message], message["header"]["revision"]) == (["header"], "2")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", seeds(1, 3))
 async def test_a_report_of_progress_never_overtakes_an_event(raft_cluster, monkeypatch, seed):
     """A client resumes after the revision of a report, and would never see that event."""
@@ -98,6 +99,7 @@ async def test_a_report_of_progress_never_overtakes_an_event(raft_cluster, monke
     assert reports > 5
 
 
+@pytest.mark.soak
 async def test_only_fragments_split_a_revision(raft_cluster):
     async with gateway(raft_cluster, LARGE) as etcd:
         await etcd.store.commit([Put(key, bytes(900_000)) for key in "abc"])
@@ -120,6 +122,7 @@ async def test_a_client_can_resume_after_the_header_of_any_message(raft_cluster)
         assert seen == sorted([*range(2, 32)] * 100)
 
 
+@pytest.mark.soak
 async def test_watches_are_bounded_and_an_ended_one_makes_room(raft_cluster):
     async with gateway(raft_cluster) as etcd:
         async with trio.open_nursery() as etcd.nursery:
@@ -131,6 +134,7 @@ async def test_watches_are_bounded_and_an_ended_one_makes_room(raft_cluster):
         assert (await etcd.gateway.respond("POST", "/v3/watch", b'{"create_request": {}}')).status == 200
 
 
+@pytest.mark.soak
 async def test_namespace_with_all_watches_leaves_some_to_the_others(raft_cluster):
     async with gateway(raft_cluster) as etcd:
         leak, shop = etcd.limited("leak"), etcd.limited("shop")
@@ -158,6 +162,7 @@ async def test_stalled_watches_delay_nobody_and_go_on_where_they_were(raft_clust
             assert [base64.b64decode(each["value"]) for each in await events(messages, 2)] == [key * 100_000] * 2
 
 
+@pytest.mark.soak
 async def test_watches_of_the_same_keys_share_their_queries_and_their_errors(raft_cluster, monkeypatch):
     async def counted(*arguments, **options):
         queries.append(None)

@@ -88,6 +88,7 @@ async def test_root_path_that_ends_in_a_route(raft_cluster, start):
                 assert (response.status_code, response.headers["content-type"]) == (200, wanted)
 
 
+@pytest.mark.real_clock
 @with_asyncio.on_asyncio
 async def test_mounted_on_asyncio(tmp_path):
     async with with_asyncio.cluster(tmp_path) as (node,):
@@ -104,6 +105,7 @@ async def test_mounted_on_asyncio(tmp_path):
         assert (await client_of(unused).get(route)).status_code == 503
 
 
+@pytest.mark.real_clock
 @with_asyncio.on_asyncio
 async def test_node_of_plain_python(tmp_path):
     with plain_node(tmp_path) as node:
@@ -115,6 +117,7 @@ async def test_node_of_plain_python(tmp_path):
         assert (await client_of(unused).get(route)).status_code == 503
 
 
+@pytest.mark.real_clock
 @with_asyncio.on_asyncio
 @pytest.mark.parametrize("framework", [Starlette, fastapi.FastAPI])
 async def test_the_guides_lifespan_runs_again_even_after_a_failure(tmp_path, framework):
@@ -142,6 +145,7 @@ async def test_read_only(raft_cluster):
             assert (await web.get(path)).status_code == 404
 
 
+@pytest.mark.soak
 async def test_status_without_a_quorum_and_after_the_end(raft_cluster):
     async with raft_cluster(Notes) as cluster:
         node = await cluster.wait_leader()
@@ -174,6 +178,7 @@ class Indiscreet(Notes):
         raise KeyError(self.notes)
 
 
+@pytest.mark.real_clock
 async def test_shows_nothing_of_the_state(tmp_path):
     def slow_read(key, machine):
         sum(range(1_000_000))
@@ -202,6 +207,7 @@ async def test_shows_nothing_of_the_state(tmp_path):
         assert {"snapshot_failed", "digest_failed", "loop_blocked"} <= {each["code"] for each in status["problems"]}
 
 
+@pytest.mark.soak
 async def test_readers_share_rounds_and_bodies(raft_cluster, monkeypatch):
     rounds, bodies, status = [], [], trio_raft.Node.status
 
@@ -236,6 +242,8 @@ def test_wrong_argument():
         monitoring.application("n1")
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 def test_import_without_the_extra():
     program = "import sys; sys.modules['prometheus_client'] = None; import trio_raft.monitoring"
     errors = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False).stderr

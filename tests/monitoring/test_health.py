@@ -35,6 +35,7 @@ async def statuses(cluster):
     return {name: (await health(node))[0] for name, node in cluster.nodes.items() if node is not None}
 
 
+@pytest.mark.soak
 async def test_a_majority_serves_and_a_minority_does_not(raft_cluster):
     async with raft_cluster(Notes) as cluster:
         leader, follower = await leader_and_follower(cluster)
@@ -50,6 +51,7 @@ async def test_a_majority_serves_and_a_minority_does_not(raft_cluster):
         assert await is_ready(client_of(monitoring.application(leader)), "n1")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("role", ["leader", "follower"])
 async def test_a_member_that_is_cut_off_fails_its_next_probe(raft_cluster, role):
     async with raft_cluster(Notes) as cluster:
@@ -65,6 +67,7 @@ async def test_a_member_that_is_cut_off_fails_its_next_probe(raft_cluster, role)
         assert await statuses(cluster) == dict.fromkeys(MEMBERS, 200)
 
 
+@pytest.mark.soak
 async def test_a_member_serves_once_it_has_caught_up(raft_cluster):
     async with raft_cluster(Notes) as cluster:
         _, member = await leader_and_follower(cluster)
@@ -94,6 +97,7 @@ async def test_a_distant_learner_serves_once_it_is_added(raft_cluster):
         assert await health(cluster.nodes[new]) == SERVING
 
 
+@pytest.mark.soak
 async def test_a_cluster_that_waits_to_grow_does_not_serve(autojump_clock):
     async with running_scenario(3, start=False) as cluster:
         await cluster.start("n1", members=["n1"])
@@ -108,6 +112,7 @@ async def test_a_cluster_that_waits_to_grow_does_not_serve(autojump_clock):
         assert await statuses(cluster) == dict.fromkeys(MEMBERS, 200)
 
 
+@pytest.mark.soak
 async def test_a_quarantined_member_does_not_serve(autojump_clock):
     async with running_scenario(start=False) as cluster:
         await grow_and_wipe(cluster, 1)
@@ -122,6 +127,7 @@ async def test_a_quarantined_member_does_not_serve(autojump_clock):
         await cluster.end_other_cluster()
 
 
+@pytest.mark.soak
 async def test_a_fenced_member_serves_again_after_a_repair(raft_cluster):
     async with raft_cluster(OLD, WITH_LOG) as cluster:
         leader = await differ(cluster, hotel, n3=1)
@@ -131,12 +137,14 @@ async def test_a_fenced_member_serves_again_after_a_repair(raft_cluster):
         assert await statuses(cluster) == dict.fromkeys(MEMBERS, 200)
 
 
+@pytest.mark.soak
 async def test_no_member_serves_in_a_tie(raft_cluster):
     async with raft_cluster(OLD, left_in_doubt(WITH_LOG)) as cluster:
         await differ(cluster, hotel, n2=1, n3=2)
         assert [await health(node) for node in cluster.nodes.values()] == [IN_DOUBT] * 3
 
 
+@pytest.mark.soak
 async def test_a_halted_member_does_not_serve(raft_cluster):
     async with raft_cluster(Old) as cluster:
         cluster.expect_divergence()
@@ -206,6 +214,7 @@ async def test_many_probes_share_few_reads_and_log_nothing(raft_cluster, monkeyp
         assert leader.statistics().last_index == last_index
 
 
+@pytest.mark.real_clock
 @with_asyncio.on_asyncio
 async def test_a_node_whose_thread_hangs_gets_an_answer(tmp_path, monkeypatch):
     hangs = threading.Event()
@@ -252,6 +261,7 @@ async def codes_of_routes(node):
     return [(await web.get(path)).status_code for path in ("/health", "/livez", "/readyz", "/metrics", "/status")]
 
 
+@pytest.mark.real_clock
 @with_asyncio.on_asyncio
 async def test_the_routes_answer_while_the_default_executor_is_full(tmp_path):
     async def check(node):
@@ -273,6 +283,7 @@ async def test_the_routes_answer_while_the_default_executor_is_full(tmp_path):
     assert await codes_of_routes(node) == [503] * 5
 
 
+@pytest.mark.real_clock
 async def test_the_routes_answer_while_trios_default_limiter_is_full(tmp_path):
     config = trio_raft.Config(
         node_id="n1", cluster_id="c", members={"n1": "127.0.0.1:1"}, listen="127.0.0.1:0", data_directory=tmp_path

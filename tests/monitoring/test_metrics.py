@@ -56,6 +56,7 @@ async def test_a_new_leader_reports_no_lag_that_it_does_not_know(raft_cluster):
         assert (lags.pop(old.node_id), [*lags.values()]) == (None, [0])
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_metrics_follow_the_cluster(raft_cluster):
     async with raft_cluster(Notes) as cluster:
@@ -114,6 +115,7 @@ class UnguardedMeter(Meter):
     guards_state = False
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("meter", [Meter, MeterInDatabase, UnguardedMeter])
 async def test_commands_that_crash_are_counted_but_no_rejections_and_no_replays(raft_cluster, meter):
@@ -131,6 +133,7 @@ async def test_commands_that_crash_are_counted_but_no_rejections_and_no_replays(
         assert counts == [2, 2, 0]
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_full_disk(raft_cluster):
     async with raft_cluster(Notes) as cluster:
@@ -311,6 +314,8 @@ def test_each_alert_is_tested():
     assert alerts == set(re.findall(r"- alertname: (\w+)", ALERT_TESTS.read_text()))
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 @needs_prometheus
 def test_promtool_accepts_the_rules():
@@ -318,6 +323,7 @@ def test_promtool_accepts_the_rules():
     subprocess.run(["promtool", "test", "rules", ALERT_TESTS], check=True)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 @needs_prometheus
 def test_the_rate_of_committed_entries_ignores_a_member_that_joins(tmp_path):

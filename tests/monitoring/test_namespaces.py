@@ -50,6 +50,7 @@ async def test_ten_thousand_namespaces_give_twenty_samples_of_text(raft_cluster)
         assert (len(parts), [*parts.values()][:2]) == (19, [2, 1])
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_store_with_ten_thousand_namespaces_has_few_samples(raft_cluster):
     async with raft_cluster(StoreMachine, MEDIUM, size=1) as cluster, client_store(cluster) as store:

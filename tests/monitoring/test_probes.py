@@ -50,6 +50,7 @@ async def test_parallel_first_start(raft_cluster):
         assert cluster.leader is not None
 
 
+@pytest.mark.real_clock
 async def test_ordered_first_start(tmp_path):
     """Each member starts only when those before it are ready, as under OrderedReady."""
     with held_ports(3) as ports:
@@ -63,6 +64,7 @@ async def test_ordered_first_start(tmp_path):
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("wiped", extent([None, "n1"], [None, "n1", "n2"]))
 async def test_ordered_start_after_an_outage(raft_cluster, wiped):
     async with raft_cluster(Notes) as cluster:
@@ -76,6 +78,7 @@ async def test_ordered_start_after_an_outage(raft_cluster, wiped):
         assert [len(machine.notes) for machine in cluster.machines.values()] == [WRITES] * 3
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("disk", ["same", "wiped", "old copy"])
 async def test_restarted_member_is_ready_once_it_counts(raft_cluster, disk):
     async with raft_cluster(Notes) as cluster:
@@ -96,6 +99,7 @@ async def test_restarted_member_is_ready_once_it_counts(raft_cluster, disk):
         await (await cluster.wait_leader()).propose("more")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("disk", ["same", "wiped"])
 async def test_member_that_reaches_nobody_holds_the_update(raft_cluster, disk):
     async with raft_cluster(Notes) as cluster:
@@ -118,6 +122,7 @@ async def test_survivor_of_a_lost_quorum_is_ready(raft_cluster):
         assert (await web.get("/readyz")).text == "ready: there is no leader, and other members are down: n2, n3\n"
 
 
+@pytest.mark.soak
 async def test_joiner_is_ready_once_it_votes(raft_cluster):
     async with raft_cluster(Notes) as cluster:
         web = await web_of(cluster)
@@ -143,6 +148,7 @@ async def test_wiped_member_is_ready_once_it_votes_again(raft_cluster):
         assert leader.members[member].role == "voter"
 
 
+@pytest.mark.soak
 async def test_leader_that_reports_nothing(raft_cluster, monkeypatch):
     """As one of an older version.  The upgrade must go on, but only when the member has caught up."""
     status = trio_raft.Node.status
@@ -165,6 +171,7 @@ async def test_leader_that_reports_nothing(raft_cluster, monkeypatch):
         assert len(cluster.machines[member].notes) == 2 * WRITES
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(("error", "ready"), [(socket.EAI_NONAME, True), (socket.EAI_AGAIN, False)])
 async def test_pods_without_a_name(tmp_path, error, ready):
     """A pod that does not exist has no name.  A name server that fails says nothing about it."""

@@ -16,7 +16,7 @@ from trio_raft._server.status import gathering
 from trio_raft._transport import credentials
 from trio_raft._transport.handshake import Handshake
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_clock]
 
 
 @asynccontextmanager
@@ -68,6 +68,7 @@ async def assert_only_n3_is_refused(nodes):
     assert "refused" not in [each.code for each in (await nodes["n2"].status()).problems]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("mistake", ["authority", "no tls", "cluster id"])
 async def test_restart_with_wrong_settings(tmp_path, mistake):
     async with two_of_three(tmp_path, Authority(tmp_path / "good")) as (nodes, restart):
@@ -80,6 +81,7 @@ async def test_restart_with_wrong_settings(tmp_path, mistake):
         await assert_only_n3_is_refused(nodes)
 
 
+@pytest.mark.soak
 async def test_renewal_from_a_wrong_authority(tmp_path, monkeypatch):
     """The member was accepted, but with the files that it had when that handshake began."""
 
@@ -109,6 +111,7 @@ async def test_renewal_from_a_wrong_authority(tmp_path, monkeypatch):
         await assert_only_n3_is_refused(nodes)
 
 
+@pytest.mark.soak
 async def test_incompatible_version(raft_cluster, monkeypatch):
     hello = Handshake.hello
 
@@ -130,6 +133,7 @@ async def test_incompatible_version(raft_cluster, monkeypatch):
             assert await is_ready(web, "n2")
 
 
+@pytest.mark.soak
 async def test_emptied_directory(raft_cluster):
     """Nor do the remedies say that the member must be added, or that its settings are wrong."""
     async with raft_cluster(Notes) as cluster:

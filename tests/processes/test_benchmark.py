@@ -405,6 +405,7 @@ async def test_store_start(tmp_path):
     assert row["start_cpu_s"] > row["imports_cpu_s"] > 0
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_store_memory():
     """Each kind of content has its row, in which the quota counts at least the values."""
@@ -416,6 +417,7 @@ async def test_store_memory():
     assert all(row["counted_bytes"] > 1000 and row["memory_bytes"] > 0 for row in ended.last_json)
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_replay_rate():
     ended = await run_program(BENCHMARKS / "replay_rate.py", "--commands=20", "--json")
@@ -460,6 +462,7 @@ async def test_sqlite_orm():
     assert min(cost["ms"], cost["plain_ms"], rate["orm"], rate["sql"]) > 0
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_sqlite_start():
     """A load has its row, with the times of both checkouts."""
@@ -479,6 +482,7 @@ async def test_class_start():
     assert all(min(row["ms"], row["baseline_ms"]) > 0 for row in ended.last_json)
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_sqlite_deploy():
     """Each deploy has its row, and no call fails.  Only ``make soak`` has a baseline, whose processes are no forks."""
@@ -491,6 +495,7 @@ async def test_sqlite_deploy():
     assert not any(row["failed"] for row in ended.last_json), ended
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_sqlite_readers():
     """Each load has its row, with the rates of both checkouts."""
@@ -501,6 +506,7 @@ async def test_sqlite_readers():
     assert all(row["ours"] > 0 and row["its"] > 0 for row in ended.last_json)
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_snapshots(measure):
     rate, _heartbeat, _task, latency = await measure(snapshots, "install", "--scale=0.001", f"--repeat={extent(1, 2)}")
@@ -521,6 +527,7 @@ async def test_failure_of_a_system(measure, tmp_path):
     assert "a sync takes" in found["machine"]
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_given_programs_until_ctrl_c(tmp_path, monkeypatch):
     """A system that is missing or fails does not keep a program given by its path from its turn.
@@ -572,6 +579,7 @@ async def test_costs(table):
     assert all(row["figure"] > 0 for row in rows)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @needs_compiler
 @pytest.mark.parametrize(

@@ -74,6 +74,7 @@ async def test_script_kill_and_pause() -> None:
     )
 
 
+@pytest.mark.soak
 async def test_script_transfer() -> None:
     """A leader that hands over loses no write, and every write has an outcome (T1).  Also tests ``--thread``."""
     options = ("--thread", *extent(["--clients=any"], []))  # The soak has its own test of these clients.
@@ -113,6 +114,7 @@ async def test_script_failover_counts_from_a_majority() -> None:
     assert found["failover_ms"][0] <= (at[told] - at["▸ restart"]) * 1000
 
 
+@pytest.mark.soak
 async def test_script_without_majority() -> None:
     """A script that cannot continue ends after --patience. The error names the problem and describes every node."""
     script = "write 5; kill follower; kill follower; write 5"
@@ -321,6 +323,7 @@ async def test_question_to_a_child_that_ends(demo: Any, tmp_path: Path) -> None:
 # ------------------------------------------------------------------------------------------- ways to end
 
 
+@pytest.mark.soak
 async def test_interrupt_with_a_paused_node(tmp_path: Path) -> None:
     """Ctrl-C during writes ends the program and all its children, even a paused one."""
     script = "pause n2; write 1000000"
@@ -330,6 +333,7 @@ async def test_interrupt_with_a_paused_node(tmp_path: Path) -> None:
     await wait_until_no_process_names(tmp_path)
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("cold_starts")
 async def test_killed_controller_leaves_no_child(tmp_path: Path) -> None:
     """When the controller is killed, all its children end by themselves, even a paused one."""
@@ -355,6 +359,7 @@ async def test_steady_load_in_plain_lines(tmp_path: Path) -> None:
 # ------------------------------------------------------------------------------------------- the tour
 
 
+@pytest.mark.soak
 async def test_tour_without_a_terminal(tmp_path: Path) -> None:
     """Without a terminal and options the program kills and restarts the leader, gives a verdict and ends."""
     program = tmp_path / "short_tour.py"
@@ -435,6 +440,7 @@ async def run_in_terminal(*arguments: str) -> AsyncIterator[tuple[Terminal, trio
         os.close(theirs)
 
 
+@pytest.mark.soak
 async def test_live_view_keys() -> None:
     """The live view handles its keys, describes the failover, and restores the terminal at the end."""
     pytest.importorskip("rich", reason="the live view needs rich")

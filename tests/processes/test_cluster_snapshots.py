@@ -19,6 +19,7 @@ QUICK, STEADY = "--heartbeat-timeout=0.4", f"--heartbeat-timeout={STEADY_SECONDS
 # ------------------------------------------------------------------------------------------- scripts
 
 
+@pytest.mark.soak
 async def test_script_lagging_nodes_install_snapshots(tmp_path: Path) -> None:
     """Nodes that lack more than the log still contains install snapshots, and no write is lost."""
     script = (

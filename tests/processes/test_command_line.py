@@ -74,6 +74,7 @@ def shell(tmp_path):
         yield Shell(tmp_path, ports, stack)
 
 
+@pytest.mark.soak
 def test_serve_opens_the_directory_of_open_store(shell):
     async def fill():
         async with open_store(shell.directory / "trio-raft-data") as store:
@@ -145,6 +146,7 @@ def test_cluster_with_tls_from_variables_hands_over(shell):
     assert b"asked it to take over" in b"".join(server.stderr.read() for server in servers.values())
 
 
+@pytest.mark.soak
 def test_removed_member_ends_cleanly(shell):
     first, second, _ = shell.addresses
     server = shell.start("serve", "--node-id", "n2", "--join", first, ADDRESS=second)
@@ -208,6 +210,7 @@ def wait_for_leases(shell, count):
     trio.run(poll)
 
 
+@pytest.mark.soak
 def test_lock_survives_signals_for_its_command(shell):
     """The holder passes them on, and a standby goes on waiting."""
     names = "SIGUSR1", "SIGUSR2", "SIGHUP", "SIGALRM", "SIGABRT", "SIGXCPU", "SIGPWR", "SIGRTMIN", "SIGRTMAX"
@@ -240,6 +243,7 @@ def end_command_without_server(shell, timeout):
     return holder
 
 
+@pytest.mark.soak
 def test_release_outlasts_a_restart(shell):
     holder = end_command_without_server(shell, "60")
     with pytest.raises(subprocess.TimeoutExpired):
@@ -249,6 +253,7 @@ def test_release_outlasts_a_restart(shell):
     shell.run("lock", "l", "--no-wait", "--", "true")
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("end", ["timeout", "signal"])
 def test_lock_that_stays_is_reported(shell, end):
     holder = end_command_without_server(shell, "5" if end == "timeout" else "600")
@@ -259,6 +264,7 @@ def test_lock_that_stays_is_reported(shell, end):
     assert line.startswith(b"warning: the lock 'l' may stay taken until its ttl of 300 s has passed")
 
 
+@pytest.mark.soak
 def test_every_command_ends_without_a_quorum(shell):
     """Also those that already waited.  A write that reports "nothing was written" is never applied."""
     members = ",".join(f"n{number}={address}" for number, address in enumerate(shell.addresses[:2]))

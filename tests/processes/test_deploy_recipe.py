@@ -156,6 +156,7 @@ def cluster(tmp_path, warm_starts, edit):
         yield Cluster(tmp_path, stack, edit.old)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("edit", ["class"], indirect=True)
 def test_a_harmless_edit_starts_with_the_value_that_its_refusal_names(cluster, edit):
     with cluster.serving_writes():
@@ -170,6 +171,7 @@ def test_a_harmless_edit_starts_with_the_value_that_its_refusal_names(cluster, e
     assert "3 members have the same state" in cluster.repeat("trio-raft verify -d DIR")
 
 
+@pytest.mark.gate_cases(1)
 def test_an_edit_starts_only_by_the_recipe(cluster, edit):
     pause, resume = [block.strip() for block in blocks("deploying-versions", "With a pause", "sh")]
     with cluster.serving_writes():

@@ -204,6 +204,7 @@ async def by_a_kill(cluster, source):
     await cluster.start(source, ["n3"])
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("restart", [in_turn, together, by_a_kill])
 @pytest.mark.parametrize(
     ("old", "new", "version"),
@@ -288,6 +289,7 @@ async def test_beside_the_store_snapshots_replace_the_pause(cluster):
     assert await cluster.total_after_a_disaster(new) == 25
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("snapshots", ["automatic", "off"])
 @pytest.mark.parametrize(

@@ -110,6 +110,7 @@ def test_its_own_tests_pass_in_two_seconds(terminals):
     assert sum(map(float, durations)) < 2
 
 
+@pytest.mark.soak
 def test_commands_need_no_store_and_jobs_close_their_connection(terminals):
     terminals.members["n1"].end(signal.SIGKILL)
     migrate = terminals.start(f"{command('python -m django migrate')} --verbosity 0")
@@ -171,6 +172,7 @@ class Visitors:
         until(lambda: len(answers) >= goal)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seconds", [0, pytest.param(60, marks=[pytest.mark.soak, pytest.mark.alone])])
 def test_a_deploy_during_an_outage(tmp_path, shop, seconds):
     """The outage lasts for the deploy, or for so many seconds.  The old worker stops with jobs that it has begun."""

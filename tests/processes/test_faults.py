@@ -42,6 +42,7 @@ async def test_kill_loop(tmp_path: Path, request: pytest.FixtureRequest) -> None
         assert len(commands) >= 30 * (2 * KILLS + 1)
 
 
+@pytest.mark.soak
 async def test_ctrl_c_under_load(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """Ctrl-C at a random moment ends a program with three nodes under load cleanly; the logs open again and agree
     (X2, S1).

@@ -109,6 +109,7 @@ print(inherited)
 """
 
 
+@pytest.mark.soak
 @pytest.mark.skipif(not hasattr(os, "fork") or not os.path.isdir("/proc/self/fd"), reason="needs fork and /proc")
 def test_forked_child_inherits_no_file_that_a_thread_opens_meanwhile(tmp_path: Path) -> None:
     """Also none that is open only for a moment, or has no owner yet (S12)."""

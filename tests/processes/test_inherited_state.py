@@ -40,6 +40,7 @@ def served(tmp_path):
             yield store, address
 
 
+@pytest.mark.soak
 def test_lock_reports_a_failed_command_if_sigchld_is_ignored(served):
     _, address = served
     ended = python(
@@ -48,6 +49,7 @@ def test_lock_reports_a_failed_command_if_sigchld_is_ignored(served):
     assert ended.returncode == 42, ended.stderr
 
 
+@pytest.mark.soak
 def test_a_failed_backup_removes_nothing_if_sigchld_is_ignored(tmp_path):
     backups = [tmp_path / f"auto-2020010{day}T000000Z.snapshot" for day in range(1, 8)]
     for each in backups:
@@ -93,6 +95,7 @@ print("goes on")
 """
 
 
+@pytest.mark.soak
 def test_a_log_handler_behind_a_queue_may_call_a_store_that_refuses_it(tmp_path):
     """Without the queue, the client's warning would wait for the lock of the handler that waits for that client."""
     assert "`logging.handlers.QueueHandler`" in section("without-trio", "Exit handlers and log handlers")

@@ -56,6 +56,7 @@ def test_mistakes_claim_nothing(cron, store):
     assert [change.key for change in next(store.watch(after=before)).changes] == ["end"]
 
 
+@pytest.mark.soak
 def test_a_period_without_a_run_is_given_back(cron, store):
     (cron.directory / "broken").write_text("#!/no/such/interpreter\n")
     (cron.directory / "broken").chmod(0o755)

@@ -185,6 +185,7 @@ def test_prometheus_answers_the_dashboard(start, addresses, web, tmp_path):
     until(lambda: {rule["health"] for group in api("rules")["groups"] for rule in group["rules"]} == {"ok"})
 
 
+@pytest.mark.soak
 async def test_demo_prints_its_page(tmp_path):
     async with start_program(CLUSTER, "--seconds=600", "--rate=10", directory=tmp_path) as demo:
         await demo.wait_until(lambda output: bool(re.search(r"status page of n3: \S+\n", output)))

@@ -159,6 +159,7 @@ def test_new_cluster_has_the_rows_of_each_backup_of_the_day(host):
             assert node.query(Notes.texts()) == texts
 
 
+@pytest.mark.soak
 def test_an_empty_cluster_replaces_no_backup_until_the_operator_says_so(host):
     """Neither on the old host, nor on a new one, which lacks the last file."""
     need("restic")
@@ -175,6 +176,7 @@ def test_an_empty_cluster_replaces_no_backup_until_the_operator_says_so(host):
     assert host.backups() > good
 
 
+@pytest.mark.soak
 def test_only_a_stored_backup_removes_old_ones_and_sets_the_time(host):
     """Of three backups of a day long ago, the second is due. Some versions of restic keep the oldest."""
     need("restic")

@@ -82,6 +82,7 @@ CASES = [(each, "Class", size) for size in (1, 3) for each in OPENERS]
 CASES += [("sync.open_node", "Database", 1), ("aio.open_node", "Database", 3)]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("opener", "kind", "size"), extent(CASES[:2], CASES))
 def test_starts_with_its_data(tmp_path, opener, kind, size):
     done = killed(tmp_path, opener, kind, size)()
@@ -96,6 +97,7 @@ def test_refusal_within_the_limit_raises_at_the_open(tmp_path, opener):
     assert "ReplayDiffers: Class was edited or is not deterministic" in done.stderr
 
 
+@pytest.mark.soak
 def test_long_import_blames_no_entry_and_a_later_refusal_stops_the_node(tmp_path):
     until_noted = """
 import logging, threading

@@ -408,6 +408,7 @@ def test_events_are_newest_first_and_bounded(tab):
     assert tab["#events .age"].all_text_contents()[58:60] == ["59 s ago", "1 min ago"]
 
 
+@pytest.mark.soak
 def test_page_says_why_it_has_no_status_and_recovers(tab):
     tab.load(NARROW)
     said = tab.page.get_by_role("status")

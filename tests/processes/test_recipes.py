@@ -110,12 +110,14 @@ def take_turns(terminals, command, name, sign, wait_for_work):
     assert (store.holders(name), "has raised" in first.output) == ((), False)
 
 
+@pytest.mark.soak
 def test_celery_beat(terminals):
     beat, work = save(terminals, "One Celery beat among several")
     worker = terminals.start(work)
     take_turns(terminals, beat, "beat", "is the beat", lambda: worker.wait_for_another("cleaned up"))
 
 
+@pytest.mark.soak
 def test_apscheduler(terminals):
     [command] = save(terminals, "One APScheduler among several")
 
@@ -163,6 +165,7 @@ def test_cron_line(terminals):
     assert sorted(machine.output for machine in machines) == ["", "", "saved\n"]
 
 
+@pytest.mark.soak
 def test_backups_rotate_only_after_a_good_one(terminals):
     """The older files have later names, as after a clock that was set back."""
     _, command = save(terminals, "Scheduled backups")
@@ -187,6 +190,7 @@ def test_backups_rotate_only_after_a_good_one(terminals):
     assert sorted(folder.iterdir()) == [lock, new, *others]
 
 
+@pytest.mark.soak
 def test_backups_of_an_unrelated_cluster_are_not_rotated_away(terminals):
     """The newest of them is damaged, and so names no cluster."""
     _, command = save(terminals, "Scheduled backups")

@@ -104,6 +104,7 @@ def ask(method, url):
     return response.status_code, response.json()
 
 
+@pytest.mark.soak
 def test_server_on_trio_keeps_its_votes_through_a_restart(site):
     server, url = site.poll()
     assert ask("POST", f"{url}/tea") == (200, 1)
@@ -161,6 +162,7 @@ def test_workers_go_on_without_each_member(site):
         site.serve(number)
 
 
+@pytest.mark.soak
 def test_member_has_tls_and_monitoring_and_answers_sql(site, monkeypatch):
     address = f"127.0.0.1:{site.ports[0]}"
     assert site.terminals.start(f"trio-raft certificates tls n1={address} client").end() == 0
@@ -195,6 +197,7 @@ def test_member_has_tls_and_monitoring_and_answers_sql(site, monkeypatch):
     assert [path.name for path in site.directory.rglob("*.db")] == ["own.db"]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("flags", extent(["--threads 4"], ["--threads 4", "--workers 1"]))
 def test_node_in_the_worker_survives_a_reload_during_a_request(site, flags):
     site.save("db.py", blocks(PAGE, INSIDE)[0])
@@ -221,6 +224,7 @@ def test_two_of_three_nodes_in_workers_serve(site):
     assert post(http, "third")[0] in (503, 504)
 
 
+@pytest.mark.soak
 def test_second_worker_with_a_node_fails_at_once(site):
     site.save("db.py", blocks(PAGE, INSIDE)[0])
     server, _ = site.web("--workers 2")

@@ -143,6 +143,7 @@ def test_it_exits_when_too_many_calls_never_end(terminals, store):
         assert "the worker is stopping: too many of its calls never ended" in worker.output
 
 
+@pytest.mark.soak
 def test_it_starts_in_an_outage_and_the_module_reaches_the_same_cluster(terminals, name):
     """With TLS, flags that contradict the variables, and a path that lacks the current directory."""
     source = """
@@ -287,6 +288,7 @@ GOOD = "def work(job): ..."
 WRAPPED = "import functools\nasync def f(job): ...\nwork = functools.wraps(f)(lambda job: f(job))"
 
 
+@pytest.mark.gate_cases(6)
 @pytest.mark.parametrize(
     ("source", "function", "flags", "error"),
     [

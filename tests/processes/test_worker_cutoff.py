@@ -67,6 +67,7 @@ def states(store, jobs):
     return [job and (job.state, job.attempts) for job in map(store.get_job, jobs)]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("style", extent(["asyncio"], STYLES))
 def test_a_job_beyond_the_grace_period_stores_nothing(store, start, name, style):
     flags = f"--run-in {style} --queue {name}b --processes 1 --concurrency 2 --attempts 1 --ttl 1h --grace 0"
@@ -127,6 +128,7 @@ async def work(job):
     assert states(store, [job]) == [("waiting", 0)]
 
 
+@pytest.mark.soak
 def test_the_parent_reports_with_tls_in_a_namespace_and_gives_up_in_an_outage(tmp_path):
     (tmp_path / "tasks.py").write_text(MODULE)
     command = "trio-raft worker tasks:work --queue books --namespace shop --processes 1 --ttl 1h --grace 0"
@@ -145,6 +147,7 @@ def test_the_parent_reports_with_tls_in_a_namespace_and_gives_up_in_an_outage(tm
         assert alive(programs_of(worker)) == []
 
 
+@pytest.mark.soak
 def test_a_signal_handler_of_a_plain_module_may_use_the_store(store, start, name):
     handler = "import signal\nsignal.signal(signal.SIGHUP, lambda *_: say(store.get(__name__).value))"
     store.put(name, "the new setting")

@@ -73,6 +73,7 @@ def places_of(text, console, file):
     return on_console + [IN_FILE for line in file if text in line]
 
 
+@pytest.mark.gate_cases(7)
 @pytest.mark.parametrize(
     ("set_up", "failure", "refund"),
     [
@@ -182,6 +183,7 @@ def test_a_chosen_level_leaves_the_applications_format(run):
     assert places_of("a refund", *output) == [APPLICATIONS]
 
 
+@pytest.mark.soak
 def test_a_handler_that_raises_neither_hides_a_failure_nor_ends_the_store(run):
     output = run("logging.getLogger('trio_raft').addHandler(logging.Handler())")
     assert places_of("has failed", *output) == [OURS]

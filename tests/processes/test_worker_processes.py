@@ -110,6 +110,7 @@ def assert_all_have_ended(worker):
     assert alive(children_of(worker) + programs_of(worker)) == []
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("cold_starts")
 def test_each_child_has_its_own_group_and_the_parent_imports_nothing(store, start, name):
     worker = start(MODULE + "say('imported by', os.getpid())", "--processes 2")
@@ -214,6 +215,7 @@ def test_the_warning_about_a_long_job_knows_the_time_limit(store, start, name, f
     assert advice in worker.output
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("kind", "limit", "line"), [("spins", "1s", "a job blocks it"), ("kills", "1h", "was killed by signal 9")]
 )
@@ -417,6 +419,7 @@ def test_other_signals_reach_the_modules_handlers_in_each_child(terminals, store
     assert worker.output.count("importing") == 2
 
 
+@pytest.mark.soak
 def test_a_signal_without_a_handler_ends_everything_and_is_named(store, start_in, name):
     worker = start_in("threads", "--processes 2 --grace 1h")
     worker.wait_for(READY, count=2)

@@ -201,6 +201,7 @@ async def run_one(role: Role, seed: int) -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.LEADER])
 async def test_no_message_ends_the_node(role: Role, autojump_clock: MockClock) -> None:
     """Whatever messages a member sends, in whatever order, the node goes on (A5)."""

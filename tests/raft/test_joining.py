@@ -23,6 +23,7 @@ from trio_raft.testing._world.environment import test_environment
 from trio_raft.testing._world.network import MemoryNetwork
 
 
+@pytest.mark.real_clock
 async def test_places_of_members_that_refuse(monkeypatch: pytest.MonkeyPatch) -> None:
     """A new server keeps in mind who refused it at which address, also if another member knows nobody (A1).
 
@@ -44,6 +45,7 @@ async def test_places_of_members_that_refuse(monkeypatch: pytest.MonkeyPatch) ->
     assert server.addresses.told == {"n7": "a:1", "n9": "b:1"}
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("joins", "then"),
     extent(

@@ -147,6 +147,7 @@ def test_ctrl_c_during_a_write_reaches_the_program(settings, before_entry, inlin
     trio.run(main)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_a_hang_on_the_event_loop_blames_no_command(settings, before_entry, caplog, monkeypatch):
     """A plain thread's timeout ends, the log names the disk, and no note tells the operator to reject an entry."""

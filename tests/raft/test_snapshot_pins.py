@@ -37,6 +37,7 @@ async def seconds_until_released(setup, *, step):
     return trio.current_time() - began
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "reason", "lacks_room", "timeouts"),

@@ -50,6 +50,7 @@ def test_a_program_that_sees_the_release_differs(release):
     assert LAST in first.expected
 
 
+@pytest.mark.gate_cases(20)
 @pytest.mark.parametrize("name", NAMES)
 def test_a_program_observes_the_same_after_going_back_and_forward(release, go_back, name):
     if module_of(name) not in release.running:

@@ -123,6 +123,8 @@ class Shapes(Replicated):
         self.items.clear()
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 def test_check_machine_accepts_each_shape_in_all_processes(hash_seeds):
     hash_seeds(2)
@@ -145,6 +147,7 @@ async def add_and_save(cluster, calls):
         await node.snapshot()
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_the_simulator_accepts_all_shapes(raft_cluster):
     async with raft_cluster(Shapes) as cluster:
@@ -328,6 +331,7 @@ async def plan_under_faults(seed):
     return len(acknowledged)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 10))
 def test_a_graph_survives_faults_wiped_members_and_a_deploy(seed):

@@ -337,6 +337,8 @@ class KilledAtEachStep(OsFiles):
         return step
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "adding"), [(till(MIB, chunk=MIB // 8), int), (Blobs, Blobs.add)], ids=["hand-written", "class"]

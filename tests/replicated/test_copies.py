@@ -108,6 +108,7 @@ async def begin(cluster):
     return leader
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "cls"),
@@ -271,6 +272,7 @@ async def test_a_cancelled_snapshot_lets_commands_go_on(raft_cluster, slow):
             assert await node.propose(Shelf.add()) == 2
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_one_snapshot_after_the_other_does_not_starve_commands(raft_cluster, slow):
     async def take_snapshots():

@@ -79,6 +79,7 @@ async def test_a_failure_after_another_outcome_is_a_refused_replay(raft_cluster,
         assert await n3.read(lambda stock: stock.total) == 5
 
 
+@pytest.mark.real_clock
 async def test_a_command_that_waits_for_a_replay_ends_when_that_is_refused(tmp_path, monkeypatch):
     may_go_on = threading.Event()
 
@@ -100,6 +101,7 @@ async def test_a_command_that_waits_for_a_replay_ends_when_that_is_refused(tmp_p
             await ticket.wait()
 
 
+@pytest.mark.soak
 async def test_a_snapshot_that_cannot_be_read_replaces_no_state(raft_cluster):
     """So the member neither keeps its state in a file, nor stops counting in comparisons (V5)."""
 

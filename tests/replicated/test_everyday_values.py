@@ -132,6 +132,7 @@ class InDatabase(Methods, ReplicatedSQLite):
 both = pytest.mark.parametrize("kind", [InMemory, InDatabase])
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @both
 @pytest.mark.parametrize("seed", seeds(1, 20))
@@ -182,6 +183,7 @@ def test_an_argument_that_earlier_releases_take_keeps_its_bytes():
     assert plain_of(data) == ["either", {"value": ["Exact", {"pair": [1, 2]}]}]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @both
 async def test_refusals_and_bounds(raft_cluster, kind):
@@ -206,6 +208,7 @@ async def test_refusals_and_bounds(raft_cluster, kind):
         assert await client.query(kind.kept()) == []
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 async def test_a_result_with_shared_parts_ends(one_node):
     async with one_node(InMemory()) as node:
@@ -213,6 +216,7 @@ async def test_a_result_with_shared_parts_ends(one_node):
             await node.query(InMemory.shared())
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 async def test_beside_the_store(one_node):
     arguments = (DAY,), {DAY: b""}, [()], NAIVE
@@ -267,6 +271,7 @@ def tagger(default=None, kind=Any):
     return Tagger
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 async def test_logged_values_keep_their_meaning_in_a_deploy(one_node):
     async with one_node(tagger()()) as node:
@@ -279,6 +284,8 @@ async def test_logged_values_keep_their_meaning_in_a_deploy(one_node):
                 pass
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 def test_check_machine_only_logs_a_command_that_depends_on_the_time_zone(hash_seeds, caplog):
     hash_seeds(1)
@@ -345,6 +352,8 @@ class Groups(Replicated):
         upper.children.add(lower)
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 def test_check_machine_does_not_blame_the_time_zone_for_the_order_of_a_set(hash_seeds, caplog):
     hash_seeds(1)

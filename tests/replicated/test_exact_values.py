@@ -236,6 +236,7 @@ async def test_status_names_an_inexact_value_and_stays_healthy(raft_cluster):
     assert all("Shelf.value[0]" in each.text and "ZoneInfo" in each.remedy for each in status.problems)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_check_machine_logs_an_inexact_value_and_passes(caplog, hash_seeds):
     hash_seeds(0)

@@ -294,6 +294,7 @@ def test_traits_displace_no_part_from_a_report(load, monkeypatch):
     assert digests.Digest("1", "ab", whole).reported_parts == packed(without_traits(whole))
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("orderly", [False, True])
 @pytest.mark.slow
 async def test_a_defaultdict_becomes_a_counter_and_the_log_names_the_attribute(raft_cluster, load, caplog, orderly):
@@ -340,6 +341,7 @@ def test_a_factory_of_records_does_not_become_one_of_empty_dicts(load):
         restored(new(), list(node_snapshot(old())))
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("rest", ["", "@dataclass\nclass Account: ..."], ids=["gone", "its name stays"])
 @pytest.mark.slow
 async def test_the_record_of_a_defaultdict_may_be_renamed_and_renamed_back(raft_cluster, load, rest):

@@ -132,6 +132,7 @@ class Both(World):
     """It knows the classes of both modules."""
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 def test_bytes_grow_with_the_objects_and_the_digest_stays_small(shape):

@@ -54,6 +54,7 @@ def test_unit_test_passes():
     defined("A dict, a counter and a lock", "Tests")["test_the_lock_expires"]()
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_the_upgrade_of_the_points(raft_cluster):
     [shown] = blocks("deploying-versions", "Without a pause")
@@ -63,6 +64,7 @@ async def test_the_upgrade_of_the_points(raft_cluster):
     await names["test_the_upgrade"](raft_cluster)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_old_client_goes_through_the_deploy(raft_cluster):
     old, new = points_v1.Points, points_v2.Points

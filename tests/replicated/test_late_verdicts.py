@@ -73,6 +73,7 @@ async def assert_no_more_marks(leader):
     assert index == leader.last_applied
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("round_trip", "timeouts"),
     [
@@ -92,6 +93,7 @@ async def test_a_distant_wrong_member_is_fenced(autojump_clock, round_trip, time
         assert {*cluster.ids} == {*(await leader.verify()).digests}
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("verify_interval", extent([3600], [10, 3600]))
 @pytest.mark.parametrize("hears_leader", [False, True])
 async def test_a_wrong_member_that_missed_the_comparison_is_fenced(autojump_clock, verify_interval, hears_leader):
@@ -106,6 +108,7 @@ async def test_a_wrong_member_that_missed_the_comparison_is_fenced(autojump_cloc
         await assert_no_more_marks(leader)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("prices", [(), (11, 12)], ids=["healthy", "tied"])
 @pytest.mark.parametrize("loses_member", extent([True], [False, True]))
 async def test_an_idle_cluster_stops_writing_marks(autojump_clock, prices, loses_member):

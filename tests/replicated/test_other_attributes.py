@@ -61,6 +61,7 @@ async def test_locks_and_loggers_are_no_state(raft_cluster):
         assert await cluster.client().propose(Seats.take("bob")) == 2
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_check_machine_does_not_compare_them(hash_seeds):
     hash_seeds(1)

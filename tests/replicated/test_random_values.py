@@ -109,6 +109,7 @@ def test_a_unit_test_gets_different_values_and_the_same_in_each_run(make, count)
     assert run() == run()
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "count"), [(Orders, 28), (Rows, 16)])
 async def test_members_and_replays_agree(raft_cluster, kind, count):
@@ -127,6 +128,7 @@ async def test_members_and_replays_agree(raft_cluster, kind, count):
         assert [await node.query(kind.values()) for node in cluster.nodes.values()] == [values] * 3
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_command_that_sqlite_repeats_gets_the_same_values(raft_cluster):
     """The leader applies the commands one by one, and a member that catches up in one transaction."""
@@ -181,6 +183,7 @@ async def test_changes_have_the_values_that_the_machine_got(one_node):
         assert await node.propose(0) == (await anext(changes)).uuid()
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 @pytest.mark.usefixtures("few_placeholders")
 async def test_a_recovered_cluster_replays_the_same_values(one_node, config):
@@ -199,6 +202,8 @@ async def test_a_recovered_cluster_replays_the_same_values(one_node, config):
     assert count_of_different(values) >= 16
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", extent([Orders], [Orders, Rows]))
 def test_check_machine_finds_them_deterministic(hash_seeds, kind):

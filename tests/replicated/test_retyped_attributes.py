@@ -87,6 +87,7 @@ def test_other_changes_are_compared(kinds):
     assert are_compared(*kinds)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("before", "after", "orderly"), [(AsDict, AsClass, False), (AsTuple, AsDict, True)])
 @pytest.mark.slow
 async def test_a_rolling_deploy_fences_nobody_and_ends_in_a_comparison(raft_cluster, before, after, orderly):

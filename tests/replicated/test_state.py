@@ -320,6 +320,8 @@ class Pipeline(trio_raft.Replicated):
         return self.last
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_result_with_countless_paths_is_an_error_and_hangs_nobody(one_node):
     async with one_node(Pipeline()) as node:

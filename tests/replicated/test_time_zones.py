@@ -10,7 +10,7 @@ import trio_raft
 from tests.support.extent import extent
 from trio_raft.testing import check_machine
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_clock]
 
 ZONES = extent(["UTC0", "PST8", "HST10"], ["UTC0", "PST8", "HST10", "EST5", "AKST9", "AOE12", "CET-1", "LINT-14"])
 MOMENTS = extent([("UTC0", 22), ("LINT-14", 12)], [*product(["UTC0", "AOE12", "LINT-14"], range(0, 24, 4))])
@@ -49,20 +49,24 @@ def warns(monkeypatch, caplog):
     time.tzset()
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("zone", ZONES)
 def test_a_local_date_is_found(warns, zone):
     assert warns(zone, Calendar.local_day()) == 1
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("zone", "hour"), MOMENTS)
 def test_a_local_date_is_found_at_any_time_of_day(warns, zone, hour):
     moment = datetime(2023, 11, 14, hour, tzinfo=UTC).timestamp()
     assert warns(zone, Calendar.local_day_of(moment)) == 1
 
 
+@pytest.mark.soak
 def test_a_command_that_differs_in_every_zone_warns_once(warns):
     assert warns("UTC0", Calendar.local_hour()) == 1
 
 
+@pytest.mark.soak
 def test_a_date_in_a_named_zone_passes(warns):
     assert not warns("HST10", Calendar.day_in_utc())

@@ -278,6 +278,7 @@ def configs(tmp_path):
         ]
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_plain_python_shows_the_line_on_leader_and_follower(configs):
     with ExitStack() as stack:
@@ -289,6 +290,7 @@ def test_plain_python_shows_the_line_on_leader_and_follower(configs):
             assert shows_the_line(caught.value)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_asyncio_shows_the_line_on_leader_and_follower(configs):
     async def main():

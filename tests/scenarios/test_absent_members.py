@@ -63,6 +63,7 @@ async def test_stall_between_absences_is_reported(autojump_clock):
         await trio.sleep(20)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("case", extent(["new leader", "named"], ["plain", "new leader", "named"]))
 async def test_spare_takes_the_place_of_a_dead_newcomer(autojump_clock, case):
     """Unless an operator has named the newcomer as a voter (M4)."""
@@ -93,6 +94,7 @@ async def test_spare_takes_the_place_of_a_dead_newcomer(autojump_clock, case):
         await wait_until(cluster, lambda: voters(leader) == ["n1", "n2", spare])
 
 
+@pytest.mark.soak
 async def test_removed_server_does_not_ask_to_join(autojump_clock):
     async with running_scenario(4, start=False) as cluster:
         await cluster.start("n1", "n2", "n3", members=["n1", "n2", "n3"])

@@ -45,6 +45,7 @@ async def outcome_of(call: Callable[[Node], Awaitable[object]], node: Node) -> t
 # ---------------------------------------------------------------------------------------------- every call, every role
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(
     ("forwarding", "name"), extent([*zip(cycle([True, False]), CALLS)], [*product([True, False], CALLS)])
 )
@@ -76,6 +77,7 @@ async def test_call_in_every_role(autojump_clock: object, name: str, forwarding:
         assert await outcome_of(call, follower) == ("ClosedResourceError", 0.0)
 
 
+@pytest.mark.soak
 async def test_no_leader_has_the_reason(autojump_clock: object) -> None:
     """NoLeader says how many votes were needed and received, and which members were not reached (X3)."""
     async with running_scenario() as cluster:
@@ -90,6 +92,7 @@ async def test_no_leader_has_the_reason(autojump_clock: object) -> None:
         assert leader.statistics().why_no_leader == caught.value.why
 
 
+@pytest.mark.soak
 async def test_no_leader_names_the_tool_for_a_lost_majority(autojump_clock: object) -> None:
     """If a majority has lost its data, NoLeader and the event of the survivor say how to go on (X3)."""
     async with running_scenario(heals=False) as cluster:
@@ -251,6 +254,7 @@ async def test_close_with_waiting_clients(autojump_clock: object) -> None:
                 await ticket.wait()
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("role", ["leader", "follower", "candidate", "first start"])
 async def test_close_in_every_situation(autojump_clock: object, role: str) -> None:
     """Closing takes bounded time in every role, also with a hung disk or a hung dial, and may be repeated (X2)."""
@@ -319,6 +323,7 @@ async def test_ticket_wait_repeated(autojump_clock: object) -> None:
         assert [*results, await ticket.wait()] == [1, 1, 1, 1]
 
 
+@pytest.mark.soak
 async def test_submit_at_the_byte_limit(autojump_clock: object) -> None:
     """At the byte limit ``submit_nowait`` raises WouldBlock, and ``submit`` waits for room or a step-down (X1)."""
     limits = limits_with(pending_bytes=1000)
@@ -338,6 +343,7 @@ async def test_submit_at_the_byte_limit(autojump_clock: object) -> None:
         assert leader.statistics().pending_bytes == 0
 
 
+@pytest.mark.soak
 async def test_waiting_commands_go_in_order(autojump_clock: object) -> None:
     """Whoever comes first gets room first, also before callers that come while there is room (X5)."""
     async with running_scenario(limits=limits_with(pending_bytes=1000)) as cluster:
@@ -356,6 +362,7 @@ async def test_waiting_commands_go_in_order(autojump_clock: object) -> None:
         assert max(turns) - min(turns) <= 2
 
 
+@pytest.mark.soak
 async def test_end_of_a_leadership_with_many_callers(autojump_clock: object) -> None:
     """Thousands of callers learn that the leadership has ended, but not all in one turn of the event loop (X5)."""
     async with running_scenario(limits=limits_with(pending_bytes=100_000), forwarding=False) as cluster:

@@ -133,6 +133,7 @@ class Turns(trio.abc.Instrument):
         self.most, self.looks = max(self.most, self.looks), 0
 
 
+@pytest.mark.soak
 async def test_wait_for_with_many_waiters(autojump_clock: object) -> None:
     """Each condition is looked at once after a change, a bounded number in one turn, and wakes only its task (X5)."""
     async with running_scenario(size=1) as cluster:

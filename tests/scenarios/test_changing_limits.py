@@ -22,6 +22,7 @@ async def restart_with(cluster, limits, name):
     await trio.sleep(extent(3, 8))
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("before", "after"), extent([(SMALL, LARGE)], [(SMALL, LARGE), (LARGE, SMALL)]))
 async def test_members_with_different_limits(autojump_clock, before, after):
     """Whoever leads, batches fit their receiver, and a command is logged only if it fits every member (W1)."""
@@ -60,6 +61,7 @@ async def test_limit_of_a_member_that_is_down(autojump_clock):
         assert await leader.propose(BIG) == 1
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("snapshots", [True, False])
 async def test_limit_lowered_below_a_logged_entry(autojump_clock, snapshots):
     """The member gets a snapshot instead.  Without snapshots, an event says which limit to raise (W1, R9)."""

@@ -85,6 +85,7 @@ RECORDS = [slotted, validated, dataclass, named_tuple, model]
 FIELDS = [(bytes, b"a"), (datetime.date, DAY), (dict[Any, Any], {1: 2})]
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("make", "field"),
     extent([*zip([*RECORDS, typed_dict], FIELDS * 2, strict=True)], [*product([*RECORDS, typed_dict], FIELDS)]),

@@ -68,6 +68,7 @@ async def test_leader_that_lags_does_not_refuse(raft_cluster):
             await refused.wait()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("waits", [True, False])
 async def test_replaced_leader_does_not_refuse(raft_cluster, waits):
     """After a pause, its state is stale (C4)."""
@@ -94,6 +95,7 @@ async def test_refusal_needs_a_quorum(raft_cluster):
             await leader.propose(-1)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("raft_seed", seeds(1, 3))
 @pytest.mark.parametrize("successors", extent([[2, 0, 1, 2]], [[1], [2], [2, 0, 1, 2]]), ids=str)
 async def test_order_across_transfers(raft_cluster, successors, raft_seed):
@@ -118,6 +120,7 @@ async def test_order_across_transfers(raft_cluster, successors, raft_seed):
         assert indexes == sorted(indexes)
 
 
+@pytest.mark.soak
 async def test_checks_of_waiting_commands_do_not_add_up(raft_cluster):
     """Each check is quick, but together they take longer than an election timeout (K1)."""
     checks = []

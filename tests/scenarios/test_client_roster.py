@@ -148,6 +148,7 @@ async def test_ten_thousand_namespaces(raft_cluster):
 # ---------------------------------------------------------------------------------------------- the list
 
 
+@pytest.mark.soak
 async def test_operator_lists_the_clients_of_all_members(raft_cluster):
     """Also without a quorum.  A limited client cannot (A7)."""
     async with raft_cluster(Open, SETTINGS) as cluster, AsyncExitStack() as stack:

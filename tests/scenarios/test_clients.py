@@ -55,6 +55,7 @@ def running_stores(size: int = 3, **settings: object) -> AbstractAsyncContextMan
     return running_scenario(size, machine=Store, **settings)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("forwarding", [True, False])
 async def test_every_member_serves_clients(autojump_clock: object, forwarding: bool) -> None:
     """A client gets results, answers and refusals with their fields through every member, or finds the leader."""
@@ -74,6 +75,7 @@ async def test_every_member_serves_clients(autojump_clock: object, forwarding: b
         assert [len(node._server.sessions) for node in cluster.running()] == [0, 0, 0]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", seeds(1, 3))
 async def test_no_write_is_lost_or_applied_twice(autojump_clock: object, seed: int) -> None:
     """While members crash and the network fails, every write of a client is applied exactly once (C1)."""
@@ -150,6 +152,7 @@ async def test_client_leaves_a_member_with_a_hung_disk(autojump_clock: object, l
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_client_leaves_a_member_with_a_full_disk(autojump_clock: object) -> None:
     """If only the member that a client uses has no room, the others take its commands (X3)."""
     async with running_stores() as cluster:
@@ -180,6 +183,7 @@ async def test_large_messages_on_a_slow_link(autojump_clock: object) -> None:
             assert len(await client.query("long")) == 1_000_000
 
 
+@pytest.mark.soak
 async def test_every_call_ends(autojump_clock: object) -> None:
     """Without a cluster, calls end after ten seconds, and say why each member does not serve (X3)."""
     async with running_stores() as cluster:
@@ -213,6 +217,7 @@ async def test_calls_without_a_cluster_end_together(autojump_clock: object) -> N
         assert "refused" in client.why_not_connected
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("has_certificates", "reason"),
     [
@@ -240,6 +245,7 @@ async def test_number_of_clients_is_bounded(autojump_clock: object, has_certific
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_end_of_a_client(autojump_clock: object) -> None:
     """An exception leaves the block as it is; afterwards every call of the client ends at once (X1)."""
     async with running_stores() as cluster:
@@ -262,6 +268,7 @@ async def test_end_of_a_client(autojump_clock: object) -> None:
         assert [node.statistics().clients for node in cluster.running()] == [0, 0, 0]
 
 
+@pytest.mark.soak
 async def test_client_learns_the_voters(autojump_clock: object) -> None:
     """A client that knows only the first members learns of new ones, but not of learners, which may be far behind."""
     async with running_stores(5, start=False) as cluster:
@@ -296,6 +303,7 @@ async def test_client_sends_nothing_to_a_learner_that_is_cut_off(autojump_clock:
                 assert await client.propose(b"b") == 2
 
 
+@pytest.mark.soak
 async def test_refusal_by_apply_survives_a_lost_answer(autojump_clock: object) -> None:
     """A refusal that is in the log is final, so the repeated copy gets it, and not an unknown outcome (C1)."""
     async with running_stores() as cluster, client_of(cluster) as client, trio.open_nursery() as nursery:
@@ -382,6 +390,7 @@ class Unique(Store):
             raise Refused(1)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("transfers", extent([True], [False, True]))
 async def test_move_to_the_leader_repeats_no_command(autojump_clock: object, transfers: bool) -> None:
     """The client waits for the replies that are due before it moves (C1, C4)."""
@@ -408,6 +417,7 @@ async def test_move_to_the_leader_repeats_no_command(autojump_clock: object, tra
         assert len(leader.machine.commands) == 8 * 60
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", extent([2], range(3)))
 async def test_silent_member_is_left_within_two_seconds(autojump_clock: object, seed: int) -> None:
     """Also by a client that has no call under way (W3)."""

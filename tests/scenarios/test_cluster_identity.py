@@ -42,6 +42,7 @@ def admit_automatically(cluster):
     cluster.adjust_config = lambda config: attrs.evolve(config, admission="automatic")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("count", "has_leader"),
     [(1, False), pytest.param(2, True, marks=pytest.mark.soak), *extent([], [(1, True), (2, False), (3, True)])],
@@ -63,6 +64,7 @@ async def test_wiped_founders_rejoin(autojump_clock, count, has_leader):
         assert cluster.commands("n1") == [b"kept"]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("count", extent([1], [1, 2]))
 async def test_second_cluster_gives_way(autojump_clock, count):
     """A second cluster ends when the first reaches it, and cannot stop the first by adding its members (O3)."""
@@ -83,6 +85,7 @@ async def test_second_cluster_gives_way(autojump_clock, count):
             await assert_serves_nothing(cluster.nodes[name])
 
 
+@pytest.mark.soak
 async def test_lone_founder_finds_the_cluster_that_removed_it(autojump_clock):
     """Nobody dials a removed founder, but it asks the servers in ``join`` (O3)."""
     async with running_scenario(start=False) as cluster:
@@ -98,6 +101,7 @@ async def test_lone_founder_finds_the_cluster_that_removed_it(autojump_clock):
         await assert_serves_nothing(cluster.nodes["n1"])
 
 
+@pytest.mark.soak
 async def test_leftover_does_not_stop_a_rebuilt_cluster(autojump_clock):
     """A member of a cluster that was given up cannot be elected, so nobody gives way to it (O3)."""
     async with running_scenario(start=False) as cluster:
@@ -169,6 +173,7 @@ async def test_init_on_a_new_server(autojump_clock, living, is_cut_off):
         await cluster.write(leader, b"goes on")
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(
     "then",
     extent(["snapshot", "it is elected"], ["same leader", "next leader", "snapshot", "it is elected"]),
@@ -225,6 +230,7 @@ async def test_member_whose_log_diverged(autojump_clock, then):
         assert b"lost" in [command for _, command in cluster.stored("n1")]
 
 
+@pytest.mark.soak
 async def test_scale_up_with_empty_volumes(autojump_clock):
     """Removed servers that start with empty directories and the first list of members ask to join (O1)."""
     async with running_scenario(start=False) as cluster:
@@ -239,6 +245,7 @@ async def test_scale_up_with_empty_volumes(autojump_clock):
         await cluster.until(lambda: [member.role for member in leader.members.values()] == ["voter"] * 3)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("was_down", extent([True], [False, True]))
 async def test_scale_up_with_a_kept_volume(autojump_clock, was_down):
     """A removed server that is started again and again comes back by ``add_member``, and only by that (M6)."""
@@ -267,6 +274,7 @@ async def test_scale_up_with_a_kept_volume(autojump_clock, was_down):
         assert (leader.members[name].role, cluster.commands(name)) == ("voter", [b"meanwhile"])
 
 
+@pytest.mark.soak
 async def test_wait_that_has_begun_learns_of_a_refusal(autojump_clock):
     """``wait_leader`` raises IncarnationRefused also if it was called before the refusal (O1)."""
     async with running_scenario(heals=False) as cluster:

@@ -12,6 +12,7 @@ from tests.support.scenario import SavedJournal, running_scenario
 from trio_raft import CommandKey, SessionExpired
 
 
+@pytest.mark.soak
 async def test_key_outlives_client_and_leader(autojump_clock: object) -> None:
     """Neither other commands, nor closing the client, nor a new leader ends a key; members may use it too (C1)."""
     async with running_stores() as cluster:
@@ -45,6 +46,7 @@ async def test_key_outlives_all_members(autojump_clock: object) -> None:
             assert await session.propose(b"b", key=key.next()) == 2
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", seeds(1, 5))
 async def test_program_that_crashes_at_any_step(autojump_clock: object, seed: int) -> None:
     """A program that stores only its next key applies each command once, in order, although leaders fail too."""

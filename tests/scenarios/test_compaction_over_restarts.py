@@ -49,6 +49,7 @@ async def write(cluster, machine, count):
         await (await cluster.wait_leader()).propose(machine.put(TEXT))
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("threshold", THRESHOLDS)
 @pytest.mark.parametrize(
     ("machine", "size", "orderly"),
@@ -73,6 +74,7 @@ async def test_short_lives_add_up_to_a_threshold(autojump_clock, machine, size, 
         assert min(snapshot_indexes(cluster)) > 2 * WRITES
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("threshold", THRESHOLDS)
 async def test_a_start_counts_nothing_that_a_snapshot_covers(autojump_clock, threshold):
     async with running_cluster(Note, ClusterSettings(size=1, snapshots=THRESHOLDS[threshold], heals=False)) as cluster:

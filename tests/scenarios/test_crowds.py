@@ -65,6 +65,7 @@ async def test_handshakes_of_clients_do_not_end_each_other(autojump_clock, dials
         assert len(dials) == CLIENTS
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("is_killed", extent([True], [True, False]))
 async def test_crowd_follows_the_leadership_in_turns(autojump_clock, dials, is_killed):
     """All are soon served again, and by the new leader once they are busy.  Few of them dial at the same time."""
@@ -121,6 +122,7 @@ async def test_crowd_asks_seldom_for_a_leader(autojump_clock, dials, monkeypatch
             await all_served(clients)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("delay", "few", "relieves"), [(0.15, 0, True), (0.15, CLIENTS, False), (0.05, 0, False)])
 async def test_only_a_crowd_asks_slow_members_less_often(autojump_clock, dials, monkeypatch, delay, few, relieves):
     """Without TLS every dial succeeds, and the probes would take the CPU time that a new leader needs."""
@@ -207,6 +209,7 @@ async def cut_off(cluster):
     cluster.partition(cluster.ids, cluster.client_names)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(
     ("size", "fault", "few", "backs_off"),
     [
@@ -238,6 +241,7 @@ async def test_when_clients_back_off(autojump_clock, dials, monkeypatch, size, f
             await all_served(clients)
 
 
+@pytest.mark.soak
 async def test_crowd_is_back_within_30_seconds_of_a_long_hang(autojump_clock, dials, monkeypatch):
     monkeypatch.setattr("trio_raft.testing._world.network.BACKLOG", 1000)
     async with running_stores(1, max_clients=40 * CLIENTS) as cluster:
@@ -266,6 +270,7 @@ async def test_short_freeze_of_a_lone_node_costs_no_lock(raft_cluster, dials, mo
         await trio.sleep(5)  # A lost lock raises LeaseLost.
 
 
+@pytest.mark.soak
 async def test_frozen_member_does_not_keep_a_crowd_from_the_others(autojump_clock, dials):
     """The crowd has backed off from it while the others were out of reach."""
     async with running_stores(max_clients=CLIENTS) as cluster:
@@ -284,6 +289,7 @@ async def test_frozen_member_does_not_keep_a_crowd_from_the_others(autojump_cloc
             cluster.heal()
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("has_others", [True, False])
 async def test_crowd_behind_a_load_balancer(autojump_clock, dials, monkeypatch, has_others):
     """One frozen member is no reason to avoid the only address that leads to the others."""

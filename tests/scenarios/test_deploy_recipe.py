@@ -139,6 +139,7 @@ def paused(raft_cluster):
     return start
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("old", "new"), SAME_VERSION + HIGHER_VERSION)
 @pytest.mark.parametrize("order", extent([MEMBERS[::-1]], list(permutations(MEMBERS))), ids="-".join)
 @pytest.mark.parametrize("orderly", extent([True], [True, False]), ids="orderly={}".format)
@@ -151,6 +152,7 @@ async def test_members_restart_in_any_order(paused, old, new, order, orderly):
         await deploy.check_members()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("old", "new"), SAME_VERSION + HIGHER_VERSION)
 @pytest.mark.parametrize("settings", [{}, pytest.param({"snapshots": NO_SNAPSHOTS}, marks=pytest.mark.soak)])
 async def test_members_restart_together_and_later_members_get_the_same_state(paused, old, new, settings):
@@ -169,6 +171,7 @@ async def test_members_restart_together_and_later_members_get_the_same_state(pau
         await deploy.check_members()
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("old", "new"), HIGHER_VERSION)
 async def test_resume_does_not_overtake_the_switch(paused, old, new):
     async with paused(old) as deploy:

@@ -83,6 +83,7 @@ async def test_refusals_name_the_cause(autojump_clock):
         cluster.disks["n1"].mend()
 
 
+@pytest.mark.soak
 async def test_short_lack_costs_no_election(autojump_clock):
     async with running_scenario() as cluster:
         leader = await cluster.elected()
@@ -129,6 +130,7 @@ async def test_replay_waits(autojump_clock):
         await cluster.converged()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("settings", "prefix"), [({"limits": SMALL_MEMORY}, "log-"), ({"snapshots": SNAPSHOTS}, "snapshot-")]
 )
@@ -148,6 +150,7 @@ async def test_leader_that_cannot_read_for_a_follower(autojump_clock, settings, 
         assert len(cluster.running()) == 3
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("operation", OPENING)
 async def test_install_waits(autojump_clock, operation):
     """Receiving, publishing and restoring a snapshot each open something."""
@@ -168,6 +171,7 @@ async def test_install_waits(autojump_clock, operation):
         assert cluster.machines[name].restored
 
 
+@pytest.mark.soak
 async def test_restore_that_opens_a_file_is_repeated(autojump_clock):
     failures = [OSError(errno.EMFILE, "Too many open files")]
 

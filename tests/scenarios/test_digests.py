@@ -33,6 +33,7 @@ def spoil(cluster, name, error=1):
     cluster.nodes[name].machine.error = error
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("victim", extent(["leader"], ["follower", "leader"]))
 async def test_diverged_member_is_named_until_it_is_rebuilt(autojump_clock, victim):
     """The leader finds it by itself, and says so once (V1)."""
@@ -57,6 +58,7 @@ async def test_diverged_member_is_named_until_it_is_rebuilt(autojump_clock, vict
         assert [node.statistics().diverged for node in cluster.running()] == [{}, {}, {}]
 
 
+@pytest.mark.soak
 async def test_verify(autojump_clock):
     """Any member compares at once (V1)."""
     async with comparing(5) as (cluster, leader):
@@ -98,6 +100,7 @@ async def test_tie_raises_no_alarm_for_one_that_had_the_majority(autojump_clock)
         assert [event.member for event in cluster.seen(leader.node_id, ReplicaDiverged)] == [wrong]
 
 
+@pytest.mark.soak
 async def test_other_state_version_is_not_compared(autojump_clock):
     class Next(Compared):
         state_version = Compared.state_version + 1
@@ -125,6 +128,7 @@ async def test_comparisons_at_the_same_time(raft_cluster):
                 nursery.start_soon(verify, node)
 
 
+@pytest.mark.soak
 async def test_idle_cluster_writes_no_marks(raft_cluster):
     async with raft_cluster(Compared) as cluster:
         leader, _ = await begin(cluster)
@@ -223,6 +227,7 @@ EQUAL = {
 }
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("machine", "threshold"),
     extent([("stored in thread", 5)], [*product(EQUAL, [5, 1000])]),

@@ -38,6 +38,7 @@ async def outcome_of(node: Node, command: bytes, *, within: float) -> str:
 # ---------------------------------------------------------------------------------------------- slow
 
 
+@pytest.mark.soak
 async def test_slow_disks_cause_no_election(autojump_clock: object) -> None:
     """Slow syncs below ``disk_stall_timeout`` delay writes and cause no election (K1)."""
     async with running_scenario() as cluster:
@@ -65,6 +66,7 @@ async def test_slow_disk_of_one_follower(autojump_clock: object) -> None:
         assert (await cluster.converged()) is leader
 
 
+@pytest.mark.soak
 async def test_slow_disk_of_the_leader(autojump_clock: object) -> None:
     """The leader writes to its disk in parallel with replication, and writes share its syncs (K1)."""
     async with running_scenario() as cluster:
@@ -199,6 +201,7 @@ async def test_stalled_followers_acknowledge_nothing(autojump_clock: object) -> 
         assert cluster.commands(leader.node_id) == [b"a"]
 
 
+@pytest.mark.soak
 async def test_stalled_follower_does_not_campaign(autojump_clock: object) -> None:
     """A server whose write hangs neither campaigns nor votes (E2, E10)."""
     async with running_scenario() as cluster:
@@ -223,6 +226,7 @@ async def test_stalled_follower_does_not_campaign(autojump_clock: object) -> Non
         await cluster.converged()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("role", ["leader", pytest.param("follower", marks=pytest.mark.soak)])
 async def test_stalled_disk_bounds_every_call(autojump_clock: object, role: str) -> None:
     """Every call on a server with a hung disk ends in bounded time (X3)."""
@@ -284,6 +288,7 @@ async def test_crash_between_queue_and_sync(autojump_clock: object) -> None:
             await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_crash_of_all_between_queue_and_sync(autojump_clock: object) -> None:
     """A power cut of all servers at any moment loses no acknowledged write (S1, S11)."""
     for seed in seeds(1, 10):
@@ -351,6 +356,7 @@ async def test_failed_write_of_a_follower(autojump_clock: object) -> None:
         await cluster.write(leader, b"b")
 
 
+@pytest.mark.soak
 async def test_failed_read_of_the_leader(autojump_clock: object) -> None:
     """A leader that cannot read its log to send it to a follower ends with StorageError (R9, R13)."""
     limits = limits_with(log_memory_bytes=1)
@@ -404,6 +410,7 @@ async def fill_disks(cluster: Scenario, leader: Node, *names: str) -> list[str]:
     return outcomes
 
 
+@pytest.mark.soak
 async def test_full_disk_of_the_leader(autojump_clock: object) -> None:
     """A leader whose disk is full steps down, and does not campaign until there is room (S2)."""
     async with running_scenario() as cluster:
@@ -425,6 +432,7 @@ async def test_full_disk_of_the_leader(autojump_clock: object) -> None:
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_full_disks_of_all(autojump_clock: object) -> None:
     """With all disks full no command is accepted, and the cluster continues by itself when there is room (S2, X3)."""
     async with running_scenario() as cluster:

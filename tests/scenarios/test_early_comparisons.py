@@ -85,6 +85,7 @@ def trial_steps(monkeypatch):
     return steps
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("write_after", [0, 2])
 @pytest.mark.parametrize(("orderly", "in_thread"), [(True, False), (False, False), (True, True)])
 async def test_a_forgotten_pause_fences_the_first_member(raft_cluster, orderly, in_thread, write_after):
@@ -97,6 +98,7 @@ async def test_a_forgotten_pause_fences_the_first_member(raft_cluster, orderly, 
         assert [follower] == [each.member for each in (await leader.status()).problems if each.code == "fenced"]
 
 
+@pytest.mark.soak
 async def test_a_correct_rolling_deploy_fences_nobody(raft_cluster):
     async with started(raft_cluster) as (cluster, _, _):
         client = cluster.client()
@@ -107,6 +109,7 @@ async def test_a_correct_rolling_deploy_fences_nobody(raft_cluster):
             assert (await cluster.nodes[name].status()).health == "healthy"
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("interval", "expected"), [(10, 2), (11, 0)])
 async def test_a_small_class_is_compared_twice_unless_the_interval_was_raised(raft_cluster, interval, expected):
     async with started(raft_cluster, timeouts=trio_raft.Timeouts(verify_interval=interval)) as (
@@ -118,6 +121,7 @@ async def test_a_small_class_is_compared_twice_unless_the_interval_was_raised(ra
         assert expected == await comparisons(leader, after=cluster.deploy(Second, follower, orderly=True))
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(
     ("old", "new"),
     [(First, First), (Second, Second), (OLD, NEW), (release(1, has_own_digest=True), release(2, has_own_digest=True))],
@@ -136,6 +140,7 @@ async def test_a_pause_gets_no_further_digest(raft_cluster, trial_steps):
         assert not trial_steps
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("orderly", [True, False], ids=["snapshot", "no snapshot"])
 async def test_a_large_class_is_not_compared(raft_cluster, orderly, trial_steps):
     async with started(raft_cluster) as (cluster, leader, follower):
@@ -144,6 +149,7 @@ async def test_a_large_class_is_not_compared(raft_cluster, orderly, trial_steps)
         assert len(trial_steps) <= early_comparison.CHEAP_STEPS
 
 
+@pytest.mark.soak
 async def test_a_state_that_grows_after_the_first_comparison_gets_no_second(raft_cluster):
     async with started(raft_cluster) as (cluster, leader, follower):
         await cluster.deploy(Second, follower, orderly=True)
@@ -152,6 +158,7 @@ async def test_a_state_that_grows_after_the_first_comparison_gets_no_second(raft
         assert await comparisons(leader, 2) == 0
 
 
+@pytest.mark.soak
 async def test_a_member_that_lags_does_not_judge_by_its_small_state(raft_cluster):
     async with started(raft_cluster) as (cluster, leader, follower):
         await cluster.deploy(Second, follower, orderly=True)
@@ -162,6 +169,7 @@ async def test_a_member_that_lags_does_not_judge_by_its_small_state(raft_cluster
         assert await comparisons(leader, 4) == 0
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("is_known", [True, False])
 async def test_a_small_state_that_is_slow_to_hash_is_not_compared(raft_cluster, is_known, trial_steps, monkeypatch):
     """After a crash, the check of the replay has shown the cost, so the member does not even try."""

@@ -90,6 +90,7 @@ async def test_every_leader_crashes_in_turn(autojump_clock: object) -> None:
         assert len(cluster.written) == 100
 
 
+@pytest.mark.soak
 async def test_minority_keeps_its_term(autojump_clock: object) -> None:
     """Servers without a majority of pre-votes never increment their term (E8)."""
     async with running_scenario(5) as cluster:

@@ -159,6 +159,7 @@ async def test_leadership_is_transferred_from_a_follower(autojump_clock: object)
 # ---------------------------------------------------------------------------------------------- few messages
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("callers", extent([1024], [64, 1024]))
 async def test_concurrent_commands_share_frames(autojump_clock: object, callers: int) -> None:
     """The commands of many callers leave in few frames, and all get their own results."""
@@ -209,6 +210,7 @@ async def read_one(node: Node) -> None:
     assert await node.read(len_of) == 1
 
 
+@pytest.mark.soak
 async def test_local_and_forwarded_commands_take_turns(autojump_clock: object) -> None:
     """Without room, the leader serves its own callers and those of a follower in the order in which they came (X5)."""
     async with running_scenario(limits=limits_with(pending_bytes=1000)) as cluster:
@@ -303,6 +305,7 @@ async def test_next_leader_while_the_old_one_is_dialled(autojump_clock: object) 
             await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_command_without_a_leader_goes_to_the_next(autojump_clock: object) -> None:
     """A command that no leader has taken waits for the next one, within the same call (C3)."""
     async with running_scenario(5) as cluster:
@@ -358,6 +361,7 @@ async def test_deposed_leader_asks_the_new_one(autojump_clock: object) -> None:
             assert found.count([b"after"]) == len(found)
 
 
+@pytest.mark.soak
 async def test_leader_that_is_found_too_late(autojump_clock: object) -> None:
     """NoLeader always has a reason, also if the caller's time ends just when the leader is found (X3)."""
     async with running_scenario() as cluster:
@@ -438,6 +442,7 @@ async def test_follower_that_cannot_apply(autojump_clock: object, call: str) -> 
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_cancelled_callers_leave_nothing_behind(autojump_clock: object) -> None:
     """After a cancel, neither the follower nor the leader goes on with the call."""
     async with running_scenario() as cluster:

@@ -18,6 +18,7 @@ class InThread(SavedJournal):
     runs_in_thread = True
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("size", extent([3], [1, 3]))
 async def test_a_hung_apply_is_named_in_place_of_the_lag(autojump_clock, size):
     async with running_scenario(size, machine=InThread) as cluster:
@@ -69,6 +70,7 @@ async def test_a_close_waits_for_a_hung_thread_only_once(autojump_clock):
         assert trio.current_time() - began < 1.25 * trio_raft.Timeouts().close_timeout
 
 
+@pytest.mark.soak
 async def test_a_hung_restore_is_named(autojump_clock):
     """Every machine is restored in a thread."""
     async with running_scenario(machine=SavedJournal) as cluster:
@@ -85,6 +87,7 @@ async def test_a_hung_restore_is_named(autojump_clock):
         await until_status(leader, "healthy")
 
 
+@pytest.mark.real_clock
 async def test_a_hung_read_is_named_although_its_caller_has_given_up(tmp_path):
     """With a real thread, because a simulated one cannot block."""
     has_begun, released = threading.Event(), threading.Event()

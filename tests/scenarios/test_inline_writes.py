@@ -89,6 +89,7 @@ async def test_a_short_hang_of_the_leader_causes_no_election(autojump_clock):
         assert (await cluster.converged(), leader.term) == (leader, term)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seconds", [0.04, 0.3])
 async def test_a_disk_that_turns_slow_blocks_the_loop_once(autojump_clock, seconds):
     """Then the thread writes, until the disk is quick again."""
@@ -103,6 +104,7 @@ async def test_a_disk_that_turns_slow_blocks_the_loop_once(autojump_clock, secon
         await hang(cluster, leader, leader.node_id)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("command", [b"short", bytes(16 << 10)], ids=["inline", "in the thread"])
 async def test_after_one_slow_write_the_thread_writes_for_some_seconds(autojump_clock, command):
     """However many quick ones follow, because a disk that stutters would block the loop again and again."""

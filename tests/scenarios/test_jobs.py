@@ -54,6 +54,7 @@ def run_jobs(
     return runs
 
 
+@pytest.mark.soak
 async def test_job_follows_the_leadership(autojump_clock: object) -> None:
     """One job runs at a time, on the leader, with a higher token after each transfer."""
     async with running_scenario() as cluster, trio.open_nursery() as nursery:
@@ -127,6 +128,7 @@ async def test_next_job_waits_for_the_cleanup_of_the_last(autojump_clock: object
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.soak
 async def test_job_that_does_not_end_costs_the_leadership(autojump_clock: object) -> None:
     """If a server leads again and its earlier job has not ended in time, it lets another server lead."""
     async with running_scenario() as cluster:
@@ -174,6 +176,7 @@ async def test_check_after_a_pause(autojump_clock: object) -> None:
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", seeds(1, 8))
 async def test_job_of_a_leader_that_is_cut_off(autojump_clock: object, seed: int) -> None:
     """``check`` fails before another server can lead, whatever the old leader knows (Q5)."""

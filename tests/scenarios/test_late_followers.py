@@ -60,6 +60,7 @@ async def test_a_late_follower_stores_many_entries_at_once(autojump_clock):
         assert [journal.durable_index for journal in journals] == [leader.commit_index] * 2
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(
     ("size", "fault"), [(3, "pause"), (3, "partition"), (3, "hanging disk"), (3, "kill"), (5, "pause")]
 )
@@ -112,6 +113,7 @@ async def test_a_follower_with_callers_is_not_late(autojump_clock, call):
             assert all(peer.match_index >= leader.commit_index - 1 for peer in leader.statistics().peers.values())
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", seeds(1, 200))
 async def test_streams_under_faults(autojump_clock, seed):
     """The simulator checks its invariants, and that each acknowledged write reaches every disk."""

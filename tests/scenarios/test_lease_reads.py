@@ -20,6 +20,7 @@ async def read(node: Node) -> list[bytes]:
     return await node.read(lambda machine: list(machine.commands), consistency="lease")
 
 
+@pytest.mark.soak
 async def test_lease_read_asks_nobody(autojump_clock: object) -> None:
     """After the first read, reads take no time, and no heartbeat carries a round for them."""
     async with running_scenario(forwarding=False) as cluster:
@@ -88,6 +89,7 @@ async def test_no_lease_after_a_pause(autojump_clock: object) -> None:
                 await read(old)
 
 
+@pytest.mark.soak
 async def test_promise_outlasts_the_process(autojump_clock: object) -> None:
     """Voters that promised a lease wait for its end, also if the leader's process is gone; others do not (Q2)."""
     for uses_leases in (False, True):

@@ -53,6 +53,7 @@ def stamps_of(story, seed):
     return run(main, seed=seed)
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("seed", seeds(1, 2))
 @pytest.mark.parametrize(
     ("story", "error"),
@@ -85,6 +86,7 @@ def test_lease_lasts_as_promised(story, error, seed):
         assert [stamp for sent, stamp, seen in stamps if not sent - error <= stamp <= seen + error] == []
 
 
+@pytest.mark.soak
 async def test_log_time_meets_dates_that_were_set(raft_cluster):
     """The leader warns once, and log time reaches the new date (C2)."""
     async with raft_cluster(Stamps) as cluster:

@@ -86,6 +86,7 @@ def logged(caplog):
 # ---------------------------------------------------------------------------------------------- sessions
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("kind", extent([StoredInThread], [Counts, InThread, Stored, StoredInThread]))
 async def test_session_keeps_its_owner(raft_cluster, kind):
     """After a restart from the log, the installation of a snapshot, and a restart from that (A7, C1)."""
@@ -279,6 +280,7 @@ async def test_commands_of_a_reader_never_reach_the_machine(raft_cluster):
         assert await client.query("shop/a") == 0
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(
     "block",
     [
@@ -330,6 +332,7 @@ async def refusal_of(cluster, certificate, sender, purpose):
     return ""
 
 
+@pytest.mark.soak
 async def test_limited_certificate_is_only_a_client(raft_cluster):
     """It cannot be a member, join, forward or ask for the status, even if its namespace has a member's name (A7)."""
     async with raft_cluster(Counts, SETTINGS) as cluster:

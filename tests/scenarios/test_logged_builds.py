@@ -56,6 +56,7 @@ async def test_deleted_files_let_no_edit_replay_a_call(open_shop, size):
         assert await sales(cluster) == {0: 1}
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("program", ["class", "database"])
 async def test_a_new_term_lifts_no_refusal_before_the_stored_snapshot_is_restored(open_shop, program):
     old, new = edit_of(program)
@@ -75,6 +76,7 @@ async def test_a_new_term_lifts_no_refusal_before_the_stored_snapshot_is_restore
         assert await sales(cluster) == {0: 1, 1: 1}
 
 
+@pytest.mark.soak
 async def test_a_member_that_never_ran_the_replaced_build_knows_a_false_rollback(open_shop):
     """n3 holds the switch back.  n2 begins anew with a snapshot from after the last term of the replaced build."""
     async with open_shop() as cluster:
@@ -96,6 +98,7 @@ async def test_a_member_that_never_ran_the_replaced_build_knows_a_false_rollback
         assert 2 not in cluster.machines["n2"].sales.values()
 
 
+@pytest.mark.soak
 async def test_a_start_looks_at_each_term_only_a_few_times(open_shop, monkeypatch):
     terms = 40
     async with open_shop(size=1) as cluster:
@@ -174,6 +177,7 @@ def test_mixed_code_names_the_members_to_restart(builds, step):
 # ------------------------------------------------------------------------------------ entries before format 6
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("program", ["class", "database"])
 async def test_a_follower_gets_no_unnamed_call_of_an_earlier_build(unnamed, open_shop, program):
     """All members get a new release and an edit at once, and n3 has missed the last call."""

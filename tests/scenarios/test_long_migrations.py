@@ -85,6 +85,7 @@ async def migrating(old, new, *, size=3, trial=0, leader=0, followers=0, next_co
             cluster.workers[member].mend()
 
 
+@pytest.mark.gate_cases(1)
 @both_kinds
 @pytest.mark.parametrize("size", extent([3], [1, 3]))
 async def test_calls_outlast_a_long_trial_and_migration_under_one_leader(autojump_clock, old, new, command, size):
@@ -101,6 +102,7 @@ async def test_calls_outlast_a_long_trial_and_migration_under_one_leader(autojum
         assert term == leader.statistics().term
 
 
+@pytest.mark.gate_cases(1)
 @both_kinds
 async def test_a_leader_that_hangs_in_a_migration_yields_to_one_that_has_finished(autojump_clock, old, new, command):
     """Its excuse lasts as long as the followers' migrations (E13)."""
@@ -112,6 +114,7 @@ async def test_a_leader_that_hangs_in_a_migration_yields_to_one_that_has_finishe
         assert leader is not await cluster.wait_leader()
 
 
+@pytest.mark.soak
 async def test_a_command_that_hangs_right_after_the_switch_has_no_excuse(autojump_clock):
     """The command waits during the trial, so it commits together with the switch (E13)."""
     async with migrating(Shop, NewShop, trial=0.5, followers=math.inf, next_command=math.inf) as (_, leader):
@@ -119,6 +122,7 @@ async def test_a_command_that_hangs_right_after_the_switch_has_no_excuse(autojum
             await leader.propose(Shop.order())
 
 
+@pytest.mark.soak
 async def test_a_disk_that_hangs_before_the_migration_has_no_excuse(autojump_clock):
     """The leader cannot save its note of the switch (E13)."""
     async with migrating(Shop, NewShop, trial=0.5, followers=math.inf) as (cluster, leader):

@@ -19,6 +19,7 @@ def set_round_trip(cluster, seconds, only=None):
             cluster.network.set_delay(source, target, seconds / 2)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("seconds", "advised"), [pytest.param(0.55, 3, marks=pytest.mark.soak), (1.5, 8)])
 async def test_errors_log_and_status_name_the_time_and_the_settings(autojump_clock, seconds, advised):
     """With 1.5 s, no dial gets as far as the handshake."""
@@ -38,6 +39,7 @@ async def test_errors_log_and_status_name_the_time_and_the_settings(autojump_clo
         await until_status(node, "healthy")
 
 
+@pytest.mark.soak
 async def test_the_advised_settings_work(autojump_clock):
     timeouts = Timeouts(heartbeat_timeout=3, election_timeout=3, dial_timeout=3)
     async with running_scenario(timeouts=timeouts) as cluster:
@@ -51,6 +53,7 @@ async def test_the_advised_settings_work(autojump_clock):
         assert not any(cluster.seen(name, NetworkSlow) for name in cluster.ids)
 
 
+@pytest.mark.soak
 async def test_one_distant_member_is_named(autojump_clock):
     async with running_scenario() as cluster:
         leader = await cluster.elected()
@@ -75,6 +78,7 @@ async def test_a_leader_that_hears_distant_followers_reports_no_outage(autojump_
         set_round_trip(cluster, 0.001)
 
 
+@pytest.mark.soak
 async def test_a_pause_or_a_partition_is_no_slow_network(autojump_clock):
     async with running_scenario() as cluster:
         leader = await cluster.elected()
@@ -90,6 +94,7 @@ async def test_a_pause_or_a_partition_is_no_slow_network(autojump_clock):
         assert not any(cluster.seen(name, NetworkSlow) for name in cluster.ids)
 
 
+@pytest.mark.soak
 async def test_the_clients_of_distant_members_are_listed(autojump_clock):
     timeouts = Timeouts(heartbeat_timeout=6, election_timeout=6, dial_timeout=6)
     async with running_scenario(timeouts=timeouts, max_clients=10) as cluster:
@@ -115,6 +120,7 @@ async def test_a_distant_leader_hands_over_before_it_closes(autojump_clock):
         await cluster.until(lambda: any(each.leadership for each in cluster.servers()), "a successor", within=0.4)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("close_timeout", [0.4, 2])
 async def test_a_distant_successor_gets_half_of_close_timeout(autojump_clock, close_timeout):
     async with running_scenario(timeouts=Timeouts(close_timeout=close_timeout)) as cluster:
@@ -126,6 +132,7 @@ async def test_a_distant_successor_gets_half_of_close_timeout(autojump_clock, cl
         set_round_trip(cluster, 0.001)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("other", ["busy", "dead", "distant"])
 async def test_a_busy_successor_does_not_count_as_distant(autojump_clock, other):
     async with running_scenario() as cluster:

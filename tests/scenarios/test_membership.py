@@ -44,6 +44,7 @@ async def wait_until(cluster: Scenario, condition: Callable[[], bool]) -> None:
     await cluster.until(condition, within=30)
 
 
+@pytest.mark.soak
 async def test_add_a_voter(autojump_clock: object) -> None:
     """A new server receives the log, and then counts for majorities (M1, M2, M4)."""
     async with running_scenario(4, start=False) as cluster:
@@ -99,6 +100,7 @@ async def test_founder_that_names_only_itself(autojump_clock: object) -> None:
         assert "Set address to its own host:port, and list the addresses of n2" in str(event)
 
 
+@pytest.mark.soak
 async def test_founder_that_joins_only_itself(autojump_clock: object) -> None:
     """A founder whose ``join`` names only itself is warned, and without its data it says what is missing (O1)."""
     async with running_scenario(start=False) as cluster:
@@ -130,6 +132,7 @@ async def test_founder_that_joins_only_itself(autojump_clock: object) -> None:
         await wait_until(cluster, lambda: all(voters(node) == THREE for node in cluster.running()))
 
 
+@pytest.mark.soak
 async def test_members_on_the_server_that_was_called(autojump_clock: object) -> None:
     """When a change of the members returns, the server that was called knows it, also if it has just started."""
     async with running_scenario(4, start=False) as cluster:
@@ -143,6 +146,7 @@ async def test_members_on_the_server_that_was_called(autojump_clock: object) -> 
         assert voters(cluster.nodes[name]) == ["n1", "n2", "n3", "n4"]
 
 
+@pytest.mark.soak
 async def test_add_before_it_is_started(autojump_clock: object) -> None:
     """``add_member`` waits for a server that is not started yet, and says so once."""
     async with running_scenario(4, start=False) as cluster:
@@ -155,6 +159,7 @@ async def test_add_before_it_is_started(autojump_clock: object) -> None:
         assert voters(leader) == ["n1", "n2", "n3", "n4"]
 
 
+@pytest.mark.soak
 async def test_remove_a_follower(autojump_clock: object) -> None:
     """A removed server stops with Removed, also when it is started again; the others go on (M6)."""
     async with running_scenario(3) as cluster:
@@ -189,6 +194,7 @@ async def test_remove_member_returns_whether_there_was_such_a_member(autojump_cl
         assert await cluster.nodes[node.node_id].remove_member(leaving.node_id) is False
 
 
+@pytest.mark.soak
 async def test_remove_member_returns_true_if_the_next_leader_finds_the_work_done(autojump_clock: object) -> None:
     async with running_scenario(size=5) as cluster:
         leader = await cluster.elected()
@@ -267,6 +273,7 @@ async def test_replace_every_member(autojump_clock: object) -> None:
         await cluster.converged()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("restarts", extent([True], [False, True]))
 async def test_return_with_an_empty_disk(autojump_clock: object, restarts: bool) -> None:
     """A member that lost its disk is readmitted by itself, as a learner first (M6, O1)."""
@@ -310,6 +317,7 @@ async def test_return_when_the_settings_are_outdated(autojump_clock: object) -> 
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_return_without_a_majority(autojump_clock: object) -> None:
     """If most members have lost their disks, nobody returns, and the refusal names the way out (O1)."""
     async with running_scenario(3, heals=False) as cluster:
@@ -324,6 +332,7 @@ async def test_return_without_a_majority(autojump_clock: object) -> None:
             await cluster.nodes["n2"].wait_leader()
 
 
+@pytest.mark.soak
 async def test_changes_survive_a_restart_of_all(autojump_clock: object) -> None:
     """The configuration is in the log, whatever the settings say (M3)."""
     async with running_scenario(5, start=False) as cluster:
@@ -450,6 +459,7 @@ ENDS: dict[str, tuple[Expected, Callable[[Scenario, Node], Awaitable[object]]]] 
 }
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("how", ENDS)
 async def test_change_that_cannot_finish(autojump_clock: object, how: str) -> None:
     """A call that waits for a change ends when this leader cannot finish it any more (X1, X2, X3)."""
@@ -527,6 +537,7 @@ async def test_member_moves_in_a_joint_configuration(autojump_clock, monkeypatch
         assert recorded(leader) == {name: cluster.address(name) for name in cluster.ids if name != old}
 
 
+@pytest.mark.soak
 async def test_all_members_move(autojump_clock: object) -> None:
     """All machines get new addresses, some of them those of others: with new settings the cluster goes on (M6)."""
     async with running_scenario(4, start=False) as cluster:
@@ -609,6 +620,7 @@ async def start_automatic(cluster: Scenario) -> Node:
     return await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_automatic_admission(autojump_clock: object) -> None:
     """With automatic admission new servers become voters up to the set number, and then learners (O1).
 
@@ -732,6 +744,7 @@ async def test_original_directory_after_its_place_was_taken(autojump_clock: obje
 SNAPSHOTS = trio_raft.Snapshots(threshold_entries=5, trailing_entries=1)
 
 
+@pytest.mark.soak
 async def test_learner(autojump_clock: object) -> None:
     """A learner receives everything, from a snapshot on, and never campaigns; once promoted it can win (M4, E7)."""
     async with running_scenario(4, start=False, snapshots=SNAPSHOTS) as cluster:
@@ -1007,6 +1020,7 @@ async def test_second_server_with_the_id_of_a_member(autojump_clock: object) -> 
             await cluster.write(leader, b"after")
 
 
+@pytest.mark.soak
 async def test_copy_of_a_member_elsewhere(autojump_clock: object) -> None:
     """A copy of a member's data at another address does not change the member's address, again and again (S12, M6)."""
     async with running_scenario(5, start=False) as cluster:

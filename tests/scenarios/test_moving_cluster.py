@@ -57,6 +57,7 @@ async def replace_all_voters(cluster):
     await cluster.until(lambda: all(each.node_id in new for each in cluster.servers()), "the end of the old members")
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("size", [1, 3])
 async def test_client_follows(autojump_clock, size):
     async with running_cluster(Tally, attrs.evolve(SETTINGS, size=size)) as cluster, cluster.open_client() as client:
@@ -65,6 +66,7 @@ async def test_client_follows(autojump_clock, size):
         assert await client.propose(Tally.add()) == 2
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("size", [1, 3])
 async def test_store_follows_and_keeps_its_lock(autojump_clock, size):
     async with (
@@ -78,6 +80,7 @@ async def test_store_follows_and_keeps_its_lock(autojump_clock, size):
         assert await store.add("count", 1) == 2
 
 
+@pytest.mark.soak
 async def test_follower_names_a_new_voter_at_once(autojump_clock):
     async with running_cluster(Tally, SETTINGS) as cluster:
         leader = await cluster.wait_leader()
@@ -93,6 +96,7 @@ async def test_follower_names_a_new_voter_at_once(autojump_clock):
             assert (follower, set(cluster.ids)) in beats
 
 
+@pytest.mark.soak
 async def test_changes_of_the_members_do_not_flood_clients(autojump_clock):
     async def count_beats(seconds):
         await next_beat(beats)

@@ -10,6 +10,8 @@ from trio_raft._server.requests import client_service
 from trio_raft.store import StoreMachine, connect_store, open_store, use_store
 from trio_raft.testing import ClusterSettings, Latency, running_cluster
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.fixture
 def _first_check_fails(monkeypatch):
@@ -24,6 +26,7 @@ def _first_check_fails(monkeypatch):
     monkeypatch.setattr(client_service, "find_read_index", find_read_index)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.usefixtures("_first_check_fails")
 @pytest.mark.parametrize("only_reads", [True, False])
@@ -51,6 +54,7 @@ async def test_a_client_refuses_an_old_copy_and_a_new_client_uses_it(tmp_path, h
                 assert (await new.get("count")).value == 0
 
 
+@pytest.mark.soak
 async def test_a_follower_that_lags_is_not_taken_for_an_old_copy(autojump_clock):
     async with running_cluster(StoreMachine, ClusterSettings(max_clients=5, heals=False)) as cluster:
         leader = (await cluster.wait_leader()).node_id

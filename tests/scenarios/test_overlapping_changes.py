@@ -315,6 +315,7 @@ async def promote_unnoticed(cluster: Scenario, leader: Node) -> None:
     await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_voter_that_missed_its_promotion(autojump_clock: object) -> None:
     """A server that believes that it is a learner gives the vote that the next leader needs (E7)."""
     async with running_scenario(4, start=False) as cluster:

@@ -215,6 +215,7 @@ async def test_cut_between_two_followers(autojump_clock: object) -> None:
         assert len(cluster.leaders_by_term()) == 1
 
 
+@pytest.mark.soak
 async def test_two_halves_share_one_server(autojump_clock: object) -> None:
     """Two halves that share only one server elect a leader that reaches a majority, and keep it (E5, E9)."""
     for seed in seeds(1, 3):

@@ -56,6 +56,7 @@ def record_transfers(monkeypatch, *, error=None):
     return times
 
 
+@pytest.mark.soak
 async def test_it_leads_after_a_wait_and_the_next_wait_is_longer(preferring):
     async with preferring() as (cluster, leader, name):
         for wait in (30, 60):
@@ -80,6 +81,7 @@ async def test_not_to_a_member_that_keeps_failing(preferring, monkeypatch):
         assert (cluster.leader().node_id, len(transfers)) == (name, 1)
 
 
+@pytest.mark.soak
 async def test_not_to_a_member_that_lags(preferring, monkeypatch):
     """It answers heartbeats, but still restores a snapshot."""
     transfers = record_transfers(monkeypatch)

@@ -207,6 +207,7 @@ async def expect_rejection(call, *arguments):
         await call(*arguments)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", [0, 2])
 def test_rejected_entries_under_faults_keep_the_replicas_equal(seed):
     """``make soak`` runs 500 seeds."""

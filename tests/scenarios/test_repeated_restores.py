@@ -184,6 +184,7 @@ async def test_lower_id_comes_while_the_other_is_undecided(open_site, autojump_c
         assert await site.serving() == ["n2"]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("how", extent(["import"], WAYS))
 async def test_meeting_later(open_site, autojump_clock, how):
     """All have served, so none is quarantined, and the status fails until one is left."""
@@ -203,6 +204,7 @@ async def test_meeting_later(open_site, autojump_clock, how):
         await site.keep("n3")
 
 
+@pytest.mark.soak
 async def test_meeting_after_both_have_grown(open_site, autojump_clock):
     async with open_site() as site:
         await site.make("restore", "n1", "n2")
@@ -270,6 +272,7 @@ async def test_join_has_other_names_for_the_members(open_site, autojump_clock, m
         assert not [each for each in dialled if ".example" in each]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("there", "settling", "counting", "most_dials", "finding"),
     [("drill", 3, 65, 2, 61), ("closed", 3, 30, 31, 2), ("closed", 62, 65, 2, 61), ("silent", 122, 65, 2, 62)],

@@ -249,6 +249,7 @@ async def test_largest_command_in_a_session(autojump_clock: object) -> None:
         limits_with(max_command_bytes=20_000, max_batch_bytes=20_000, max_frame_body=frame - 8)
 
 
+@pytest.mark.soak
 async def test_session_across_leaders(autojump_clock: object) -> None:
     """Tasks share a session while leaders crash: each command is applied once, and each caller gets its result (C1)."""
     async with running_scenario() as cluster:

@@ -66,6 +66,7 @@ async def assert_nothing_is_kept(cluster, leader):
     assert not [each for each in server.leadership.followers.values() if each.offer and each.offer.reader]
 
 
+@pytest.mark.soak
 async def test_a_hiccup_loses_no_byte_and_status_names_the_disk(raft_cluster):
     async with raft_cluster(Rows, SETTINGS) as cluster:
         leader = await fill(cluster)
@@ -83,6 +84,7 @@ async def test_a_hiccup_loses_no_byte_and_status_names_the_disk(raft_cluster):
         await until_status(leader, "healthy")
 
 
+@pytest.mark.soak
 async def test_one_failed_store_is_not_the_leaders_and_leaves_nothing(raft_cluster):
     """The member then gets the log instead, which is still there (N7)."""
     async with raft_cluster(Rows, SETTINGS) as cluster:
@@ -95,6 +97,7 @@ async def test_one_failed_store_is_not_the_leaders_and_leaves_nothing(raft_clust
         await assert_nothing_is_kept(cluster, leader)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("disk", ["same", "old copy"])
 async def test_lasting_refusals_show_in_status_and_in_the_leaders_log(raft_cluster, disk):
     async with raft_cluster(Rows, SETTINGS) as cluster:
@@ -115,6 +118,7 @@ async def test_lasting_refusals_show_in_status_and_in_the_leaders_log(raft_clust
         cluster.repair()
 
 
+@pytest.mark.soak
 async def test_a_refusal_during_a_stall_is_logged_too(raft_cluster):
     async with raft_cluster(Rows, SETTINGS) as cluster:
         leader = await fill(cluster)
@@ -135,6 +139,7 @@ async def test_a_refusal_during_a_stall_is_logged_too(raft_cluster):
         cluster.repair()
 
 
+@pytest.mark.soak
 async def test_a_slow_log_disk_at_the_end_of_the_install_costs_no_further_snapshot(raft_cluster):
     async with raft_cluster(Rows, SETTINGS) as cluster:
         leader = await fill(cluster)
@@ -151,6 +156,7 @@ async def test_a_slow_log_disk_at_the_end_of_the_install_costs_no_further_snapsh
         assert node.statistics().snapshots.installed == 1
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("end", ["is removed", "dies"])
 async def test_a_member_that_is_gone_leaves_nothing(raft_cluster, end):
     async with raft_cluster(Rows, SETTINGS) as cluster:

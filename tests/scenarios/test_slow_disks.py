@@ -120,6 +120,7 @@ async def test_disk_that_is_throttled_most_of_the_time(autojump_clock):
         assert old.role == "follower"
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("size", "second", "fast"), [(3, 0.15, 0), *extent([], [(5, 1.5, -1), (3, 0.15, -1), (5, 1.5, 0)])]
 )
@@ -283,6 +284,7 @@ async def test_commit_index_does_not_delay_writes(autojump_clock):
         assert cluster.on_disk(leader.node_id).commit_index == leader.commit_index
 
 
+@pytest.mark.soak
 async def test_a_new_member_that_is_always_a_little_behind_saves_its_commit_index(autojump_clock):
     """The writes never pause, so its disk never has all that the leader has committed."""
 
@@ -325,6 +327,7 @@ async def test_short_spells_change_nothing(autojump_clock):
 # ---------------------------------------------------------------------------------------------- the status
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("is_idle", "clears_within"), [(False, 7), pytest.param(True, 32, marks=pytest.mark.soak)])
 async def test_slow_follower_is_named_until_it_recovers(autojump_clock, is_idle, clears_within):
     async with running_scenario() as cluster:

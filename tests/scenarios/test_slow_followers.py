@@ -67,6 +67,7 @@ async def test_crowd_leaves_in_turns_and_stays_spread_out(autojump_clock, dials)
         assert len(dials) == 2 * CLIENTS
 
 
+@pytest.mark.soak
 async def test_move_loses_no_call_lock_or_change(autojump_clock):
     """Each write is applied once, and watches and mirrors have every change, in the end without delay."""
     seen, added = [[] for _ in range(4)], []
@@ -103,6 +104,7 @@ async def test_move_loses_no_call_lock_or_change(autojump_clock):
         assert clients_of(cluster, sick) == [0]
 
 
+@pytest.mark.soak
 async def test_crowd_behind_a_load_balancer_leaves(autojump_clock, monkeypatch):
     """The only address that works leads to any member, also to the slow one."""
     dial, draws = members.dial, random.Random(1)
@@ -127,6 +129,7 @@ async def test_crowd_behind_a_load_balancer_leaves(autojump_clock, monkeypatch):
         assert min(clients_of(cluster, leader, other)) > 0
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("crowded", [0, 2], ids=["leader", "follower"])
 async def test_crowd_goes_to_the_member_with_fewer_clients(autojump_clock, crowded):
     """Even though the program has given only the address of the crowded one."""
@@ -143,6 +146,7 @@ async def test_crowd_goes_to_the_member_with_fewer_clients(autojump_clock, crowd
             assert clients_of(cluster, ids[crowded], sick, empty) == [CLIENTS, 0, CLIENTS]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("is_leader_reachable", [True, False])
 async def test_crowd_goes_to_a_distant_member_only_if_no_near_one_is_better(autojump_clock, is_leader_reachable):
     async with written_cluster() as (cluster, _, (leader, sick, distant)):
@@ -157,6 +161,7 @@ async def test_crowd_goes_to_a_distant_member_only_if_no_near_one_is_better(auto
             assert clients_of(cluster, leader if is_leader_reachable else distant) == [CLIENTS]
 
 
+@pytest.mark.soak
 async def test_crowd_behind_one_host_name_spreads_out(autojump_clock, monkeypatch):
     """The name has the addresses of all members, and itself leads to the first of them, which is the leader's."""
     dial = members.dial
@@ -224,6 +229,7 @@ async def test_crowd_stays_if_all_disks_are_slow(autojump_clock, dials, seconds)
         assert len(dials) <= 3 * 2 * CLIENTS
 
 
+@pytest.mark.soak
 async def test_nobody_moves_to_a_member_that_is_far_behind(autojump_clock):
     """That member has a fast disk and hears the leader, but the entries reach it too slowly."""
     async with written_cluster(attrs.evolve(SETTINGS, size=5)) as (cluster, store, (leader, sick, behind, *_)):
@@ -248,6 +254,7 @@ REPLIES = {
 """How the heartbeat of a member that is no better differs from a healthy one's."""
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("kind", extent(["paused", "of 0.16"], [*REPLIES]))
 async def test_nobody_moves_to_a_member_that_is_no_better(autojump_clock, monkeypatch, kind):
     frame = client_heartbeats.ClientHeartbeats._frame

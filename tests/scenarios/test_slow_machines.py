@@ -47,6 +47,7 @@ def slow_down(cluster: Scenario, seconds: float) -> None:
         cluster.nodes[name]._server.machine_thread._run_blocking = call  # type: ignore[union-attr]
 
 
+@pytest.mark.soak
 async def test_slow_calls_cost_no_leadership(autojump_clock: object) -> None:
     """Each ``apply`` takes seconds, and every write and read is answered by the same leader (K1)."""
     async with running_scenario(machine=Slow) as cluster:
@@ -121,6 +122,7 @@ async def test_close_during_a_slow_call(autojump_clock: object) -> None:
             await ticket.wait()
 
 
+@pytest.mark.real_clock
 async def test_slow_machine_without_check() -> None:
     """A machine in a thread cannot have a ``check``, because that runs on the event loop."""
 
@@ -134,6 +136,7 @@ async def test_slow_machine_without_check() -> None:
             pass
 
 
+@pytest.mark.real_clock
 async def test_real_thread(tmp_path: Path) -> None:
     """A real node calls the machine in another thread, one call at a time, while the event loop goes on."""
     threads: set[int] = set()

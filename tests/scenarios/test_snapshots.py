@@ -52,6 +52,7 @@ async def test_each_server_compacts_its_log(autojump_clock: object) -> None:
             assert [earlier.index < later.index for earlier, later in pairwise(taken)].count(False) == 0
 
 
+@pytest.mark.soak
 async def test_lagging_follower_gets_one_snapshot(autojump_clock: object) -> None:
     """A follower whose next entry was compacted gets one snapshot, and after that entries from the log (N7)."""
     async with running_scenario(snapshots=SMALL) as cluster:
@@ -97,6 +98,7 @@ async def test_empty_follower_gets_a_snapshot(autojump_clock: object) -> None:
         assert cluster.commands(late) == [b"%d" % number for number in range(1, 91)]
 
 
+@pytest.mark.soak
 async def test_conflicting_log_is_discarded(autojump_clock: object) -> None:
     """A follower whose log conflicts with a snapshot discards its entire log (paper 7) (N1)."""
     async with running_scenario(5, snapshots=SMALL) as cluster:
@@ -170,6 +172,7 @@ async def test_slow_transfer_that_the_quorum_needs(autojump_clock: object, stall
         assert (leader.role, leader.term) == ("leader", term)
 
 
+@pytest.mark.soak
 async def test_slow_restore_delays_nothing(autojump_clock: object) -> None:
     """A follower whose state machine takes long to restore still acknowledges entries (K1, R14)."""
     async with running_scenario(snapshots=SMALL) as cluster:
@@ -224,6 +227,7 @@ async def test_conditions_during_a_restore(autojump_clock: object) -> None:
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_transfer_continues_under_another_leader(autojump_clock: object) -> None:
     """When a leader fails during a transfer, the next one continues at the bytes that had arrived (N3)."""
     slow = attrs.evolve(SMALL, bytes_per_second=200, threshold_entries=0)

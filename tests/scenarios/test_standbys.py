@@ -34,6 +34,7 @@ async def next_leader(cluster, names, *, within):
     return next(cluster.nodes[name] for name in names if cluster.nodes[name].role == "leader")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("late_by", extent([1], [1, 25]))
 async def test_crowd_does_not_delay_a_late_election(autojump_clock, monkeypatch, late_by):
     """The members accept five connections a second, so each dial times out behind those of the clients (E15).
@@ -67,6 +68,7 @@ async def test_crowd_does_not_delay_a_late_election(autojump_clock, monkeypatch,
         cluster.heal()
 
 
+@pytest.mark.soak
 async def test_failover_dials_no_living_voter(autojump_clock, control_dials):
     """One connection carries the pre-vote, the vote and the heartbeats.  The next failover is as fast as the first."""
     async with running_stores(5) as cluster:
@@ -83,6 +85,7 @@ async def test_failover_dials_no_living_voter(autojump_clock, control_dials):
             assert len([voter for _, voter in control_dials if voter in living]) <= len(living) - 3
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("trouble", extent(["forgotten", "moved"], ["forgotten", "half open", "restarted", "moved"]))
 async def test_useless_standby_costs_at_most_a_heartbeat_interval(autojump_clock, trouble):
     """A candidate dials as well, and does not wait until its round is over (E15)."""
@@ -136,6 +139,7 @@ async def test_standbys_are_few_and_follow_the_membership(autojump_clock, contro
         assert len(control_dials) == 2 * 2 * 2
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("settings", [{"max_clients": 0}, {"limits": limits_with(max_connections=8)}])
 async def test_no_standbys_without_clients_or_room(autojump_clock, settings):
     async with running_stores(**settings) as cluster:

@@ -66,6 +66,7 @@ async def test_tolerates(raft_cluster, size, tolerated):
         assert (await leader.status()).health == ("unavailable" if size > 1 else "degraded")
 
 
+@pytest.mark.soak
 async def test_joint_configuration_needs_both_majorities(autojump_clock):
     async with running_scenario(5) as cluster:
         leader = await cluster.elected()
@@ -90,6 +91,7 @@ async def test_joint_configuration_needs_both_majorities(autojump_clock):
         cluster.checker.watchers.remove(hold)
 
 
+@pytest.mark.soak
 async def test_answer_comes_in_time(raft_cluster):
     """With silent members and one that lags, for callers that come at any moment, whatever the timeouts are."""
 
@@ -112,6 +114,7 @@ async def test_answer_comes_in_time(raft_cluster):
                 nursery.start_soon(ask, tenths / 10)
 
 
+@pytest.mark.soak
 async def test_asking_changes_nothing(raft_cluster):
     """No entry, election, event or connection comes of it, also if a member is cut off or a caller gives up."""
 
@@ -170,6 +173,7 @@ class Renamed:
         return getattr(self._config, name)
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(("name", "named_at"), [(CLIENT, 0), ("n9", 0), ("n9", 1000)])
 async def test_only_members_get_a_report(autojump_clock, name, named_at):
     """Neither a client nor a stranger, even one that claims to be in a newer configuration (A1)."""
@@ -182,6 +186,7 @@ async def test_only_members_get_a_report(autojump_clock, name, named_at):
             await report_for(cluster, outsider, "n2")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("letter", ["\U000e0001", "😀"])
 async def test_largest_report_fits(autojump_clock, letter):
     """Long ids and texts, and many problems.  Strangers displace none of the others."""
@@ -222,6 +227,7 @@ async def test_closed_node_has_no_status(autojump_clock):
 # ---------------------------------------------------------------------------------------------- statistics
 
 
+@pytest.mark.soak
 async def test_timings(raft_cluster):
     settings = ClusterSettings(link=Latency(0.01), disk=Latency(0.003))
     async with raft_cluster(Total, settings) as cluster:
@@ -286,6 +292,7 @@ async def test_failed_proposals(autojump_clock):
         assert full.statistics().failed_proposals == before + 1
 
 
+@pytest.mark.soak
 async def test_recent_events(raft_cluster):
     async with raft_cluster(Total, size=1) as cluster:
         node, _ = await begin(cluster)

@@ -57,6 +57,7 @@ async def test_busy_thread_delays_neither_status_nor_statistics(raft_cluster):
         assert status.health == "healthy"
 
 
+@pytest.mark.soak
 async def test_restoring_member_shows_the_figures_of_the_others(raft_cluster):
     async with raft_cluster(Limited) as cluster:
         leader, [name, _] = await begin(cluster)
@@ -93,6 +94,7 @@ BAD = {
 }
 
 
+@pytest.mark.gate_cases(3)
 @pytest.mark.parametrize("hook", BAD.values(), ids=BAD)
 async def test_bad_hook_costs_only_its_bad_figures(raft_cluster, hook):
     class Machine(Total):
@@ -107,6 +109,7 @@ async def test_bad_hook_costs_only_its_bad_figures(raft_cluster, hook):
         assert await node.propose(1) == 1
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("character", "count"), [("x", 32), ("\N{GRINNING FACE}", 0)])
 async def test_many_long_figures_leave_members_reachable(raft_cluster, character, count):
     class Machine(Total):
@@ -119,6 +122,7 @@ async def test_many_long_figures_leave_members_reachable(raft_cluster, character
         assert len(status.figures) == count
 
 
+@pytest.mark.soak
 async def test_hook_that_blocks_is_paused(raft_cluster, monkeypatch):
     calls, lost = [], [0.0]
 

@@ -17,6 +17,7 @@ from trio_raft._runtime.environment import Worker
 from trio_raft._server.status import reporting
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("end", extent(["crash"], ["crash", "kill"]))
 async def test_unreachable_and_no_quorum(raft_cluster, end):
     """The very first status after a failure is right."""
@@ -47,6 +48,7 @@ async def test_no_leader(raft_cluster):
         await until_status(cluster.nodes["n1"], "healthy")
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("is_voter", [True, False])
 async def test_member_cut_off_from_the_leader(raft_cluster, is_voter):
     async with raft_cluster(Total, size=3 if is_voter else 4) as cluster:
@@ -61,6 +63,7 @@ async def test_member_cut_off_from_the_leader(raft_cluster, is_voter):
         await until_status(cluster.nodes[other], "healthy")
 
 
+@pytest.mark.soak
 async def test_member_that_has_just_started_is_not_cut_off(raft_cluster):
     async with raft_cluster(Total) as cluster:
         leader, (one, other) = await begin(cluster)
@@ -86,6 +89,7 @@ async def test_member_cut_off_from_the_one_that_asks(raft_cluster):
         await until_status(cluster.nodes[other], "healthy")
 
 
+@pytest.mark.soak
 async def test_lagging_and_stalls(raft_cluster):
     """A disk that hangs first shows as lag."""
     async with raft_cluster(Total) as cluster:
@@ -189,6 +193,7 @@ async def test_lost_data(raft_cluster):
         await until_status(leader, "healthy")
 
 
+@pytest.mark.soak
 async def test_cannot_return_and_quarantined(autojump_clock):
     async with running_scenario(start=False) as cluster:
         await grow_and_wipe(cluster, 1)
@@ -207,6 +212,7 @@ async def test_cannot_return_and_quarantined(autojump_clock):
             await until_status(cluster.nodes["n2"], "healthy", *expected)
 
 
+@pytest.mark.soak
 async def test_clock_skew(raft_cluster):
     async with raft_cluster(Total) as cluster:
         leader, _ = await begin(cluster)
@@ -217,6 +223,7 @@ async def test_clock_skew(raft_cluster):
         await until_status(leader, "healthy", within=0.1)
 
 
+@pytest.mark.soak
 async def test_snapshot_failed(raft_cluster):
     async with raft_cluster(Total) as cluster:
         leader, (one, _) = await begin(cluster)
@@ -244,6 +251,7 @@ async def test_digest_failed(raft_cluster):
         await until_status(leader, "healthy", within=0.1)
 
 
+@pytest.mark.soak
 async def test_loop_blocked(raft_cluster):
     async with raft_cluster(Total) as cluster:
         leader, (one, _) = await begin(cluster)

@@ -37,6 +37,7 @@ async def begin_transfer(cluster, nursery, kind):
     return leader, member
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("kind", ["voter", pytest.param("learner", marks=pytest.mark.soak), "newcomer"])
 async def test_each_phase_advises_waiting(raft_cluster, monkeypatch, kind):
     install = SnapshotInstaller._install

@@ -116,6 +116,7 @@ async def feed(node, **options):
     return found
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("kind", STORED)
 async def test_restart_after_any_transaction(autojump_clock, kind):
     """Whichever transaction was the last that survived, a restart repeats exactly the later ones (S8)."""
@@ -130,6 +131,7 @@ async def test_restart_after_any_transaction(autojump_clock, kind):
             assert await feed(node, after=0, expiries=True) == changes
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("kind", STORED)
 async def test_keys_keep_their_outcomes(autojump_clock, kind, monkeypatch):
     """Results and rejections survive restarts, a torn note and compaction, and the notes stay small (C1, S8)."""
@@ -174,6 +176,7 @@ async def test_restart_without_notes(autojump_clock):
             await feed(node, after=0, expiries=True)
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("kind", STORED)
 async def test_expiry_waits_on_a_full_disk(autojump_clock, kind):
     """An expiry runs only once its note is stored (S8)."""
@@ -215,6 +218,7 @@ async def test_changes_resume_anywhere(autojump_clock, kind):
             assert await feed(node, after=after, expiries=True) == changes[count:]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("remembered", "trailing"), [(100, 8), (1, 100), (1, 8)])
 async def test_changes_omit_unapplied_commands(autojump_clock, monkeypatch, remembered, trailing):
     """The history or a whole log says which commands were applied; without both, the feed fails (C1)."""

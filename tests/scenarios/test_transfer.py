@@ -69,6 +69,7 @@ async def test_transfer_after_a_restart_of_the_voters(autojump_clock: object) ->
         assert trio.current_time() - began < trio_raft.Timeouts().heartbeat_timeout
 
 
+@pytest.mark.soak
 async def test_transfer_to_a_server_that_is_behind(autojump_clock: object) -> None:
     """A successor first gets a thousand writes that are on their way, and their callers get results (T2)."""
     async with running_scenario() as cluster:
@@ -82,6 +83,7 @@ async def test_transfer_to_a_server_that_is_behind(autojump_clock: object) -> No
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_transfer_to_a_server_that_was_cut_off(autojump_clock: object) -> None:
     """A server that lags, and even needs a snapshot, takes over once it has everything (T2)."""
     snapshots = trio_raft.Snapshots(threshold_entries=10, trailing_entries=0)
@@ -112,6 +114,7 @@ async def test_transfer_picks_the_longest_log(autojump_clock: object) -> None:
         assert await old.transfer_leadership() == ahead
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("forwarding", [True, pytest.param(False, marks=pytest.mark.soak)])
 async def test_transfer_with_writes(autojump_clock: object, forwarding: bool) -> None:
     """Transfers between many writes: each write has a result, or an error that is true (X1, T1)."""
@@ -163,6 +166,7 @@ async def test_reads_during_a_transfer(autojump_clock: object) -> None:
 # ---------------------------------------------------------------------------------------------- refusals
 
 
+@pytest.mark.soak
 async def test_transfer_that_cannot_begin(autojump_clock: object) -> None:
     """The server itself, an unknown one, a learner and one that is down cannot take over; the error says so (T2)."""
     async with running_scenario(4) as cluster:
@@ -211,6 +215,7 @@ async def test_transfer_from_a_follower(autojump_clock: object) -> None:
         assert (await cluster.elected()).term == leader.term
 
 
+@pytest.mark.soak
 async def test_transfer_that_times_out(autojump_clock: object) -> None:
     """Commands wait during a transfer.  If the successor cannot catch up, they are accepted after a timeout (T1)."""
     async with running_scenario() as cluster:
@@ -260,6 +265,7 @@ async def test_transfer_cancelled(autojump_clock: object) -> None:
         assert ELECTION_TIMEOUT <= trio.current_time() - began < ELECTION_TIMEOUT + 0.1
 
 
+@pytest.mark.soak
 async def test_another_server_wins_during_a_transfer(autojump_clock: object) -> None:
     """If yet another server is elected meanwhile, the call returns that one (T1)."""
     async with running_scenario(timeouts=UNTIMELY) as cluster:
@@ -362,6 +368,7 @@ async def test_close_without_a_successor(autojump_clock: object) -> None:
         assert trio.current_time() - began <= trio_raft.Timeouts().close_timeout / 4 + 0.01
 
 
+@pytest.mark.soak
 async def test_transfer_in_every_role(autojump_clock: object) -> None:
     """Without a leader a transfer raises NoLeader in bounded time; ``step_down`` returns at once (X3)."""
     async with running_scenario() as cluster:
@@ -382,6 +389,7 @@ async def test_transfer_in_every_role(autojump_clock: object) -> None:
             await node.transfer_leadership()
 
 
+@pytest.mark.soak
 async def test_successor_fails(autojump_clock: object) -> None:
     """If the successor crashes when it should campaign, the call still ends, and the cluster goes on (T1, X3)."""
     async with running_scenario() as cluster:

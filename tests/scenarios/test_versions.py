@@ -112,6 +112,7 @@ def codes(status):
     return {(each.code, each.member) for each in status.problems}
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("old", "new", "settings"),
     [
@@ -190,6 +191,7 @@ async def test_a_query_that_waits_sees_the_migrated_state(raft_cluster):
             assert await deploy.cluster.nodes["n1"].query(100) == 100
 
 
+@pytest.mark.soak
 async def test_a_member_refuses_a_snapshot_that_it_cannot_read_and_still_votes(raft_cluster):
     """It keeps its data, and says what it needs (C7)."""
     async with deployed(raft_cluster, Euros, MANY_SNAPSHOTS) as deploy:
@@ -532,6 +534,7 @@ class WithSlots(Cents):
     state_version: ClassVar[int] = Format.SECOND
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("kind", [pytest.param(InSlot, marks=pytest.mark.soak), AsProperty, AsEnum, WithSlots])
 async def test_each_way_to_declare_a_version_switches(raft_cluster, kind):
     async with deployed(raft_cluster, kind, MANY_SNAPSHOTS) as deploy:

@@ -100,6 +100,7 @@ async def test_woken_by_topic_and_at_once(autojump_clock, kind, leads, machine):
             assert cluster.nodes[member].machine.asked == 3
 
 
+@pytest.mark.gate_cases(1)
 @either
 async def test_cancelled_queries_leave_nothing(autojump_clock, kind):
     """Whenever a query is cancelled, its server forgets it, and the leader stops telling of each commit (Q6)."""
@@ -113,6 +114,7 @@ async def test_cancelled_queries_leave_nothing(autojump_clock, kind):
         assert leader._server.leadership.eager_members == []
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("kind", "fault"),
     extent(
@@ -159,6 +161,7 @@ async def test_client_leaves_a_member_that_is_cut_off(autojump_clock):
         cluster.heal()
 
 
+@pytest.mark.soak
 @either
 async def test_no_quorum_ends_the_wait(autojump_clock, kind):
     """Without a quorum, a query does not wait for ever (Q6, X3)."""
@@ -215,6 +218,7 @@ async def test_waiting_queries_hold_up_nothing(autojump_clock):
         assert waiters(cluster) == 0
 
 
+@pytest.mark.soak
 async def test_too_many_waiting_queries(autojump_clock, monkeypatch):
     """Beyond the limit a query fails, and the others go on.  The end of the connection frees them (A2)."""
     monkeypatch.setattr("trio_raft._server.requests.client_queries.MAX_WAITING_QUERIES", 3)

@@ -11,6 +11,7 @@ from tests.support.extent import extent
 from trio_raft._server import start_steps
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("seed", extent(range(8, 15), range(40)))
 def test_a_careless_deploy_gives_no_wrong_result_and_no_dead_end(seed):
     """The seeds of the gate have each program.  (C10, D1, D3)"""

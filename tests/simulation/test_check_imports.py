@@ -2,6 +2,8 @@
 
 import importlib
 
+import pytest
+
 from trio_raft.testing import check_machine
 
 SOURCE = """
@@ -30,9 +32,11 @@ def modules_of_subprocess(directory, monkeypatch, name):
     return set((directory / "modules").read_text().split())
 
 
+@pytest.mark.real_clock
 def test_a_check_imports_no_node_and_no_pytest(tmp_path, monkeypatch):
     assert modules_of_subprocess(tmp_path, monkeypatch, "check_machine") & {*NODE, "pytest"} == set()
 
 
+@pytest.mark.real_clock
 def test_a_module_that_names_the_simulator_gets_it(tmp_path, monkeypatch):
     assert modules_of_subprocess(tmp_path, monkeypatch, "running_cluster") >= NODE

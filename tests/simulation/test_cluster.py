@@ -47,6 +47,7 @@ async def test_cluster_needs_the_class_of_the_machine() -> None:
             pass
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     "size", [1, 2, 4, pytest.param(5, marks=pytest.mark.soak), pytest.param(7, marks=pytest.mark.soak)]
 )
@@ -74,6 +75,7 @@ async def test_crash_of_all_loses_nothing() -> None:
         assert await client.read(total) == 210
 
 
+@pytest.mark.soak
 @simulated
 async def test_crash_takes_unsynced_bytes() -> None:
     """A crash keeps a random part of the unsynced writes; a kill keeps all of them."""
@@ -91,6 +93,7 @@ async def test_crash_takes_unsynced_bytes() -> None:
         assert cluster.disks[other.node_id] is disks[other.node_id]
 
 
+@pytest.mark.soak
 @simulated
 async def test_crash_is_silent_and_kill_is_not() -> None:
     """After a power failure peers get no answer; after a kill they get a reset."""
@@ -110,6 +113,7 @@ async def test_crash_is_silent_and_kill_is_not() -> None:
         assert [problem.peer for problem in problems] == [victims[0]]
 
 
+@pytest.mark.soak
 @simulated
 async def test_kill_and_restart() -> None:
     """A killed member starts again with its log, and a new life begins."""
@@ -253,6 +257,7 @@ async def test_old_copy_that_harms_nobody() -> None:
         assert await cluster.client().propose(1) == 1
 
 
+@pytest.mark.soak
 @simulated
 async def test_old_copy_is_noticed() -> None:
     """A leader notices that a member has lost acknowledged entries, and repairs it; the run passes (R6)."""
@@ -359,6 +364,7 @@ async def test_machine_that_cannot_be_made() -> None:
             pass
 
 
+@pytest.mark.soak
 @simulated
 async def test_node_that_fails() -> None:
     """A node that fails without an injected reason fails the run at once, although the block would continue."""
@@ -533,6 +539,7 @@ async def test_failed_block_ends_though_member_is_paused() -> None:
             raise ZeroDivisionError
 
 
+@pytest.mark.soak
 @simulated
 async def test_end_heals_everything() -> None:
     """At the end of the block all faults are repaired, all members are started, and they agree."""
@@ -629,6 +636,7 @@ class Steps(trio.abc.Instrument):
         self.count += 1
 
 
+@pytest.mark.soak
 @simulated
 async def test_quiet_cluster_is_quick() -> None:
     """The tasks of an idle cluster, with all invariants, take fewer than 100 steps in a virtual second."""

@@ -19,6 +19,7 @@ def test_under_random_faults(seed):
     run_seed(seed)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", seeds(1, 30))
 def test_a_machine_that_asks_its_class_for_the_version_fails(seed):
     with pytest.raises(InvariantViolation):

@@ -111,6 +111,7 @@ async def write(cluster, count=8):
         await client.propose(f"name {number}")
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("on_storage", extent(["no argument"], WAYS), indirect=True)
 async def test_paths_and_indexes_are_no_part_of_the_state(raft_cluster, on_storage):
     """Both pass a correct machine, although each has another path, and a snapshot may end at a no-op (S8)."""
@@ -123,6 +124,8 @@ async def test_paths_and_indexes_are_no_part_of_the_state(raft_cluster, on_stora
         await leader.snapshot()
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("snapshots", [True, False])
 async def test_rows_that_differ_are_found(raft_cluster, on_storage, snapshots):
     """Both name the row, also if no result and no snapshot shows it."""
@@ -154,6 +157,7 @@ async def test_snapshot_that_forgets_rows_is_found(raft_cluster):
             await write(cluster)
 
 
+@pytest.mark.real_clock
 async def test_eq_leaves_rows_out(raft_cluster):
     class Local(tickets("random()")):
         def names(self):
@@ -200,6 +204,7 @@ async def test_own_database_survives_faults(raft_cluster):
         await client.propose(Hold("B", "bob"))
 
 
+@pytest.mark.soak
 async def test_crash_loses_what_was_not_committed(raft_cluster):
     """Neither ``node_closed`` nor a lock outlasts the process (S8)."""
 
@@ -223,6 +228,7 @@ async def test_crash_loses_what_was_not_committed(raft_cluster):
     assert set(starts) == {0}
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("snapshots", extent([True], [True, False]))
 async def test_schema_may_record_when_it_was_made(raft_cluster, snapshots):
     times = "strftime('%Y-%m-%d %H:%M:%f'), strftime('%H:%M:%f'), strftime('%s') + strftime('%f') / 100, julianday()"
@@ -237,6 +243,7 @@ def after_each_command(statement):
     return f"create trigger if not exists t after update on raft begin {statement}; end;"
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("first", extent(["1000000000", "'1970-01-01'"], ["1000000000", "2400000", "'1970-01-01'"]))
 async def test_constant_that_looks_like_a_time_is_state(raft_cluster, first):
     schema = f"create table if not exists bank as select {first} total;"
@@ -246,6 +253,7 @@ async def test_constant_that_looks_like_a_time_is_state(raft_cluster, first):
             await write(cluster, 1)
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     "schema",
     [
@@ -260,6 +268,7 @@ def test_virtual_table_hides_no_other_table(schema):
         check(tickets(schema=schema, snapshots=False), NAMES)
 
 
+@pytest.mark.real_clock
 def test_rows_with_a_null_key_hide_no_others():
     schema = "create table if not exists codes (name text primary key, code);"
     schema += after_each_command("insert into codes values (null, random() / 2), (null, x'00')")
@@ -267,6 +276,7 @@ def test_rows_with_a_null_key_hide_no_others():
         check(tickets(schema=schema, snapshots=False), NAMES)
 
 
+@pytest.mark.soak
 async def test_rollback_may_leave_tables_and_columns(raft_cluster):
     """The rows that all members have are still compared (S8)."""
     old = tickets(snapshots=False)
@@ -291,6 +301,8 @@ async def test_rollback_may_leave_tables_and_columns(raft_cluster):
         await roll_back(tickets("0", snapshots=False))
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 async def test_odd_attributes_do_no_harm(raft_cluster):
     """A mock, a closed connection, and converters that make objects without ``__eq__``."""
     mailer = mock.Mock()
@@ -314,6 +326,7 @@ async def test_odd_attributes_do_no_harm(raft_cluster):
             await write(cluster)
 
 
+@pytest.mark.real_clock
 def test_snapshot_may_be_the_whole_database():
     class Serialized(tickets(schema="create virtual table if not exists words using fts5(word);")):
         def snapshot(self):
@@ -325,6 +338,7 @@ def test_snapshot_may_be_the_whole_database():
     check(lambda: Serialized(":memory:"), NAMES)
 
 
+@pytest.mark.real_clock
 def test_path_that_a_command_sets_is_state():
     class Shell(StateMachine[str, None]):
         directory = Path("/")
@@ -347,6 +361,7 @@ def test_path_that_a_command_sets_is_state():
 TRIGGER = "create trigger if not exists t after insert on tickets begin update tickets set made = current_date; end;"
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     "machine",
     [
@@ -363,12 +378,14 @@ def test_clock_of_sqlite_is_found(machine):
         check(machine, NAMES)
 
 
+@pytest.mark.real_clock
 def test_clock_is_found_however_the_machine_connects(on_storage):
     with pytest.raises(MachineCheckFailed, match="uses a clock"):
         check(on_storage(tickets("date('now')")), NAMES)
     assert sqlite3.connect.__module__ == "_sqlite3"
 
 
+@pytest.mark.real_clock
 def test_dates_from_the_entry_pass():
     """The replaced functions give SQLite's results, also in an index and a schema that is not trusted."""
     schema = "pragma trusted_schema = off; create index if not exists days on tickets (date(code));"
@@ -382,6 +399,7 @@ def test_dates_from_the_entry_pass():
     check(Dates, NAMES)
 
 
+@pytest.mark.real_clock
 def test_machine_may_replace_the_clock_itself():
     class LogTime(tickets(default="current_timestamp")):
         def apply(self, entry):

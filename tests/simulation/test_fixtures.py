@@ -54,6 +54,7 @@ def is_installed() -> bool:
     return any(point.name == PLUGIN for point in importlib.metadata.entry_points(group="pytest11"))
 
 
+@pytest.mark.real_clock
 def test_other_tests_do_not_load_the_library(tmp_path):
     """pytest finds the installed plugin, and imports none of the library for a test without a cluster."""
     if not is_installed():
@@ -63,6 +64,7 @@ def test_other_tests_do_not_load_the_library(tmp_path):
     assert code == 0, output
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("options", extent([("--disable-plugin-autoload",)], [(), ("--disable-plugin-autoload",)]))
 def test_plugin_by_name(tmp_path, options):
     """The plugin can be named with -p, whether or not pytest finds it too."""
@@ -71,6 +73,7 @@ def test_plugin_by_name(tmp_path, options):
     assert code == 0, output
 
 
+@pytest.mark.real_clock
 def test_examples_pass(tmp_path: Path) -> None:
     """The example passes with plain pytest in any directory, and has less than 20 lines; the example in the
     documentation of ``trio_raft.testing`` passes as it is.
@@ -87,6 +90,7 @@ def test_examples_pass(tmp_path: Path) -> None:
     assert len(EXAMPLE.read_text(encoding="utf-8").splitlines()) < 20
 
 
+@pytest.mark.real_clock
 def test_failure_says_how_to_repeat_it(tmp_path: Path) -> None:
     """A failed test prints the seed and the command that repeats it."""
     code, output = run_pytest(
@@ -178,6 +182,7 @@ async def test_alone(raft_cluster):
     assert "raft_cluster needs the extra 'test', or just: pip install pytest-trio" in output
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("name", ["snapshots", "timeouts"])
 async def test_setting_as_an_argument(raft_cluster: trio_raft.testing.StartCluster, name: str) -> None:
     """A setting that is passed as an argument raises an error that says where it belongs."""

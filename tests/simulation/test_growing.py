@@ -6,6 +6,7 @@ from tests.simulation.growing import run_seed, serve_at_once
 from tests.support.catching import check_some_seed_fails
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("seed", [0, 4, 15, 174111])
 def test_one_cluster_serves_and_keeps_every_write(seed):
     """(O6)"""

@@ -117,6 +117,7 @@ class SavedCounter(Counter):
         self.total = int(b"".join(state))
 
 
+@pytest.mark.soak
 @simulated
 async def test_member_that_lost_data_does_not_vote_before_it_is_repaired() -> None:
     """It rejects votes and acknowledges nothing, also after restarts, whoever leads (R6, S12)."""
@@ -251,6 +252,7 @@ async def test_second_process_of_a_member_is_refused() -> None:
         assert cluster.leader() is leader
 
 
+@pytest.mark.soak
 @simulated
 async def test_member_that_restarts_at_once_is_no_second_process() -> None:
     """Between two heartbeats, a leader does not know that the old process has ended.  It refuses no new one (S12)."""

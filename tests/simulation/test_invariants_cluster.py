@@ -59,6 +59,7 @@ def simulate(deeds: Deeds, *, seed: int, size: int = 3) -> Trace:
     return trace
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("size", [1, 3, pytest.param(5, marks=pytest.mark.soak)])
 def test_run_without_a_violation(size: int) -> None:
     """A cluster under crashes and partitions violates nothing (E1, E2, E8, R1, R2, R3, R4, R6, S1, S5, S11, X1)."""

@@ -206,6 +206,7 @@ async def test_snapshot_that_is_sent_again_is_no_stall() -> None:
 # ------------------------------------------------------------------------------------------- idle connections
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("forgets_after", extent([3.0], [3.0, 6.0, 60.0]))
 @simulated
 async def test_idle_connections_stay_alive(forgets_after: float) -> None:
@@ -289,6 +290,7 @@ async def test_dead_follower_keeps_no_log() -> None:
             assert leader.statistics().first_index > 80
 
 
+@pytest.mark.soak
 @simulated
 async def test_stalled_follower_does_not_keep_the_log_for_ever() -> None:
     """If a live follower stores nothing, for example on a full disk, the leader's log does not grow for long (N7)."""

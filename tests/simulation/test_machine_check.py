@@ -46,6 +46,7 @@ def test_the_order_of_a_set_is_named_whatever_the_hashes() -> None:
             check_machine(SetInState, [f"{word}{number}" for word in "abcbdeafghijk"])
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("mistake", MISTAKES, ids=name)
 def test_mistake_is_found(mistake: Mistake) -> None:
     """Each mistake is found; the message names the command and the mistake, and fits on a screen (X4, S8)."""
@@ -69,6 +70,7 @@ def test_correct_machine_passes(machine: Any, commands: Any) -> None:
     check_machine(machine, commands)
 
 
+@pytest.mark.real_clock
 def test_command_of_a_wrong_type() -> None:
     """A command that cannot be encoded raises at the caller's own line, without lines of this package."""
     with pytest.raises(TypeError, match="expected str, got 5") as caught:
@@ -76,6 +78,7 @@ def test_command_of_a_wrong_type() -> None:
     assert [frame.name for frame in caught.traceback] == ["test_command_of_a_wrong_type", "check_machine"]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("mistake", [each for each in MISTAKES if each.in_cluster is not None], ids=name)
 def test_mistake_in_a_cluster(mistake: Mistake) -> None:
     """With its default settings, the simulated cluster finds the mistakes that one process can show."""
@@ -102,6 +105,7 @@ def test_most_mistakes_are_found_in_a_cluster() -> None:
     assert sum(mistake.in_cluster is True for mistake in MISTAKES) > len(MISTAKES) / 2
 
 
+@pytest.mark.real_clock
 def test_arguments_that_make_no_sense() -> None:
     """An instance, a function that always returns the same machine, and a list without commands are refused."""
     with pytest.raises(TypeError, match="pass the class Words, not an instance"):
@@ -115,6 +119,7 @@ def test_arguments_that_make_no_sense() -> None:
         check_machine(Words, [1])  # type: ignore[arg-type]
 
 
+@pytest.mark.real_clock
 def test_machine_in_a_function() -> None:
     """A class that is defined in a test is checked with other hash seeds, too: its test runs again up to the check."""
 
@@ -126,6 +131,7 @@ def test_machine_in_a_function() -> None:
         check_machine(Local, FRUIT)
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("size", [3])
 def test_machine_that_no_other_process_can_make(size: int) -> None:
     """Any other machine is checked in this process, and a warning says what is missing."""
@@ -225,6 +231,7 @@ def test_next_expiry_of_none():
     run(main, seed=0)
 
 
+@pytest.mark.real_clock
 def test_check_that_changes_the_state():
     """The command at which ``check`` changes the state is named."""
 
@@ -271,6 +278,7 @@ check_machine(Diary, [Book(datetime.datetime(2030, 1, 1, tzinfo=datetime.UTC), d
 """
 
 
+@pytest.mark.real_clock
 def test_postponed_annotations_with_dates(tmp_path: Path) -> None:
     """Annotations that are resolved late mean the real classes, although the check replaces the clocks."""
     program = tmp_path / "program.py"

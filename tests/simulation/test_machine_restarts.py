@@ -194,6 +194,7 @@ def no_files_are_left(tmp_path, monkeypatch):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("machine", "number", "message"),
     [
@@ -264,6 +265,7 @@ class Notes(StateMachine[Note, int]):
         return entry.command.text
 
 
+@pytest.mark.real_clock
 def test_command_that_changes():
     """A command with an attribute that the log does not hold, such as a cached one, is reported."""
     note = Note("a")

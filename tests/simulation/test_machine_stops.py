@@ -51,6 +51,7 @@ class Shares(trio_raft.StateMachine[int, int]):
         return share
 
 
+@pytest.mark.real_clock
 def test_each_exception_is_reported():
     """Each has its command, its line and its reason.  What a failed command leaves behind causes no finding."""
     failure = failure_of(Shares, [1, 0, 2, -1, 3, 0])
@@ -62,6 +63,7 @@ def test_each_exception_is_reported():
     assert "SystemExit and its like end the node" in str(failure)
 
 
+@pytest.mark.real_clock
 def test_the_report_is_bounded():
     failure = failure_of(Shares, [0] * 500)
     assert numbers_in(failure) == list(range(1, 11))
@@ -80,6 +82,7 @@ class Odd(trio_raft.StateMachine[str, None]):
         raise {"huge": ValueError("x" * 10**6), "half": ValueError("\ud800"), "mute": Unprintable()}[entry.command]
 
 
+@pytest.mark.real_clock
 def test_odd_exceptions_give_a_short_printable_report():
     failure = failure_of(Odd, ["deep", "huge", "half", "mute"])
     assert numbers_in(failure) == [1, 2, 3, 4]
@@ -111,6 +114,7 @@ class FailingDatabase(trio_raft.ReplicatedSQLite):
     fail = Fails.__dict__["fail"]
 
 
+@pytest.mark.real_clock
 def test_only_an_exit_stops_the_leader_of_a_database():
     failure = failure_of(FailingDatabase, map(FailingDatabase.fail, ["memory", "import", "disk", "exit"]))
     assert "command 4 of 4" in str(failure)
@@ -118,6 +122,7 @@ def test_only_an_exit_stops_the_leader_of_a_database():
     assert "end the leader's node" in str(failure)
 
 
+@pytest.mark.real_clock
 def test_only_faults_of_the_host_stop_a_class():
     kinds = ["key", "memory", "import", "timeout", "disk", "group", "exit", "missing", "recursion"]
     failure = failure_of(FailingClass, map(FailingClass.fail, kinds))
@@ -154,6 +159,8 @@ class Leases(trio_raft.Replicated):
         self.ends = {name: end for name, end in self.ends.items() if end > time}
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("commands", "problem"),
     [
@@ -183,6 +190,7 @@ class Migrates(FailingClass):
         raise trio_raft.Rejected("not today")
 
 
+@pytest.mark.real_clock
 def test_a_failing_migration_is_a_failed_deploy():
     class Unique(trio_raft.ReplicatedSQLite):
         migrations = ("create table t (x)", "create unique index once on t (x)")
@@ -199,6 +207,7 @@ def test_a_failing_migration_is_a_failed_deploy():
     assert "The deploy would fail" in str(failure)
 
 
+@pytest.mark.real_clock
 def test_exception_of_a_switch_is_reported_once():
     failure = failure_of(Migrates, [Migrates.fail("key")] * 4)
     assert str(failure).count("switch_version() raised not today") == 1
@@ -272,6 +281,7 @@ def nothing_left(monkeypatch):
     assert sys.exception() is None
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("nothing_left")
 @pytest.mark.parametrize("how", HANGS)
 def test_a_command_that_does_not_return(how):
@@ -281,6 +291,7 @@ def test_a_command_that_does_not_return(how):
     assert "pass a larger command_timeout" in str(failure)
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("nothing_left")
 def test_a_second_signal_does_not_interrupt_the_report(monkeypatch):
     stop_for_hang = watchdog.stop_for_hang
@@ -299,6 +310,7 @@ def test_a_second_signal_does_not_interrupt_the_report(monkeypatch):
     assert steps == ["begun", "ended"]
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("nothing_left")
 @pytest.mark.parametrize("how", ["loop", "endless_sql"])
 def test_check_in_another_thread(how):
@@ -307,6 +319,7 @@ def test_check_in_another_thread(how):
     assert f", in {how}: " in str(failure)
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("nothing_left")
 def test_a_wait_that_nothing_ends_is_printed(monkeypatch):
     """Only the main thread gets signals."""
@@ -320,6 +333,7 @@ def test_a_wait_that_nothing_ends_is_printed(monkeypatch):
     assert printed == [f"check_machine cannot end this call, and waits for it.\n{failure}\n"]
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 @pytest.mark.usefixtures("nothing_left")
 def test_a_hang_is_reported_with_the_exceptions_before_it():
@@ -339,6 +353,7 @@ class Waits(trio_raft.Replicated):
         self.is_busy = False
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("nothing_left")
 def test_no_hang_is_reported_that_only_follows_from_an_exception():
     """The check of snapshots applies commands ahead of the others."""
@@ -347,6 +362,7 @@ def test_no_hang_is_reported_that_only_follows_from_an_exception():
     assert "MemoryError" in str(failure)
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("nothing_left")
 def test_an_expiry_that_does_not_return():
     failure = failure_of(Leases, [Leases.take("endless", 60)], command_timeout=SHORT)
@@ -362,6 +378,7 @@ class Folders(trio_raft.ReplicatedSQLite):
         self.db.execute(ENDLESS_SQL)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 @pytest.mark.usefixtures("nothing_left")
 def test_endless_sql_in_a_database():
@@ -369,6 +386,7 @@ def test_endless_sql_in_a_database():
     assert re.search(r"apply\(\) did not return.*\n.*in count: self.db.execute", str(failure))
 
 
+@pytest.mark.real_clock
 def test_a_command_that_uses_up_its_budget():
     """A node only rejects it, but all writes wait for that."""
 
@@ -412,6 +430,7 @@ class Reentrant(trio_raft.StateMachine[int, None]):
             pass
 
 
+@pytest.mark.real_clock
 def test_a_wait_in_the_machines_own_thread_is_left_behind(monkeypatch):
     monkeypatch.setattr(watchdog, "GRACE_SECONDS", 0)
     with Reentrant.lock:
@@ -425,6 +444,7 @@ class HangsElsewhere(trio_raft.StateMachine[str, None]):
             sleep()
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_a_hang_in_another_process(monkeypatch):
     monkeypatch.setattr(other_processes, "HASH_SEEDS", ("1",))
@@ -453,6 +473,7 @@ def test_a_pause_in_a_debugger_is_no_hang(monkeypatch):
     assert debugger["pauses"] == []
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("timeout", [0, -1, float("nan")])
 def test_a_timeout_that_is_not_positive(timeout):
     with pytest.raises(ValueError, match="must be a positive number of seconds, or None"):

@@ -56,6 +56,7 @@ def refuse(*_):
     raise Rejected("no")
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("machine", "message"),
     [
@@ -76,16 +77,19 @@ class SeatsBySet(Guests):
         self.guests = {name: seat for seat, name in enumerate(set(self.guests))}
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_migration_that_depends_on_the_hash_seed():
     with pytest.raises(MachineCheckFailed, match=r"from version 1 to 2 after command \d of 6: two processes differ"):
         check_machine(SeatsBySet, NAMES)
 
 
+@pytest.mark.real_clock
 def test_correct_machine_passes():
     check_machine(changed(), NAMES)
 
 
+@pytest.mark.real_clock
 def test_command_may_be_new():
     """One that version 1 cannot apply is left out there."""
 
@@ -96,6 +100,7 @@ def test_command_may_be_new():
     check_machine(changed(apply=apply), NAMES)
 
 
+@pytest.mark.real_clock
 def test_machine_without_a_migration_gets_both_versions():
     seen = set()
 
@@ -106,6 +111,7 @@ def test_machine_without_a_migration_gets_both_versions():
     assert seen == {(1, 3), (1, 1)}
 
 
+@pytest.mark.real_clock
 def test_wrong_version_is_refused():
     with pytest.raises(ConfigurationError, match="state_version is 0, but must be a positive integer"):
         check_machine(changed(state_version=0), NAMES)
@@ -141,10 +147,12 @@ class Stored(StateMachine[str, None]):
             self.db.execute(f"insert into guests values ({'?, 0' if self.state_version > 1 else '?'})", [entry.command])
 
 
+@pytest.mark.real_clock
 def test_stored_migration_passes():
     check_machine(changed(Stored), NAMES[:2])
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("right", "wrong", "message"),
     [

@@ -79,6 +79,7 @@ def test_urgent_replies_do_not_keep_a_client_at_a_member_that_answers_nothing_el
     assert seconds[AFTER_MOVE] < 0.1
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("trouble", "most_seconds"), [("opens its session", 0.1), ("is lost", 0.7)])
 def test_a_move_does_not_wait_long_for_an_urgent_command(trouble, most_seconds):
     async def propose_urgent(cluster, follower, client):

@@ -25,6 +25,7 @@ class Total(trio_raft.StateMachine[int, int]):
         return self.total
 
 
+@pytest.mark.soak
 async def test_each_client_has_links_of_its_own(raft_cluster):
     """A client that is cut off waits, while another one goes on through a failover.  Then it gets its answer (Q6)."""
     answers = []

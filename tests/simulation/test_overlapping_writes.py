@@ -35,6 +35,7 @@ async def durations(propose, *, writes, gap, command=b"x"):
     return found
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(("way", "round_trips"), [("leader", 1), ("follower", 2), ("client", 2)])
 def test_write_beside_others_takes_as_long_as_a_lone_one(way, round_trips):
     """With the default limits, none of 500 writes per second waits for the reply to an earlier one (R10)."""
@@ -51,6 +52,7 @@ def test_write_beside_others_takes_as_long_as_a_lone_one(way, round_trips):
     assert max(run(main, seed=1)) < (round_trips + 0.1) * ROUND_TRIP
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("size", "requests"), [(1, 64), (2000, 8)])
 def test_slow_disk_fills_the_window_and_breaks_no_connection(size, requests):
     """Small requests end at ``pipeline_requests``, and large ones at ``pipeline_bytes``.  None is sent twice (R10)."""

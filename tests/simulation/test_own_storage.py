@@ -44,6 +44,7 @@ async def add_around_a_restart(cluster, disk):
     await cluster.until(lambda: 2 in cluster.machines["n1"].received, "the second command on n1")
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("disk", "received"), [("same", [2]), ("wiped", [1, 2])])
 async def test_storage_lasts_as_long_as_the_disk(raft_cluster, connect, disk, received):
     """After a crash the machine goes on from its stored state, unless the disk is gone (S8)."""

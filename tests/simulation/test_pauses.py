@@ -10,11 +10,13 @@ from trio_raft._server.raft.core.switch_gate import SwitchGate
 from trio_raft.testing import run, running_cluster
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("seed", extent(range(4), range(20)))
 def test_a_pause_holds_all_commands_under_faults(seed):
     pauses.run_seed(seed)
 
 
+@pytest.mark.soak
 def test_the_run_catches_a_gate_that_ignores_the_pause(monkeypatch):
     holds = property(lambda gate: gate.awaits_versions or gate.needs_switch or gate.is_in_trial)
     monkeypatch.setattr(SwitchGate, "holds_commands", holds)

@@ -73,6 +73,7 @@ async def test_program_that_keeps_writing() -> None:
         await cluster.kill("n2")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", seeds(1, 3))
 def test_task_outside_the_block_keeps_writing(seed: int) -> None:
     """The final check cannot cancel it, and waits for a moment between two writes (X1)."""
@@ -88,6 +89,7 @@ def test_task_outside_the_block_keeps_writing(seed: int) -> None:
     run(main, seed=seed)
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("options", "seed"),
     [({}, 7), ({"settings": SLOW_LINKS}, 7), ({"settings": ClusterSettings(seed=0)}, 0), ({"seed": 0}, 0)],
@@ -102,6 +104,7 @@ def test_cluster_takes_the_seed_of_the_run(options: dict, seed: int) -> None:
     assert run(main, seed=7) == seed
 
 
+@pytest.mark.soak
 @simulated
 async def test_program_that_fails() -> None:
     """An error of a program fails the run, but not if its node has ended before."""

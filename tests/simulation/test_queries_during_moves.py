@@ -122,6 +122,7 @@ def test_queries_go_on_in_a_pause(write_bytes):
     play(story)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("is_cut_off", [False, True], ids=["slow", "cut off"])
 def test_a_query_sees_a_write_that_the_old_member_lacks(is_cut_off):
     async def story(scene):
@@ -136,6 +137,7 @@ def test_a_query_sees_a_write_that_the_old_member_lacks(is_cut_off):
     play(story)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("trouble", ["slow disk", "slow link", "silent", "killed"])
 def test_queries_do_not_delay_the_move(trouble):
     async def seconds_of_move(scene, query):
@@ -169,6 +171,7 @@ def test_queries_do_not_delay_the_move(trouble):
         assert seconds < without_queries + 0.1
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("is_upload", [True, False], ids=["command", "answer"])
 def test_queries_do_not_interrupt_a_long_transfer_from_before_the_move(is_upload):
     size = 8 * SLOW_LINK

@@ -19,6 +19,7 @@ WITH_LOG = ClusterSettings(snapshots=Snapshots())
 OTHER_STATE = "the chosen state has|have kept"
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", extent((2, 4, 5, 6, 10, 14, 16, 19, 25), range(40)))
 def test_an_operator_who_obeys_the_messages_and_a_disturbed_repair_both_reach_equal_states(seed):
     """No acknowledged command is lost (V7).  The seeds of the gate have each cause of an accident."""
@@ -76,6 +77,7 @@ def trust_of(cluster, member):
     return cluster.members[member].life.server.trust
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("director", ["n1", "n2"])
 async def test_keep_is_refused_if_the_state_is_replaced_while_the_first_reports_are_gathered(raft_cluster, director):
     """Otherwise the repair would spread the state of n1, and report that it has kept that of n2 (V7)."""

@@ -35,6 +35,7 @@ async def start_and_restore(cluster: Cluster[Counter], seconds: float, *names: s
 # ---------------------------------------------------------------------------------------------- votes after a restart
 
 
+@pytest.mark.soak
 @simulated
 async def test_restarted_member_does_not_unseat_a_leader() -> None:
     """A member that restarts helps no other to unseat a leader that it may have heard before (E12)."""
@@ -152,6 +153,7 @@ async def test_leader_whose_restore_hangs() -> None:
 # ---------------------------------------------------------------------------------------------- without a majority
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("end", ["kill", "crash", pytest.param("close", marks=pytest.mark.soak)])
 @simulated
 async def test_stale_read_without_a_majority(end: str) -> None:
@@ -180,6 +182,7 @@ async def test_stale_read_without_a_majority(end: str) -> None:
                 await cluster.crash(name)
 
 
+@pytest.mark.soak
 @simulated
 async def test_first_write_while_the_others_start() -> None:
     """A call on the first member that restarts finds a leader, although the others start later (E12, X3)."""

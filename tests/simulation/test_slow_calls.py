@@ -61,6 +61,7 @@ async def test_slow_apply(seconds: float, callers: int, size: int) -> None:
         assert await terms_used(seed, seconds, callers=callers, size=size) == 0
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("leader_blocks", [True, False])
 @simulated
 async def test_other_slow_calls(leader_blocks: bool) -> None:

@@ -97,6 +97,7 @@ async def test_member_that_was_left_behind_installs_a_snapshot() -> None:
         assert installed(cluster, follower) == 1
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("missed", "installs"), extent([(2, 0), (8, 1)], [(2, 0), (8, 1), (9, 1), (30, 1)]))
 @simulated
 async def test_how_much_a_member_has_to_miss(missed: int, installs: int) -> None:
@@ -115,6 +116,7 @@ async def test_how_much_a_member_has_to_miss(missed: int, installs: int) -> None
         assert installed(cluster, follower) == installs
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", seeds(1, 5))
 @simulated
 async def test_dozen_commands_behind_a_cut(seed: int) -> None:

@@ -9,6 +9,7 @@ from trio_raft.testing import ClusterSettings, Latency, run, running_cluster
 SETTINGS = ClusterSettings(link=Latency(0.001), limits=LIMITS, heals=False)
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("way", "bytes_per_second", "gap"), [("write", 3000, 0.02), ("read", 2000, 0.01), ("follower's read", 1500, 0.02)]
 )

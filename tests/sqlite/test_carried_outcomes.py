@@ -17,6 +17,7 @@ pytestmark = pytest.mark.real_clock
 __all__ = ["kill"]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("batch", BATCHES)
 @pytest.mark.parametrize("way", WAYS)
@@ -29,6 +30,8 @@ class Later(Orders):
     migrations = [*Orders.migrations, "alter table orders add column note"]
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize("earlier", [2, 3])
 async def test_a_result_survives_a_kill_at_any_point_of_an_upgrade(one_node, path, kill, tmp_path_factory, earlier):

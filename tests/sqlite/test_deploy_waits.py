@@ -54,6 +54,7 @@ async def test_a_new_leader_awaits_no_version_from_the_member_that_has_closed(ra
         assert await (await cluster.wait_leader()).migrate() == 3
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_handover_after_a_full_restart_still_awaits_the_migration(raft_cluster):
     """Otherwise the new command would run before its column exists, and halt every member."""
@@ -135,6 +136,7 @@ def test_a_migration_keeps_the_programs_cache(size):
     assert cache_sizes(f"PRAGMA main.Cache_Size = {size}") == [size, size]
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_a_migration_keeps_its_cache_under_a_heap_limit():
     """The limit holds for the whole process, and cannot be lifted."""

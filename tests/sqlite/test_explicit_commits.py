@@ -90,6 +90,8 @@ def test_drawn_commands_without_a_node(seed, schema):
         assert model.run(everything) == everything(player.db), steps
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("schema", [TABLES, TABLES + SEARCH], ids=["plain", "search"])
 @pytest.mark.parametrize("seed", seeds(1, 10))
@@ -275,6 +277,8 @@ async def test_entries_from_before_the_switch_keep_their_outcomes_in_a_rebuild(o
         assert await node.query(Sql.rows(NUMBERS)) == [(2,), (3,)]
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 def test_check_machine_accepts_commands_that_commit_and_fail():
     check_machine(Logins, [Logins.refuse([ONE, "commit", TWO]), Logins.refuse([TWO, "commit", *ENDINGS["conflict"]])])

@@ -99,6 +99,7 @@ async def test_a_member_starts_although_its_own_rows_do_not_fit(raft_cluster):
         assert await settled(cluster) == (3, {})
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_the_old_class_starts_again_and_the_next_deploy_is_a_new_attempt(raft_cluster):
     async with raft_cluster(OLD) as cluster:
@@ -112,6 +113,7 @@ async def test_the_old_class_starts_again_and_the_next_deploy_is_a_new_attempt(r
         assert await settled(cluster) == (3, {})
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_corrected_script_runs_once_all_members_have_it(raft_cluster):
     async with raft_cluster(OLD) as cluster:
@@ -136,6 +138,7 @@ async def test_members_with_different_scripts_do_not_switch(raft_cluster):
         assert (version, [*problems]) == (2, ["version_held_back"])
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_corrected_hook_waits_for_the_operator(raft_cluster, caplog):
     """No hash shows who has the correction.  A leader that switched by itself would stop the others."""

@@ -91,6 +91,7 @@ async def test_a_file_of_a_later_format_is_refused(one_node, path, stored):
             pass
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_the_package_needs_no_sqlite3():
     program = "import sys; sys.modules['sqlite3'] = None; from trio_raft import *; ReplicatedSQLite('unused.db')"
@@ -212,6 +213,8 @@ async def test_a_start_restores_no_snapshot_of_the_present_state(one_node, path,
         assert not [event for _, event in node.recent_events() if isinstance(event, trio_raft.StateRestored)]
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_member_may_stop_while_it_applies_a_recovered_log(config, path, stored, tmp_path, warm_starts):
     command = ["recover", config.data_directory, "--to", tmp_path / "new", "--node-id", "n1", "--cluster-id", "new"]
@@ -262,6 +265,8 @@ async def test_the_write_ahead_log_shrinks_after_a_long_read(one_node, path, mon
         assert wal.stat().st_size < 200_000
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["update t set data = 2", "update t set n = 7", "create index extra on t (data)"])
 async def test_the_digest_changes_with_the_rows_and_not_with_the_file(one_node, config, path, change):
@@ -302,6 +307,7 @@ async def snapshot_sizes(raft_cluster, machine, command, snapshots):
         return [event.size for _, event in node.recent_events() if isinstance(event, trio_raft.SnapshotTaken)]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("entries", [0, 2])
 async def test_snapshots_are_spaced_by_the_size_of_the_last_one(raft_cluster, entries):

@@ -93,6 +93,8 @@ INSERT = "insert into words (rowid, text) values (1, 'swordfish'); insert into w
 DELETE = "delete from words where rowid = 1"
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(2)
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_syncs")
 @pytest.mark.parametrize("is_one_command", [False, pytest.param(True, marks=pytest.mark.soak)])

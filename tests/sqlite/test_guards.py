@@ -226,6 +226,8 @@ REBUILT = """
 """
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "script"),
@@ -248,6 +250,8 @@ def test_check_machine_finds_a_missing_column_however_the_row_is_read(body, scri
         check_machine(kind, [kind.add("a")])
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("body", "in_folder"), [(lambda db: db.execute(INSERT), False), (key_of_row, True)])
 def test_check_machine_passes_the_subclass_that_it_advises_for_a_pause(body, in_folder, tmp_path):
@@ -321,22 +325,30 @@ def warnings_about(*commands):
     return [each for each in caught if "only before version 3" in str(each.message)]
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 def test_check_machine_passes_commands_that_need_no_further_guard():
     assert not warnings_about(Careful.guarded(), Careful.new(), Careful.lenient(), Careful.broken())
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 def test_check_machine_passes_an_error_that_only_quotes_the_new_column():
     assert not warnings_about(Careful.publish(), Careful.share())
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("command", [Careful.moved_out_of_json(), Careful.seeded(), Careful.field("slug")])
 def test_check_machine_only_warns_if_the_earlier_class_may_fail_too(command):
     assert warnings_about(command)
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 def test_check_machine_finds_a_missing_column_that_stays_empty_in_old_rows():
     class Shouting(Guarded):
@@ -428,6 +440,7 @@ async def test_a_lone_node_switches_before_its_first_new_command(one_node, confi
         assert await node.query(Old.titles()) == ["first", "before", "after"]
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_members_that_all_start_with_the_new_class_switch_before_its_first_command(raft_cluster):
     async with raft_cluster(Old) as cluster:

@@ -153,6 +153,7 @@ async def digest_after(raft_cluster, *scripts):
 SQUARE = "json_array(json_array(n, 0), json_array(n + 1, 0), json_array(n + 1, 1), json_array(n, 0))"
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "columns", "values", "change"),
@@ -179,6 +180,7 @@ async def test_the_digest_has_the_rows_of_a_virtual_table_and_not_its_index(
     assert await digest_after(raft_cluster, create, insert, f"update v set {change} where rowid = 7") != digest
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "change"),

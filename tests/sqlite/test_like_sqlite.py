@@ -11,6 +11,8 @@ from tests.sqlite.drawn_sql import DrawnSql
 from tests.sqlite.machines import Value, together
 from tests.support.extent import seeds
 
+pytestmark = pytest.mark.real_clock
+
 BATCHES = 8
 
 Statement = tuple[str, list[list[Value]], bool]
@@ -59,6 +61,7 @@ def contents(db):
     return found
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_syncs")
 @pytest.mark.parametrize("seed", seeds(4, 200))

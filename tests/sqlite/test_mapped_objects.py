@@ -155,6 +155,7 @@ class Heroes(database_of(Hero, Team, Session)):
     pass
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_check_machine():
     check_machine(Heroes, [Heroes.add(Hero(name=name)) for name in "ab"])

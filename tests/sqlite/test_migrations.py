@@ -85,6 +85,7 @@ async def test_a_member_that_replays_the_log_with_an_edited_migration_stops(one_
             await trio.sleep_forever()
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
     """It must not log its own hash beside that of the last leader, because no class would pass both."""
@@ -271,6 +272,7 @@ async def test_foreign_keys_last_through_a_rebuilt_table_a_restart_and_a_restore
             assert await node.query(Sql.rows("select parent from children")) == [(2,)]
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_the_first_reads_find_the_tables_beside_a_leader_job(raft_cluster):
     """The job appends an entry before the first switch."""
@@ -303,6 +305,7 @@ async def without_a_founder(cluster):
     return await cluster.wait_leader()
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "end", [pytest.param("it returns", marks=pytest.mark.soak), "it is removed", "it returns under the next leader"]
@@ -324,6 +327,7 @@ async def test_commands_of_a_new_cluster_wait_for_a_missing_member(raft_cluster,
         assert await ticket.wait() == [(1,)]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("consistency", ["linearizable", "stale"])
 async def test_a_query_without_tables_says_that_the_cluster_has_not_formed(raft_cluster, consistency):
@@ -334,6 +338,7 @@ async def test_a_query_without_tables_says_that_the_cluster_has_not_formed(raft_
             await leader.query(Sql.rows("select * from t"), consistency=consistency)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_missing_member_holds_no_command_of_a_database_in_use(raft_cluster):
     """Commands have made its tables, and now it gets its first migration."""

@@ -453,6 +453,7 @@ def test_wrong_arguments(arguments, options, problem):
         orm_session(*arguments, **options)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_sqlalchemy_is_imported_only_for_a_session():
     program = "import sys, trio_raft; trio_raft.ReplicatedSQLite(':memory:').db; sys.exit('sqlalchemy' in sys.modules)"

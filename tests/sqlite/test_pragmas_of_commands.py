@@ -159,6 +159,8 @@ def fresh_connection(path):
     return closing(db)
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_syncs")
 @pytest.mark.parametrize("seed", seeds(3, 200))

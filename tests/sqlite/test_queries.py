@@ -275,6 +275,8 @@ async def test_large_query_of_a_client(config, words):
         assert await client.query(Words.count("a" * 100_000)) == 1
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_queries_are_bounded(kind, config, words, gate):
     """Further ones wait for a place.  They delay no write, even if they are more than a client's limit of calls."""
@@ -290,6 +292,7 @@ async def test_queries_are_bounded(kind, config, words, gate):
         assert {1} == {await each.receive() for each in further}
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 async def test_status_names_slow_reads_while_they_have_every_place(kind, config, words, gate, monkeypatch):
     async def stalls():
@@ -514,6 +517,7 @@ def simulated(tmp_path):
     return running_scenario(machine=lambda: Words(tmp_path / f"{next(numbers)}.db"))
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("consistency", ["linearizable", "lease", "stale"])
 async def test_first_read_of_a_new_cluster_finds_the_tables(consistency, tmp_path, autojump_clock):
@@ -537,6 +541,7 @@ async def test_queries_on_followers_are_linearizable(tmp_path, autojump_clock):
             assert count == await follower.query(Words.count("a"))
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_client_asks_another_member_if_its_own_closes(tmp_path, autojump_clock):
     async with simulated(tmp_path) as cluster, cluster.open_client("client") as client:
@@ -551,6 +556,7 @@ async def test_client_asks_another_member_if_its_own_closes(tmp_path, autojump_c
             assert await answer.receive() == 1
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_query_may_outlast_every_timeout(tmp_path, autojump_clock, gate):
     """The client keeps its connection, so the query runs once.  No member reports a stalled machine."""

@@ -178,6 +178,7 @@ async def test_without_that_snapshot_a_later_rebuild_is_refused(config, path, ch
 # ------------------------------------------------------------------------------------ migrations
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_later_migration_is_followed_by_a_snapshot_and_the_first_is_not(raft_cluster):
     async with raft_cluster(with_migrations(TABLE), USUAL_SNAPSHOTS) as cluster:

@@ -253,6 +253,7 @@ def test_the_present_time_of_a_probe_without_a_node(expression):
     assert machine.next_expiry() == "1970-01-03"
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_next_expiry_has_the_time_of_the_state_after_a_restart_and_a_restore(raft_cluster):
     class Periodic(with_migrations("create table ticks (at)")):

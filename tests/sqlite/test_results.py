@@ -159,6 +159,7 @@ def simulated(tmp_path):
     return running_scenario(machine=lambda: Results(tmp_path / f"{next(numbers)}.db"))
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_values_of_sqlite_fit(tmp_path, autojump_clock):
     async with simulated(tmp_path) as cluster, cluster.open_client("client") as client:
@@ -227,6 +228,8 @@ def test_an_instance_checks_only_the_outermost_call():
     assert machine.count() == 2
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 def test_check_machine_agrees(hash_seeds):
     hash_seeds(0)

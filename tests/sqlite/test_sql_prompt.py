@@ -17,6 +17,8 @@ import trio_raft.sync
 from tests.sqlite.test_sql_command import shared_parser, start
 from tests.sqlite.test_sql_explain import EXPLAIN, Tickets
 
+pytestmark = pytest.mark.real_clock
+
 __all__ = ["shared_parser", "start"]
 
 PATIENCE_SECONDS = 30
@@ -107,6 +109,7 @@ def open_prompt(config):
         yield opened
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("has_readline", [True, False])
 def test_the_prompt_only_reads_and_outlasts_mistakes_and_ctrl_c(shell, open_prompt, has_readline):
@@ -148,6 +151,7 @@ def test_the_prompt_only_reads_and_outlasts_mistakes_and_ctrl_c(shell, open_prom
     assert terminal.status() == 0
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_lines_can_be_edited_and_recalled_until_sigterm(shell, open_prompt):
     pytest.importorskip("readline")
@@ -175,7 +179,6 @@ def test_the_prompt_outlasts_a_restart_of_the_node(config, path, start, open_pro
     assert terminal.status() == 0
 
 
-@pytest.mark.real_clock
 def test_no_prompt_opens_for_a_pipe_a_write_or_a_wrong_directory(shell, tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "stdin", io.StringIO())
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
@@ -186,7 +189,6 @@ def test_no_prompt_opens_for_a_pipe_a_write_or_a_wrong_directory(shell, tmp_path
     assert shell.run(str(tmp_path / "absent"))[:2] == (5, "")
 
 
-@pytest.mark.real_clock
 def test_a_listing_may_be_the_argument(shell, monkeypatch):
     assert shell.output(".schema TOOL%").splitlines() == [
         "CREATE TABLE tools (",
@@ -204,7 +206,6 @@ def test_a_listing_may_be_the_argument(shell, monkeypatch):
     assert shell.run(".tables") == (0, TABLES, "")
 
 
-@pytest.mark.real_clock
 def test_no_comment_swallows_a_semicolon_of_the_schema(start, path):
     class Commented(trio_raft.ReplicatedSQLite):
         migrations = [
@@ -217,6 +218,7 @@ def test_no_comment_swallows_a_semicolon_of_the_schema(start, path):
         assert [name for [name] in db.execute("select name from sqlite_master")] == ["a", "b", "c", "d"]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("word", ["exit", " QUIT; "])
 def test_a_bare_word_is_a_command_only_before_a_statement(shell, open_prompt, word):
@@ -229,6 +231,7 @@ def test_a_bare_word_is_a_command_only_before_a_statement(shell, open_prompt, wo
     assert terminal.status() == 0
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_a_plan_follows_the_schema_within_one_prompt(start, path, open_prompt):
     shell = start(Tickets(path))

@@ -163,6 +163,8 @@ def failure_of(machine, *commands):
     return str(caught.value)
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "commands"),
@@ -179,6 +181,7 @@ def test_check_machine_passes_a_correct_database(machine, commands, hash_seeds):
     check_machine(machine, commands)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_check_machine_runs_each_command_once_and_lets_it_use_its_host(hash_seeds):
     hash_seeds(1)
@@ -187,18 +190,22 @@ def test_check_machine_runs_each_command_once_and_lets_it_use_its_host(hash_seed
     assert RUNS == [WORDS, "b", "c"]
 
 
+@pytest.mark.real_clock
 def test_check_machine_finds_a_clock_in_switch_version():
     failure = failure_of(StampedSwitch, Sql.run("select 1"))
     assert "the switch from version 1 to 2" in failure
     assert "uses a clock" in failure
 
 
+@pytest.mark.real_clock
 def test_check_machine_finds_sql_that_only_the_leader_can_run():
     failure = failure_of(HandsOverToItsFunction, HandsOverToItsFunction.add("a"))
     assert "the SQL of add in entry 2 of term 1 goes otherwise" in failure
     assert "The followers would halt" in failure
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("machine", "cause"), [(Stamped, "uses a clock"), (Drawn, "uses random numbers")])
 def test_check_machine_names_the_column_and_the_cause(machine, cause):
@@ -209,6 +216,7 @@ def test_check_machine_names_the_column_and_the_cause(machine, cause):
     assert "In SQLite" not in failure
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_check_machine_finds_the_order_of_a_set_in_a_function(hash_seeds):
     hash_seeds(2)
@@ -217,6 +225,8 @@ def test_check_machine_finds_the_order_of_a_set_in_a_function(hash_seeds):
     assert "the order of a set" in failure
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 def test_check_machine_runs_the_last_migration_on_rows():
     failure = failure_of(NeedsEmptyTable, Sql.run("select 1"), Sql.careless(["insert into t values (1)"]))
@@ -229,6 +239,7 @@ def test_check_machine_needs_files():
         check_machine(lambda: Notes(":memory:"), [Notes.add("a")])
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "number", "place"), [(Drawn, 7, r"(?s)\].text.*Only the leader runs"), (Shuffled, 6, "_rowid_")]
@@ -265,6 +276,7 @@ async def test_full_text_search_through_a_kill_and_a_wipe(raft_cluster):
         assert await client.query(Notes.find("red")) == ["red fox", "red hen"]
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_an_invariant_gets_only_machines_with_tables(raft_cluster):
     async with raft_cluster(Bank) as cluster:

@@ -73,6 +73,8 @@ async def refusal(start, source, kind=ConfigurationError):
     return text
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(3)
 @pytest.mark.parametrize(
     ("program", "old", "new"),
     [
@@ -98,6 +100,8 @@ async def test_a_snapshot_lets_a_command_change(start, program, old, new):
 OTHER_COMMAND = "    @command\n    def plus(self, step: int) -> None: ...\n    @command"
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("program", "edit", "advice", "followed"),
     [
@@ -119,6 +123,7 @@ async def test_a_change_of_meaning_is_not_sent_to_a_snapshot(start, program, edi
     await start(source.replace(*followed))
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("snapshot", [False, True])
 @pytest.mark.parametrize(
     ("program", "cut"), [("counter", "state_version = 2"), ("notes", '"create table tags (name)"')]
@@ -130,6 +135,7 @@ async def test_a_lowered_version_is_put_back(start, program, cut, snapshot):
     await start(source)
 
 
+@pytest.mark.real_clock
 async def test_two_releases_remove_an_attribute(start):
     source = PROGRAMS["counter"]
     raised = source.replace("version = 2", "version = 3")
@@ -142,6 +148,7 @@ async def test_two_releases_remove_an_attribute(start):
     await start(second, adds=True)
 
 
+@pytest.mark.real_clock
 async def test_a_connection_is_set_up_in_its_hook(start):
     source = PROGRAMS["notes"]
     early = "    def __init__(self, path): super().__init__(path); self.db.execute('select 1')"
@@ -170,6 +177,7 @@ class Empty(trio_raft.Replicated):
     def other(self) -> None: ...
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("founders", [1, 3])
 async def test_a_member_of_a_cluster_is_not_told_to_throw_its_data_away(raft_cluster, founders):
     async with raft_cluster(OLD, attrs.evolve(WITH_LOG, size=founders)) as cluster:
@@ -185,6 +193,7 @@ async def test_a_member_of_a_cluster_is_not_told_to_throw_its_data_away(raft_clu
         await cluster.start()
 
 
+@pytest.mark.soak
 async def test_a_tie_ends_with_the_new_code(raft_cluster):
     async with raft_cluster(OLD, left_in_doubt(WITH_LOG)) as cluster:
         await differ(cluster, hotel, n2=1, n3=2)
@@ -209,6 +218,7 @@ async def remedy_of_halted(cluster, name, *, offers_reject):
     return remedy
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("way", ["guard", "earlier code", "reject", "accept_replay"])
 @pytest.mark.usefixtures("in_format_6")
 async def test_members_that_have_all_halted_go_on_by_each_way_of_the_remedy(raft_cluster, way):
@@ -243,6 +253,7 @@ async def test_members_that_have_all_halted_go_on_by_each_way_of_the_remedy(raft
             assert await node.query(Old.titles()) == ["first", "before", *kept, "after"]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("upgraded", [1, 2, 3])
 @pytest.mark.usefixtures("in_format_6")
 async def test_the_guard_ends_a_rolling_deploy_that_has_halted_members(raft_cluster, upgraded):
@@ -283,6 +294,7 @@ class HalfGuarded(Unguarded):
             super().add(title)
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("in_format_6")
 async def test_an_entry_that_a_halted_member_has_applied_is_not_to_be_rejected(raft_cluster):
     async with raft_cluster(Old, left_in_doubt(WITH_LOG)) as cluster:
@@ -357,6 +369,7 @@ async def test_a_newcomer_whose_data_names_only_the_founder_keeps_it(raft_cluste
         await cluster.start()
 
 
+@pytest.mark.real_clock
 async def test_a_default_that_fits_two_members_of_a_new_union_is_named(start):
     source = PROGRAMS["counter"] + "    items: list[int] = []"
     await start(source, adds=True)

@@ -30,6 +30,7 @@ FORMATS = {
 NEWEST = {"machine": 2, "store": 4, "class": LATEST_FORMAT, "database": LATEST_FORMAT}
 
 
+@pytest.mark.gate_cases
 @pytest.mark.parametrize("cluster", CLUSTERS)
 @pytest.mark.parametrize(("kind", "release"), [(kind, release) for kind in FORMATS for release in FORMATS[kind]])
 def test_starts_whole(kind, release, cluster, tmp_path):

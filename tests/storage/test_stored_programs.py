@@ -173,6 +173,7 @@ async def test_fenced_member_stays_fenced_with_its_state(name, tmp_path):
     assert sorted(each[:6] for each in contents["owners"]) == ["('ANN'", "('ann'"]
 
 
+@pytest.mark.gate_cases
 @pytest.mark.slow
 @pytest.mark.parametrize("scene", SCENES)
 @pytest.mark.parametrize("name", names_in(DOUBTS))

@@ -59,6 +59,7 @@ async def jobs(store, queue="mail"):
 # ---------------------------------------------------------------------------------------- all three
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("role", "seconds"), [("client", 15), *extent([], [("member", 15), ("client", 100), ("member", 100)])]
@@ -119,6 +120,7 @@ async def test_an_outage_after_a_refusal_is_logged(raft_cluster, caplog, monkeyp
     assert ["has resumed" in line for line in lines(caplog, "singleton")] == [False, True] * 2
 
 
+@pytest.mark.soak
 async def test_a_refusal_ends_in_the_log_also_where_the_next_attempt_waits(raft_cluster, caplog, monkeypatch):
     async with two_stores(raft_cluster) as (_, store, other):
         monkeypatch.setattr(leases, "MAX_LEASES", 0)
@@ -139,6 +141,7 @@ async def test_a_refusal_of_some_tasks_is_one_trouble(raft_cluster, caplog, monk
     assert "StoreFull" in began
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("block", ["worker", "singleton"])
 async def test_an_error_beside_a_cancel_is_logged_and_does_not_end_the_store(raft_cluster, caplog, block):
     async def fail_in_clean_up():
@@ -160,6 +163,7 @@ async def test_an_error_beside_a_cancel_is_logged_and_does_not_end_the_store(raf
     assert "ValueError: no paper" in caplog.text
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     "kind",
     [
@@ -183,6 +187,7 @@ async def test_a_base_exception_in_a_function_ends_the_store_in_order(raft_clust
         assert (await jobs(other), await other.holders("a")) == ([(1, 0, False)], ())
 
 
+@pytest.mark.soak
 async def test_all_three_may_begin_in_an_outage(raft_cluster):
     report, send = Runs(), Runs()
     async with two_stores(raft_cluster) as (cluster, store, other), trio.open_nursery() as nursery:
@@ -241,6 +246,7 @@ async def test_closing_the_store_first_ends_them_quietly(raft_cluster, caplog):
     assert lines(caplog, "") == []
 
 
+@pytest.mark.gate_cases(6)
 @pytest.mark.parametrize(
     ("error", "text", "call"),
     [
@@ -275,6 +281,7 @@ async def test_a_wrong_argument_raises_at_once(raft_cluster, error, text, call):
 # ---------------------------------------------------------------------------------------- mirror
 
 
+@pytest.mark.soak
 async def test_a_mirror_loads_again_when_its_history_is_gone(raft_cluster, monkeypatch):
     monkeypatch.setattr(history, "HISTORY_BYTES", 16 << 10)
     monkeypatch.setattr(history, "BLOCK_BYTES", 4 << 10)
@@ -320,6 +327,7 @@ async def test_a_mirror_stays_current_under_large_commits(raft_cluster):
 # ---------------------------------------------------------------------------------------- singleton
 
 
+@pytest.mark.soak
 async def test_a_period_lasts_through_deploys_and_missed_ones_get_one_run(raft_cluster):
     report = Runs(1)
     async with two_stores(raft_cluster) as (_, *stores):
@@ -333,6 +341,7 @@ async def test_a_period_lasts_through_deploys_and_missed_ones_get_one_run(raft_c
     assert report.gaps()[3:] == [8, 8]
 
 
+@pytest.mark.soak
 async def test_a_long_run_is_followed_by_one_run(raft_cluster):
     report = Runs(35)
     async with one_store(raft_cluster) as store, store.singleton("report", report, every=10):
@@ -342,6 +351,7 @@ async def test_a_long_run_is_followed_by_one_run(raft_cluster):
     assert report.gaps() == [35, 10]
 
 
+@pytest.mark.soak
 async def test_a_periodic_function_that_raises_is_logged_and_keeps_its_period(raft_cluster, caplog):
     report = Runs(error=ValueError("no paper"))
     async with one_store(raft_cluster) as store, store.singleton("report", report, every=10):
@@ -350,6 +360,7 @@ async def test_a_periodic_function_that_raises_is_logged_and_keeps_its_period(ra
     assert [record.exc_info[1] for record in caplog.records if record.levelname == "ERROR"] == [report.error] * 3
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(
     ("error", "pauses"), [(None, [1, 2, 4, 8, 16, 32, 60, *extent([], [60])]), (ValueError(), [1, 2, 4])]
 )
@@ -361,6 +372,7 @@ async def test_a_function_that_ends_starts_again_after_growing_pauses(raft_clust
     assert len(lines(caplog, "singleton")) == len(lead.starts)
 
 
+@pytest.mark.soak
 async def test_another_process_takes_over_from_a_function_that_raises(raft_cluster):
     broken, sound = Runs(1, ValueError()), Runs(1e6)
     async with two_stores(raft_cluster) as (_, store, other), store.singleton("lead", broken):
@@ -379,6 +391,7 @@ async def test_ending_the_lock_cancels_the_function(raft_cluster):
         assert (lead.ends, lead.lease.token > token) == (["cancelled"], True)
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("every", "seconds", "end", "took"), [(60, 3, "done", 2), (60, 9, "cancelled", 5), (None, 3, "cancelled", 0)]
 )
@@ -392,6 +405,7 @@ async def test_leaving_lets_only_a_periodic_run_finish(raft_cluster, every, seco
         assert (report.ends, round(trio.current_time() - began), await store.holders("report")) == ([end], took, ())
 
 
+@pytest.mark.soak
 async def test_a_function_that_ignores_its_cancel_keeps_the_lock_but_not_the_block(raft_cluster, caplog):
     async def stubborn(_):
         with trio.CancelScope(shield=True):
@@ -410,6 +424,7 @@ async def test_a_function_that_ignores_its_cancel_keeps_the_lock_but_not_the_blo
 # ---------------------------------------------------------------------------------------- worker
 
 
+@pytest.mark.soak
 async def test_a_worker_runs_so_many_jobs_at_once(raft_cluster):
     send = Runs(10)
     async with one_store(raft_cluster) as store:
@@ -420,6 +435,7 @@ async def test_a_worker_runs_so_many_jobs_at_once(raft_cluster):
         assert (send.gaps(), await jobs(store)) == ([0, 0, 10, 0, 0, 10], [])
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     "error",
     [
@@ -466,6 +482,7 @@ async def test_an_annotation_that_cannot_be_resolved_gives_no_dict_in_place_of_a
             pass
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("is_cancelled", [False, True])
 async def test_leaving_lets_jobs_finish_and_gives_the_others_back(raft_cluster, is_cancelled):
     async def send(job):
@@ -576,6 +593,7 @@ async def staged(situation, seed, clusters):
     return application
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("owner", "name", "fault", "situation", "promise"),
     [

@@ -126,6 +126,7 @@ async def test_the_caller_refuses_at_once(raft_cluster):
             assert trio.current_time() == began, (number, call)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_what_is_at_a_limit_works(raft_cluster):
     class Name(str, enum.Enum):  # noqa: UP042
@@ -179,6 +180,7 @@ def wrong_commands_of_format_2():
         yield from (v2.StoreRepairJobV2(stamp, delete=True), v2.StoreEndLockV2("k", stamp))
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("version", [1, 2])
 async def test_the_server_refuses_what_bypasses_the_caller(raft_cluster, version):

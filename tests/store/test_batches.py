@@ -74,6 +74,7 @@ async def test_writes_of_one_turn_share_an_entry(raft_cluster, role):
         assert [len((await anext(watch)).changes) for _ in range(60)] == [1] * 60
 
 
+@pytest.mark.soak
 @both_roles
 async def test_each_write_has_its_own_refusal(raft_cluster, role):
     async with store_of_three(raft_cluster, role) as (_, store, _):
@@ -109,6 +110,7 @@ async def test_a_batch_finishes_each_job_once(raft_cluster):
         assert ((await store.get("done")).value, (await store.usage()).jobs) == (5, 0)
 
 
+@pytest.mark.soak
 async def test_many_and_large_calls_are_split(raft_cluster):
     async with one_store(raft_cluster, LARGE) as store:
         await warm_up(store)
@@ -136,6 +138,7 @@ async def test_a_write_that_is_cancelled_at_once_is_not_applied(raft_cluster):
         assert [item.value for item in (await store.list("key/")).items] == [1, 3, 5, 7, 9]
 
 
+@pytest.mark.soak
 @both_roles
 async def test_a_write_that_is_cancelled_without_a_leader_is_not_applied(raft_cluster, role):
     async with store_of_three(raft_cluster, role) as (cluster, store, majority), trio.open_nursery() as nursery:
@@ -150,6 +153,7 @@ async def test_a_write_that_is_cancelled_without_a_leader_is_not_applied(raft_cl
         assert [item.value for item in (await store.list("key/")).items] == [1, 3, 5, 7, 9]
 
 
+@pytest.mark.soak
 @both_roles
 @pytest.mark.parametrize("size", [1, pytest.param(10_000, marks=pytest.mark.soak)])
 async def test_no_write_overtakes_a_cancelled_one(raft_cluster, role, size):

@@ -153,6 +153,7 @@ async def seconds_until_it_leaves(store):
     return trio.current_time() - began
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("phase", [0, 0.15, 0.3])
 async def test_an_idle_client_leaves_a_silent_member_in_time(raft_cluster, phase):
     async with mirrored(raft_cluster) as (cluster, _, store, _):
@@ -162,6 +163,7 @@ async def test_an_idle_client_leaves_a_silent_member_in_time(raft_cluster, phase
         cluster.resume()
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("calls", "longest"), [(True, 1.55), (False, 6.8)])
 async def test_beats_do_not_hide_a_member_that_hears_nothing(raft_cluster, calls, longest):
     async with mirrored(raft_cluster) as (cluster, _, store, _), trio.open_nursery() as nursery:
@@ -201,6 +203,7 @@ async def test_a_short_lease_and_a_mirror_last_through_a_silent_leader(raft_clus
         cluster.resume()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("member_lies", [False, True])
 async def test_a_mirror_at_a_member_that_is_cut_off_stops_being_current(raft_cluster, monkeypatch, member_lies):
     """The second case shows that this check finds a member that claims to be current (Q7)."""
@@ -217,6 +220,7 @@ async def test_a_mirror_at_a_member_that_is_cut_off_stops_being_current(raft_clu
             cluster.heal()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("leads", [False, pytest.param(True, marks=pytest.mark.soak)])
 async def test_idle_clients_leave_a_member_whose_disk_hangs(raft_cluster, monkeypatch, leads):
     """It still hears the leader and sends beats, but applies nothing.  In a crowd, idle clients stay at followers."""

@@ -38,6 +38,7 @@ async def seconds_until_lost(cluster, block):
 HANDOVERS = [(5, 1.5), (10, 0.1), (10, 1.5), (10, 3.2), (30, 1.5)]
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("kind", ["lock", "take"])
 @pytest.mark.parametrize(("ttl", "waited"), extent([(5, 1.5), (10, 0.1), (10, 3.2)], HANDOVERS))
 async def test_a_handover_gives_the_whole_lease(raft_cluster, kind, ttl, waited):
@@ -52,6 +53,7 @@ async def test_a_handover_gives_the_whole_lease(raft_cluster, kind, ttl, waited)
         assert await seconds_until_lost(cluster, block_of(store, kind, ttl)) > 0.9 * ttl - 0.6
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("kind", ["lock", "take", pytest.param("lease", marks=pytest.mark.soak)])
 @pytest.mark.parametrize("late", ["request", "reply"])
 async def test_a_late_grant_gives_the_whole_lease(raft_cluster, kind, late):
@@ -89,6 +91,7 @@ async def write_next(store):
         await store.put("document", "second holder")
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @both_roles
 @pytest.mark.parametrize(
@@ -125,6 +128,7 @@ async def write_all(store, scope, keys, value):
                 nursery.start_soon(store.put, key, value)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     "later",
     ["release", pytest.param("acknowledgement", marks=pytest.mark.soak), pytest.param("write", marks=pytest.mark.soak)],
@@ -163,6 +167,7 @@ async def test_a_lock_is_renewed_while_its_release_waits(raft_cluster):
         assert (await other.get("document")).value == "second holder"
 
 
+@pytest.mark.soak
 async def test_a_waiter_leaves_without_waiting_for_writes(raft_cluster):
     """It has held nothing (X7)."""
     async with store_of_three(raft_cluster, "client", MEDIUM) as (cluster, store, _), client_store(cluster) as other:

@@ -116,6 +116,7 @@ async def test_worker_names_ended_leases_as_a_cause(raft_cluster, caplog):
     assert "an operator has ended its namespace's leases" in caplog.text
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_member_that_misses_the_lift_keeps_nobody_out(raft_cluster):
     """Although it is the only one whose address the program has."""

@@ -90,6 +90,7 @@ async def test_cron_is_right_two_minutes_after_a_wrong_clock_was_corrected(raft_
         await dues.expect_punctual_runs()
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_joint_restart_while_log_time_is_behind_starts_no_early_run(raft_cluster):
     dues = Dues()
@@ -134,6 +135,7 @@ async def test_a_long_pause_while_log_time_is_ahead_starts_no_early_run(raft_clu
     assert min(dues.delays[1:]) > 5 - 0.6
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_short_start_with_an_old_date_changes_nothing_while_log_time_is_behind(raft_cluster):
     dues = Dues()
@@ -182,6 +184,7 @@ async def test_one_wrong_clock_among_three_changes_nothing(raft_cluster):
         await dues.expect_punctual_runs(extent(1, 2))
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_instants_that_have_run_are_skipped_with_a_warning(raft_cluster, caplog):
     dues, periodic = Dues(), Runs()
@@ -204,6 +207,7 @@ async def test_clocks_that_are_set_forward_log_no_skipped_run(raft_cluster, capl
     assert lines(caplog, "singleton") == []
 
 
+@pytest.mark.soak
 async def test_waiting_for_log_time_to_meet_the_clocks_writes_nothing(raft_cluster):
     async with cluster_and_store(raft_cluster) as (cluster, store):
         async with store.singleton("job", Dues(), cron="0 3 * * *"):

@@ -19,6 +19,7 @@ pytestmark = pytest.mark.slow
 CLIENTS, TTL = extent(4, 10), 5
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("is_crowd", [False, True])
 async def test_renewals_share_rounds(raft_cluster, monkeypatch, is_crowd):
     sent, propose = defaultdict(list), Calls.propose

@@ -35,6 +35,7 @@ async def store_with_deaths(raft_cluster, size=1):
         yield cluster, store, die_waiting
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("ttl", [pytest.param(30.0, marks=pytest.mark.soak), 1e9])
 @pytest.mark.parametrize(("count", "seconds"), [(1, 3), (2, 6), (40, 6)])
 async def test_dead_workers_delay_a_job_by_seconds_and_use_no_attempt(raft_cluster, count, seconds, ttl):
@@ -47,6 +48,7 @@ async def test_dead_workers_delay_a_job_by_seconds_and_use_no_attempt(raft_clust
         assert (await store.usage()).leases == 0
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("ttl", [30.0, pytest.param(1e9, marks=pytest.mark.soak)])
 @pytest.mark.parametrize(("count", "seconds"), [(1, 5), (2, 8), (40, 8)])
 async def test_dead_waiters_delay_a_lock_by_seconds(raft_cluster, count, seconds, ttl):
@@ -58,6 +60,7 @@ async def test_dead_waiters_delay_a_lock_by_seconds(raft_cluster, count, seconds
                 assert (await store.usage()).leases == 1
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("kind", ["lock", "take"])
 @pytest.mark.parametrize("ttl", [pytest.param(5, marks=pytest.mark.soak), 3600])
 async def test_the_living_keep_their_order_among_the_dead(raft_cluster, kind, ttl):
@@ -79,6 +82,7 @@ async def test_the_living_keep_their_order_among_the_dead(raft_cluster, kind, tt
         assert order == list(range(5))
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("kind", ["lock", pytest.param("take", marks=pytest.mark.soak)])
 async def test_a_waiter_with_a_long_ttl_keeps_what_it_has_accepted(raft_cluster, kind):
     """Its answer gives it the whole ttl, so it outlasts an outage that is longer than the time to answer."""
@@ -98,6 +102,7 @@ async def test_a_waiter_with_a_long_ttl_keeps_what_it_has_accepted(raft_cluster,
         assert (await other.get("k")).value == 1
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("ttl", "waited"), extent([(5, 2.5), (10, 0.1), (60, 1.9)], [*product([5, 10, 60], [0.1, 1.9, 2.5])])
 )
@@ -139,6 +144,7 @@ async def test_a_worker_that_is_cut_off_while_it_waits_costs_no_attempt(raft_clu
         cluster.heal()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("kind", [pytest.param("lock", marks=pytest.mark.soak), "take"])
 async def test_a_waiter_keeps_its_offer_through_an_outage(raft_cluster, kind):
     """It could not answer without a leader, so the next leader asks it again."""

@@ -54,6 +54,7 @@ def calls_of(store):
     ]
 
 
+@pytest.mark.soak
 async def test_calls_fail_at_once_in_a_known_outage_and_work_after_it(raft_cluster):
     async with stores(raft_cluster) as (cluster, store, other):
         await store.put("ready", True)
@@ -83,6 +84,7 @@ async def test_a_program_that_starts_in_an_outage_waits_a_second_at_most(raft_cl
             assert (type(error), round(took)) == (NoLeader, 1)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("callers", [1, 3])
 async def test_calls_that_wait_end_and_say_whether_they_may_have_written(raft_cluster, callers):
     """Several writes share a batch."""
@@ -121,6 +123,7 @@ async def test_a_new_leader_fails_no_call(raft_cluster, fault):
         assert (await store.get("sum")).value == 31
 
 
+@pytest.mark.soak
 async def test_the_background_outlasts_an_outage_that_fails_calls(raft_cluster, caplog):
     lead, report = Runs(1e6), Runs()
     async with (
@@ -159,6 +162,7 @@ async def test_a_member_refuses_fail_fast(raft_cluster):
 # ---------------------------------------------------------------------------------------- mirrors
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("wait", "seconds", "fail_fast"),
     [
@@ -189,6 +193,7 @@ async def test_a_mirror_that_may_wait_a_moment_begins_with_its_keys(raft_cluster
         assert (dict(flags), flags.is_current) == ({"dark": True}, True)
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(("wait", "error"), [(-1, InvalidArgument), (None, TypeError), ("soon", TypeError)])
 async def test_a_wrong_wait_raises_at_once(raft_cluster, wait, error):
     async with stores(raft_cluster) as (_, store, _):
@@ -203,6 +208,7 @@ def timed(store, call, seconds=0.5):
     return partial(within, seconds, lambda: store.why_not_connected, call)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("role", ["client", "member"])
 async def test_a_timeout_is_a_no_leader_unless_a_write_may_have_left(raft_cluster, role):
     async with raft_cluster(StoreMachine, SETTINGS, size=3) as cluster:
@@ -226,6 +232,7 @@ async def test_a_timeout_is_a_no_leader_unless_a_write_may_have_left(raft_cluste
     assert (unsent.waited, bool(unsent.why), str(copy.copy(unsent))) == (0.5, True, str(unsent))
 
 
+@pytest.mark.soak
 async def test_a_timeout_between_the_steps_of_a_deletion_is_no_no_leader(raft_cluster):
     async def stall_after_one(command):
         if sent:

@@ -27,6 +27,7 @@ def figure(driver, name):
     return next((each for each in driver.machine.status_figures(driver.time) if each.name == f"store_{name}"), None)
 
 
+@pytest.mark.soak
 async def test_store_fills_and_gets_room(raft_cluster, caplog):
     async with raft_cluster(StoreMachine, SETTINGS, size=extent(1, 3)) as cluster, client_store(cluster) as store:
         web, leader = await web_of(cluster), await cluster.wait_leader()
@@ -149,6 +150,7 @@ async def test_queues_add_no_metrics(raft_cluster):
         assert samples_of(after, "trio_raft_store_jobs")[0][1] == 1001
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("in_thread", [False, True])
 async def test_own_machine_adds_its_figures(raft_cluster, in_thread):
     class Own(StateMachine[int, None]):
@@ -167,6 +169,7 @@ async def test_own_machine_adds_its_figures(raft_cluster, in_thread):
         assert {"keys": 1, "seats": 7}.items() <= (await values(cluster.nodes["n1"])).items()
 
 
+@pytest.mark.soak
 async def test_schedules_that_fail_and_are_overdue(raft_cluster, caplog):
     class Own(StateMachine[int, None]):
         """As many figures as fit beside the store's in 0.4.0."""

@@ -116,6 +116,7 @@ async def test_only_workers_and_takers_switch(raft_cluster):
             assert [each.state_version for each in cluster.machines.values()] == [4]
 
 
+@pytest.mark.soak
 async def test_a_refused_switch_is_silent_and_asked_again_after_a_minute(raft_cluster, monkeypatch, caplog):
     asked = []
 
@@ -148,6 +149,7 @@ async def test_a_limited_client_may_switch_only_if_it_may_write(raft_cluster):
 # ---------------------------------------------------------------------------------------- spare attempts
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     "values",
     [

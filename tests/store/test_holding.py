@@ -12,6 +12,7 @@ from trio_raft.store._format import commands_v1 as v1
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("limit", [1, 3])
 async def test_locks_are_fair(raft_cluster, limit):
     tokens, inside, most = {}, set(), 0
@@ -39,6 +40,7 @@ async def test_locks_are_fair(raft_cluster, limit):
         assert (await store.usage()).leases == 0
 
 
+@pytest.mark.soak
 async def test_a_holder_that_is_cut_off_stops_before_the_next_begins(raft_cluster):
     async def hold(task_status):
         with pytest.raises(LeaseLost):
@@ -84,6 +86,7 @@ async def test_a_block_that_ends_late_without_a_checkpoint_has_lost(raft_cluster
                 trio.lowlevel.current_clock().jump(4.1)
 
 
+@pytest.mark.soak
 async def test_a_waiter_that_lost_its_lease_queues_again(raft_cluster):
     async def wait():
         async with store.lock("lock", ttl=5) as lock:
@@ -100,6 +103,7 @@ async def test_a_waiter_that_lost_its_lease_queues_again(raft_cluster):
         assert (await other.get("k")).value == 1
 
 
+@pytest.mark.soak
 async def test_a_wait_for_ones_own_lock_is_logged_once_although_it_queues_again(raft_cluster, caplog):
     async def interrupt():
         await trio.sleep(1)
@@ -147,6 +151,7 @@ async def test_a_wait_that_is_cancelled_at_any_moment_leaves_nothing(raft_cluste
                 assert job.attempt == 1
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("seconds", [0.0001, 1])
 async def test_closing_the_store_ends_a_wait(raft_cluster, seconds):
     """Also while its request is under way."""
@@ -172,6 +177,7 @@ async def test_leaving_a_block_takes_a_second_at_most(raft_cluster):
         cluster.heal()
 
 
+@pytest.mark.soak
 async def test_a_job_comes_back_and_then_fails(raft_cluster):
     async with two_stores(raft_cluster) as (cluster, store, other):
         job_id, _ = await store.push("q", "bad"), await store.push("q", "good", delay=90)
@@ -193,6 +199,7 @@ async def test_a_job_comes_back_and_then_fails(raft_cluster):
         cluster.heal()
 
 
+@pytest.mark.soak
 async def test_finish_writes_once(raft_cluster):
     async with two_stores(raft_cluster) as (cluster, store, other):
         await store.push("q", 1)
@@ -208,6 +215,7 @@ async def test_finish_writes_once(raft_cluster):
         cluster.heal()
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("is_cancelled", [False, True])
 @pytest.mark.parametrize("is_member", [False, True])
 async def test_an_exception_of_a_block_arrives_as_it_is(raft_cluster, is_member, is_cancelled):

@@ -42,6 +42,7 @@ async def waiting(store):
 # ---------------------------------------------------------------------------------------- through a store
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     "options",
     [
@@ -65,6 +66,7 @@ async def test_an_idle_process_has_one_lease_and_one_entry_for_each_renewal(raft
         assert ((await store.usage()).leases, await waiting(store)) == (0, {})
 
 
+@pytest.mark.soak
 async def test_each_ttl_has_its_lease(raft_cluster):
     short, long = Runs(FOR_EVER), Runs(FOR_EVER)
     async with two_stores(raft_cluster) as (cluster, store, _):
@@ -95,6 +97,7 @@ async def test_ending_one_lock_leaves_the_others_and_fences_its_writes(raft_clus
             assert [item.key for item in (await store.list()).items] == ["of second"]
 
 
+@pytest.mark.soak
 async def test_a_singleton_waits_in_one_line_with_plain_locks(raft_cluster):
     order = []
 
@@ -211,6 +214,7 @@ async def test_a_small_limit_on_commands_takes_more_of_them(raft_cluster):
         assert (len(function.starts), (await other.usage()).leases) == (30, 1)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("namespace", "limit"), [("n" * 63, 16384), (None, 1024)])
 async def test_a_name_that_is_refused_costs_no_other_singleton_its_lock(raft_cluster, caplog, namespace, limit):
     earlier, later, refused = Runs(FOR_EVER), Runs(FOR_EVER), Runs(FOR_EVER)

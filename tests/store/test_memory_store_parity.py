@@ -179,6 +179,7 @@ def test_a_failed_machine_stops_the_store_and_fails_the_test(what):
     assert (later, type(caught.value.__cause__)) == (NoLeader, KeyError)
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("stop", [SystemExit, KeyboardInterrupt])
 @pytest.mark.parametrize("block", ["singleton", "worker"])
 def test_an_exit_in_a_function_ends_the_block_of_the_store_on_trio(raft_store, stop, block):

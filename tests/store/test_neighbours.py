@@ -32,6 +32,7 @@ def test_seed_loses_no_lease(seed):
     assert run_seed(seed)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("scene", extent(["slow disk and a handover", "import"], SCENES))
 def test_no_lease_is_lost_in_each_scene(scene):
     """With one slow follower, or with bulk writers (X15)."""
@@ -46,6 +47,7 @@ def admit_everything(patch):
     patch.setattr(InFlightLimit, "has_room", lambda *_: True)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("plant", "scene"),
     [

@@ -98,6 +98,7 @@ async def held_lock(raft_cluster, seed, size=3):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 2))
 @pytest.mark.parametrize(

@@ -50,6 +50,7 @@ async def enter(block):
         pass
 
 
+@pytest.mark.soak
 @both_roles
 async def test_overlapping_calls_without_a_quorum_raise_no_leader(raft_cluster, role):
     """None is applied later, although the member that the client was connected to restarts meanwhile (X3)."""
@@ -101,6 +102,7 @@ async def test_calls_end_on_a_member_that_hears_its_leader_but_cannot_reach_it(r
                 nursery.start_soon(fails_within, 17, NoLeader, enter, block)
 
 
+@pytest.mark.soak
 @both_roles
 @pytest.mark.parametrize("seconds", [0.5, pytest.param(20, marks=pytest.mark.soak)])
 async def test_a_write_that_was_sent_ends_at_the_outcome_timeout(raft_cluster, role, seconds):
@@ -118,6 +120,7 @@ async def test_a_write_that_was_sent_ends_at_the_outcome_timeout(raft_cluster, r
         cluster.heal()
 
 
+@pytest.mark.soak
 @both_roles
 async def test_a_write_in_doubt_does_not_hold_up_later_ones(raft_cluster, role, monkeypatch):
     """Also when the session may number no more commands (X3)."""
@@ -177,6 +180,7 @@ async def test_closing_in_an_outage_ends_and_says_what_stays(raft_cluster, caplo
         cluster.heal()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("is_client_cut_off", [pytest.param(False, marks=pytest.mark.soak), True])
 async def test_short_leases_outlast_a_leader_that_is_cut_off(raft_cluster, is_client_cut_off):
     async def hold():
@@ -212,6 +216,7 @@ async def test_a_lease_overtakes_the_writes_of_its_holder(raft_cluster, role):
                 assert len(written) <= number // 2
 
 
+@pytest.mark.soak
 async def test_a_client_without_a_leader_has_one_connection_to_each_member(raft_cluster):
     """Also if it knows each address twice: without an id from its program, and with one from a member."""
     async with raft_cluster(StoreMachine, SETTINGS) as cluster:

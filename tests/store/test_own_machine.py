@@ -174,6 +174,7 @@ class OwnMachineCommand:
     pass
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("kind", "values", "wrong"),
     [
@@ -225,6 +226,7 @@ async def test_bounds_and_wrong_results(raft_cluster):
                 await store.query(1)
 
 
+@pytest.mark.soak
 async def test_arguments_are_taken_when_the_call_begins(raft_cluster):
     async with member_and_client(raft_cluster, echo_of(list[int]), size=3) as (cluster, member, client):
         cluster.partition(["n1"], ["n2"], ["n3"])
@@ -244,6 +246,7 @@ async def test_arguments_are_taken_when_the_call_begins(raft_cluster):
         assert seen == [[1]] * 4
 
 
+@pytest.mark.soak
 async def test_both_machines_expire_and_wake_only_their_own(raft_cluster):
     asked = []
 
@@ -269,6 +272,7 @@ async def test_both_machines_expire_and_wake_only_their_own(raft_cluster):
         assert member.node.machine.own.expired_at == [[member.node.term, member.node.last_applied]]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("in_thread", [False, True])
 async def test_a_machine_that_is_wrapped_by_hand_gets_its_wake_ups(raft_cluster, in_thread):
     class Wrapper(StateMachine[Deposit | Hold, Receipt]):
@@ -348,6 +352,7 @@ async def test_members_compare_both_states(raft_cluster):
         member.node.machine.own.total -= 1
 
 
+@pytest.mark.soak
 async def test_a_running_store_gains_a_machine_one_member_at_a_time(raft_cluster):
     class Ticking(Bank):
         def __init__(self):
@@ -404,6 +409,7 @@ async def test_a_store_with_a_compacted_log_gains_a_machine_without_snapshots(ra
         assert all(0 < node.statistics().snapshots.index < 140 for node in cluster.nodes.values())
 
 
+@pytest.mark.soak
 async def test_a_new_class_of_commands_waits_for_all_members(raft_cluster):
     earlier, later = echo_of(Deposit), echo_of(Deposit | Hold)
     async with raft_cluster(lambda: StoreMachine(earlier()), SETTINGS, size=3) as cluster:

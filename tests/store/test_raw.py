@@ -74,6 +74,7 @@ def test_what_no_call_writes_is_compared_as_it_is_stored(packed):
     assert msgpack.unpackb(result) == [2, 1, []]
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_large_range_is_refused_but_can_be_counted_and_paged(raft_cluster):
     async with one_store(raft_cluster, LARGE) as store:
@@ -120,6 +121,7 @@ async def test_large_values_are_bounded_in_a_read_and_in_the_history(raft_cluste
         assert [(new.version, old) for new, old in changes.items] == [(0, None)] * 6
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "first",

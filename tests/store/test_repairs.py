@@ -106,6 +106,7 @@ async def test_requeue_gives_a_failed_or_delayed_job_all_its_attempts_now(raft_c
         assert (await store.usage()).size == 0
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("repair", "held_for"),
     extent(

@@ -255,6 +255,7 @@ async def test_leftover_members(autojump_clock, open_site):
             assert (await store.get("a")).value == "new"
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("how", ["same id", "other id", "restored namesake", "old backup"])
 async def test_unrelated_cluster(autojump_clock, open_site, caplog, monkeypatch, how):
     """The client refuses it, and logs the next step once, although the mirror has only logged the outage (O5)."""
@@ -305,6 +306,7 @@ async def test_own_machine_stays_with_its_cluster(autojump_clock, open_site):
                 await store.get("a")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("saved", ["nothing", "the session", "the write"])
 async def test_write_in_flight(autojump_clock, open_site, saved):
     """The old cluster has applied it, but its answer was lost.  The new one has it at most once (O5)."""
@@ -378,6 +380,7 @@ async def test_leases_and_time(autojump_clock, open_site):
                 assert 80 <= trio.current_time() - began < 83
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("finishes", ["in the outage", "afterwards"])
 async def test_worker_that_was_waiting_in_the_backup(autojump_clock, open_site, finishes):
     """Its job is lost.  Finishing that must not finish the job which the restored cluster has given its lease (O5)."""
@@ -409,6 +412,7 @@ async def test_worker_that_was_waiting_in_the_backup(autojump_clock, open_site, 
             assert await store.queue_length("mail") == 0
 
 
+@pytest.mark.soak
 async def test_batch_that_finishes_a_lost_job_does_not_reach_the_restored_cluster(autojump_clock, open_site):
     """As above.  The restore cancels the worker's commit, but another write of its batch still waits (O5)."""
     mails, may_finish = [], trio.Event()
@@ -479,6 +483,7 @@ async def test_no_integer_revision_comes_again(autojump_clock, open_site, how):
                     await raw.changes("k", since=lost[0] + 1)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("how", ["restore", pytest.param("recover", marks=pytest.mark.soak)])
 @pytest.mark.parametrize("has_jumped", [False, pytest.param(True, marks=pytest.mark.soak)])
 async def test_integer_revisions_fit_lua_unless_they_jumped(autojump_clock, open_site, monkeypatch, how, has_jumped):

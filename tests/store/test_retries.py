@@ -75,6 +75,7 @@ async def test_a_delay_outlasts_a_restart_from_a_snapshot(raft_cluster):
         assert 20 - 0.1 < trio.current_time() - began < 22
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("keywords", "pauses"),
     [
@@ -128,6 +129,7 @@ async def test_a_minute_of_trouble_costs_no_job(raft_cluster):
         assert (sent, (await store.list_queues()).items) == (list(range(20)), [])
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("queue", ["q", "q/failed"])
 async def test_other_jobs_pass_one_that_waits(raft_cluster, queue):
     async with one_store(raft_cluster) as store:
@@ -164,6 +166,7 @@ async def stop(store, how):
     return job
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("how", "free"),
     [("deadline", 0), ("cancel", 20), (SystemExit(), 20), (BaseExceptionGroup("", [SystemExit(), OSError()]), 0)],
@@ -178,6 +181,7 @@ async def test_a_job_that_always_stops_its_worker_fails_in_the_end(raft_cluster,
         ).error
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("how", [KeyboardInterrupt(), BaseExceptionGroup("", [KeyboardInterrupt()])], ids=repr)
 async def test_ctrl_c_never_uses_an_attempt_and_keeps_the_place(raft_cluster, how):
     async with one_store(raft_cluster) as store:
@@ -223,6 +227,7 @@ class Unprintable(OSError):
         raise RuntimeError
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("error", "text"),
     [
@@ -239,6 +244,7 @@ async def test_any_error_is_kept_as_a_short_text(raft_cluster, error, text):
         assert (await only_job(store)).error == text
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("is_member", [False, True])
 async def test_the_move_is_logged_by_the_member_and_by_the_worker(raft_cluster, caplog, is_member):
     """Once in each process, and on one line, whatever the error says.  A member leaves the error out."""

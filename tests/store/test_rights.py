@@ -273,6 +273,7 @@ async def test_class_without_a_rule_is_refused(shared, monkeypatch):
         assert (len(calls), await refusals_of(cluster, client, calls)) == (4, {DENIAL})
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", seeds(1, 10))
 def test_random_and_crafted_requests(seed, monkeypatch):
     """The other namespace and its sessions stay as they are, and no answer tells of them (A7)."""
@@ -281,6 +282,7 @@ def test_random_and_crafted_requests(seed, monkeypatch):
     assert min(counts[each] for each in ("served", "PermissionDenied", "SessionExpired", "Rejected")) > 10, counts
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("kinds", "finding"),
     [

@@ -131,6 +131,7 @@ async def test_delays_do_not_add_up(raft_cluster, period):
     assert max(delays) - min(delays) < 0.25  # The first run is left out, because it waits for no timer.
 
 
+@pytest.mark.soak
 async def test_a_late_answer_does_not_shorten_the_period(raft_cluster):
     async def answer_late(propose):
         result = await propose()
@@ -147,6 +148,7 @@ async def test_a_late_answer_does_not_shorten_the_period(raft_cluster):
     assert report.gaps() == [20]
 
 
+@pytest.mark.soak
 async def test_a_blocked_event_loop_does_not_shorten_the_period(raft_cluster):
     report, delays = Runs(), [3]
 
@@ -173,6 +175,7 @@ def test_a_suspended_machine_catches_up(memory):
 # ---------------------------------------------------------------------------------------- a claim without a call
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("rule", [{"every": 60}, pytest.param({"cron": "* * * * *"}, marks=pytest.mark.soak)])
 async def test_a_claim_whose_answer_is_lost_in_an_outage_is_given_back(raft_cluster, rule):
     report, is_cut = Runs(), trio.Event()
@@ -354,6 +357,7 @@ def test_quarters_of_an_hour_go_through_the_changes_of_the_clock(memory, zone, d
 # ---------------------------------------------------------------------------------------- trouble
 
 
+@pytest.mark.soak
 async def test_after_a_failed_run_the_lock_moves_on(raft_cluster, caplog):
     broken, sound = Runs(error=OSError("no volume")), Runs()
     async with two_stores(raft_cluster) as (_, store, other), store.singleton("export", broken, every=10):
@@ -414,6 +418,7 @@ async def test_a_time_limit_cancels_the_run_and_the_lock_moves_on(raft_cluster, 
     assert "time limit of 3 s. The next run is due at" in line
 
 
+@pytest.mark.soak
 async def test_calls_that_ignore_their_time_limit_are_abandoned_up_to_a_bound(raft_cluster, caplog):
     locks, may_end = [], trio.Event()
 
@@ -451,6 +456,7 @@ async def test_a_run_that_is_cut_off_is_logged_with_the_next(raft_cluster, caplo
     assert "cancelled by a stop. The next run is due at" in line
 
 
+@pytest.mark.soak
 async def test_the_next_holder_logs_a_run_that_has_no_outcome(raft_cluster, caplog):
     first, second = Runs(1e6), Runs()
     async with two_stores(raft_cluster) as (cluster, store, other), store.singleton("a", first, every=60):

@@ -40,6 +40,7 @@ CALENDAR_SCENES = {
 }
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", extent([1], range(8)))
 def test_seed_keeps_the_promises(seed):
     """With one member and with three."""
@@ -101,6 +102,7 @@ def leave_hung_call(patch):
     patch.setattr(Run, "_interrupt", leaving)
 
 
+@pytest.mark.gate_cases(8)
 @pytest.mark.parametrize(
     ("plant", "promise", "scene"),
     [

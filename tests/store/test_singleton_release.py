@@ -16,6 +16,7 @@ async def hold(_lock):
     await trio.sleep_forever()
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("is_cancelled", [False, True], ids=["waiting", "cancelled"])
 @pytest.mark.parametrize("other_ttl", [60, 50], ids=["shared lease", "own lease"])
 async def test_a_release_comes_after_earlier_writes(raft_cluster, other_ttl, is_cancelled):

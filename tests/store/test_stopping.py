@@ -43,6 +43,7 @@ async def test_a_singleton_can_clean_up_after_an_inner_block_has_used_all_its_ti
         assert function.is_clean
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("has_outage", [False, True])
 async def test_each_further_worker_adds_a_quarter_of_a_second(raft_cluster, has_outage):
     """Whether its call cleans up, or waits for a write."""

@@ -52,6 +52,7 @@ def taken(node):
     return node.statistics().snapshots.taken
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     "snapshots", [SNAPSHOTS, Snapshots(), pytest.param(Snapshots(keep=1, interval=3600), marks=pytest.mark.soak)]
 )
@@ -68,6 +69,7 @@ async def test_a_snapshot_follows_two_seconds_of_applying(raft_cluster, slow_sto
                 assert taken(node) == before + 1
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     "snapshots",
     [

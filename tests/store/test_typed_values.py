@@ -586,6 +586,7 @@ def test_threads_may_meet_a_new_class_at_once():
         sys.setswitchinterval(interval)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_pydantic_is_not_imported():
     program = """

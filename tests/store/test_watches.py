@@ -69,6 +69,7 @@ async def test_a_quiet_watch_can_always_resume(raft_cluster):
         await store.put("quiet", 1)
 
 
+@pytest.mark.soak
 async def test_the_first_batch_of_several_pages_is_one_state(raft_cluster, monkeypatch):
     monkeypatch.setattr(v1, "MAX_ITEMS", 10)
 
@@ -90,6 +91,7 @@ async def test_the_first_batch_of_several_pages_is_one_state(raft_cluster, monke
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.usefixtures("short_history")
 @pytest.mark.parametrize("written", ["w/000", "other"])
 async def test_a_watch_begins_while_writers_replace_the_whole_history(raft_cluster, monkeypatch, written):
@@ -141,6 +143,7 @@ async def test_cancels_skip_nothing(raft_cluster):
         assert seen == list(range(1, 31))
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("is_member", [False, True])
 async def test_a_watch_that_is_cut_off_says_so_and_goes_on(raft_cluster, is_member):
     async with raft_cluster(StoreMachine, SETTINGS) as cluster:

@@ -41,6 +41,7 @@ def test_seed_repeats_its_run():
     assert run_seed(0) == run_seed(0)
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("scene", SCENES)
 def test_promises_hold_in_each_scene(scene):
     assert run_seed(0, **SCENES[scene])["jobs"]
@@ -119,6 +120,7 @@ FIRST_SEED = {free_place_of_lost_call: 4}
 """A fault that needs several seeds begins with one that shows it."""
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("plant", "promise", "scene"),
     [

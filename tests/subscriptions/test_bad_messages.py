@@ -12,7 +12,7 @@ from trio_raft.testing import check_machine, running_cluster
 
 __all__ = ["one_hash_seed"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_hash_seed")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_hash_seed"), pytest.mark.real_clock]
 
 
 class Commands:

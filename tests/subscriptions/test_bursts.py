@@ -62,6 +62,7 @@ def follower_of(cluster):
     return next(node for node in cluster.nodes.values() if node.role == "follower")
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(
     ("ledger", "place"),
     [

@@ -78,6 +78,7 @@ def new(chat, **members):
     return kind(":memory:") if chat is ChatDatabase else kind()
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @both_chats
 @simulated
@@ -103,6 +104,7 @@ def test_instance_without_a_node(chat):
     assert repr(published(machine)) == repr(MESSAGES)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 @pytest.mark.usefixtures("one_hash_seed")
 @both_chats

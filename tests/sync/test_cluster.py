@@ -43,6 +43,7 @@ def test_removed_member_raises_at_its_close(nodes):
         follower.close()
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(
     "wait",
     [

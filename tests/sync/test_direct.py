@@ -197,6 +197,7 @@ def outcomes_of(seed, store, relay=None, expected=()):
     return outcomes
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 25))
 @pytest.mark.parametrize(
@@ -345,6 +346,7 @@ def test_late_copy_of_an_abandoned_write_is_refused_after_the_next_write(scene, 
     assert scene.commands() == ["next"]
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_ctrl_c_at_each_line_leaves_a_working_client(scene):
     """The interrupted command is applied once at most, and before the next one."""
@@ -438,6 +440,7 @@ def test_query_that_waits_gets_its_answer_and_prevents_loans(scene):
     assert scene.node.propose("awaited") == answer.result(PATIENCE)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 def test_threads_that_compete_for_turns_get_their_own_results(scene, monkeypatch):
     def count(name):

@@ -183,6 +183,7 @@ def test_the_status_of_a_machine_in_a_thread_has_the_place_and_the_command(confi
         assert str(stall).endswith(problem.remedy)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("is_in_script", [False, True])
 @pytest.mark.parametrize(
     ("run", "text", "remedy"), [(1, "the leader's trial", "kill this member"), (2, "the real run", "cannot start")]

@@ -45,6 +45,7 @@ def run(tmp_path):
         yield run
 
 
+@pytest.mark.soak
 def test_global_node_is_closed_at_exit_while_daemons_wait(run):
     program = """
 session = node.session()
@@ -149,6 +150,7 @@ with node, node.session() as session, node.events(), node.leadership() as leader
 PATCH = "from gevent import monkey; monkey.patch_all()\n"
 
 
+@pytest.mark.soak
 @pytest.mark.skipif(importlib.util.find_spec("gevent") is None, reason="gevent is not installed")
 @pytest.mark.parametrize(
     "steps", [(PATCH, START, OPEN), pytest.param((START, OPEN, PATCH), marks=pytest.mark.soak)], ids=["before", "after"]

@@ -301,6 +301,7 @@ def test_read_waits_after_not_yet(node, kind):
 # ---------------------------------------------------------------------------------------------------- what it sees
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @outside_main_thread
 def test_no_read_sees_half_a_command_even_if_that_stops_the_node(tmp_path, kind):
@@ -344,6 +345,7 @@ def test_no_read_sees_half_a_restore(tmp_path, monkeypatch):
         assert {read.result(PATIENCE) for read in reads} == {(1, 1)}
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @outside_main_thread
 def test_no_read_sees_a_database_that_is_still_being_rebuilt(tmp_path, monkeypatch):
@@ -370,6 +372,7 @@ def test_fenced_member_serves_no_read(node):
             node.read(id, consistency="stale")
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @outside_main_thread
 def test_lease_read_stays_current_through_transfers_and_a_removal(tmp_path, kind):
@@ -392,6 +395,7 @@ def test_lease_read_stays_current_through_transfers_and_a_removal(tmp_path, kind
             leader.query(kind.both(), consistency="lease")
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @outside_main_thread
 def test_caller_looks_at_the_clock_of_the_lease_itself(tmp_path, kind, monkeypatch):
@@ -589,6 +593,7 @@ def test_main_thread_leaves_a_database_to_the_node(node):
     assert threading.get_ident() not in threads_of_reads(node)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @only_class
 def test_ctrl_c_at_any_step_is_raised_and_leaves_nothing_behind(node, kind):

@@ -77,6 +77,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_first_calls_build_and_import_nothing(tmp_path, held_address):
     command = [sys.executable, "-c", FIRST_CALLS, tmp_path, held_address]

@@ -20,7 +20,7 @@ from trio_raft.sync import connect_store
 
 pytest.importorskip("cryptography", reason="needs the extra tls: pip install --editable '.[test]'")
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.real_clock]
 
 # ruff: noqa: F811
 
@@ -62,6 +62,7 @@ def complete_status(tool, having=""):
     return until(look)
 
 
+@pytest.mark.soak
 def test_runbook_stops_a_namespace_that_has_all_connections(terminals, tool, store):
     text = section("runbook", "One namespace uses up a limit")
     listing, connections, block, end_leases, unblock = map(str.split, re.findall(r"^    trio-raft (.*)", text, re.M))
@@ -155,6 +156,7 @@ def test_names_and_addresses_stay_text(tool, monkeypatch):
     assert tool("clients", "-d", "n1", "--json").json["items"] == answer["connections"]
 
 
+@pytest.mark.soak
 def test_clients_needs_no_quorum_and_names_the_missing_members(terminals, tool):
     terminals.members["n2"].end(signal.SIGKILL)
     terminals.members["n3"].process.send_signal(signal.SIGSTOP)
@@ -168,6 +170,7 @@ def test_clients_needs_no_quorum_and_names_the_missing_members(terminals, tool):
         terminals.serve("n2")
 
 
+@pytest.mark.soak
 def test_asking_a_node_leaves_no_descriptor_for_a_child_to_close(tool):
     """The child of ``lock -d`` would close whatever has that number by then."""
     assert tool("clients", "-d", "n1").status == 0

@@ -18,7 +18,7 @@ from trio_raft._control.requests import Request
 from trio_raft._settings import variables
 from trio_raft.sync import connect_store, open_store
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.real_clock]
 
 
 @pytest.fixture
@@ -68,6 +68,7 @@ def run(*words):
     return subprocess.run(command, env=environment, capture_output=True, timeout=TIMEOUT_SECONDS, check=False)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("stranger", ["unrelated", "copy", "restored"])
 def test_stranger_at_the_recorded_address_is_refused(addresses, stranger, capsys):
     with displaced(addresses, stranger) as stores:
@@ -79,6 +80,7 @@ def test_stranger_at_the_recorded_address_is_refused(addresses, stranger, capsys
         assert modes(stores) == ["new", "old"]
 
 
+@pytest.mark.soak
 def test_log_tells_the_cluster_of_an_earlier_release(addresses, monkeypatch):
     monkeypatch.setattr(Request, "VERBS", tuple(verb for verb in Request.VERBS if verb != "identity"))
     with displaced(addresses) as stores:
@@ -108,6 +110,7 @@ def test_stopped_directory_leads_nowhere(addresses):
         assert modes([other]) == ["old"]
 
 
+@pytest.mark.soak
 def test_jobs_of_a_worker_stay_with_its_store_and_follow_its_restore(addresses, tmp_path, monkeypatch, warm_starts):
     (tmp_path / "show.py").write_text("import os\nprint(os.environ['TRIO_RAFT_EXPECTED_CLUSTER'])")
     with running(config("own", addresses[0])):

@@ -15,6 +15,8 @@ from trio_raft.testing import check_machine
 from trio_raft.testing._world.environment import test_environment as make_environment
 from trio_raft.testing._world.network import MemoryNetwork
 
+pytestmark = pytest.mark.real_clock
+
 MANUAL = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
 SECTION = MANUAL.partition("### Correct the code instead")[2].partition("\n## ")[0]
 MEMBERS = {name: f"{name}:1" for name in ("n1", "n2", "n3")}

@@ -10,6 +10,8 @@ import pytest
 
 from trio_raft._cli.serve.log import line_handler
 
+pytestmark = pytest.mark.real_clock
+
 MODULE = """
 import logging, trio_raft
 log = logging.getLogger("app")
@@ -40,6 +42,7 @@ def priorities(lines):
     return [re.match(r"(<\d>)?", line)[0] for line in lines]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("log_format", ["text", "json"])
 @pytest.mark.parametrize("command", [["serve", "--machine", "app:Absent"], ["worker", "app:absent", "--queue", "q"]])
@@ -49,17 +52,20 @@ def test_only_warnings_and_errors_get_a_priority(tmp_path, command, log_format):
     assert lines[-1].startswith("<3>error: ")
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_a_redirected_stream_gets_no_priorities(tmp_path):
     assert priorities(lines_of(tmp_path, "serve", "--machine", "app:Absent", is_journal=False)) == [""] * 5
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_a_wrong_setting_gets_its_priority_although_the_log_never_starts(tmp_path):
     [error] = lines_of(tmp_path, "serve", "--timeouts-request", "1M")
     assert error.startswith("<3>error: ")
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_each_line_of_a_fatal_traceback_is_an_error(tmp_path):
     module = "import gc, trio_raft\ngc.collect = lambda: 1 / 0\nclass App(trio_raft.Replicated):\n    count: int = 0\n"

@@ -371,6 +371,7 @@ def test_a_log_that_looks_damaged_beside_its_node_is_read_again(running, find, c
     assert find(running, "add") == ["add(n=1)", "add(n=2)"]
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 async def test_a_listing_beside_a_node_does_not_hold_the_entries(config, find):
     async with trio_raft.open_node(config, Billing()) as node:

@@ -37,6 +37,7 @@ def test_empty_list_of_members(members):
         read_settings(None, {}, {"members": members}, snapshots=Snapshots())
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_wildcard_begins_no_cluster_by_mistake(tmp_path, warm_starts):
     """A log alone is no cluster, but the directory of a deliberate lone server is one (O3)."""

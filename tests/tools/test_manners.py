@@ -107,6 +107,7 @@ def test_a_mistake_gets_advice(capsys, line, advice):
 # ------------------------------------------------------------------------------------ completion
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("shell", "setup"),
     [("bash --norc -i", ":"), ("zsh -f -i", "autoload compinit; compinit -u -D")],
@@ -288,6 +289,7 @@ def test_json_has_no_nan(capsys):
     assert json.loads(capsys.readouterr().out) == {"figures": [None, None, 0.1, "NaN"]}
 
 
+@pytest.mark.real_clock
 def test_the_log_of_serve_is_json_in_every_encoding():
     program = "from trio_raft._cli.serve import log; log.start_logging('json', 'info', 'Zoë'); log.logger.info('😀 9%')"
     environment = os.environ | {"PYTHONIOENCODING": "cp864", "PYTHONPATH": os.pathsep.join(sys.path)}

@@ -11,7 +11,7 @@ from trio_raft._cli.serve.settings import read_settings
 
 pytest.importorskip("cryptography", reason="needs the extra tls: pip install --editable '.[test]'")
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.real_clock]
 
 # ruff: noqa: F811
 
@@ -32,6 +32,7 @@ def certificates(terminals, tool, monkeypatch):
         assert tool("certificates", "tls", "--namespace=shop", *access).status == 0
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("way", ["flag", "variable", "certificate"])
 def test_commands_stay_inside(way, tool, store, monkeypatch):
     flags = {"flag": ["--namespace=shop", "-d", "n1"], "variable": [], "certificate": ["--tls=tls/client@shop"]}[way]
@@ -129,6 +130,7 @@ def test_worker(store, terminals):
     assert "limited to reading in the namespace 'shop'" in reader.output
 
 
+@pytest.mark.soak
 def test_serve_ignores_the_variable():
     with_it, without = (
         read_settings(None, each, {}, snapshots=SNAPSHOTS) for each in ({"TRIO_RAFT_NAMESPACE": "/"}, {})

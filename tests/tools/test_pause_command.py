@@ -14,7 +14,7 @@ from trio_raft.__main__ import main
 from trio_raft._cli.cluster import commands
 from trio_raft._cli.runner import Failure
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("shared_parser")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("shared_parser"), pytest.mark.real_clock]
 
 NO_NODE = 5
 

@@ -21,6 +21,8 @@ from trio_raft import (
 )
 from trio_raft.testing._world.network import MemoryNetwork
 
+pytestmark = pytest.mark.real_clock
+
 QUICK = Timeouts(heartbeat_timeout=0.05, election_timeout=0.05, leader_lease_timeout=0.05, commit_timeout=0.01)
 
 
@@ -43,7 +45,6 @@ class Words(StateMachine[bytes, int]):
         self.words = b"".join(state).split()
 
 
-@pytest.mark.real_clock
 async def test_node_starts_on_a_recovered_directory(tmp_path: Path) -> None:
     """What the snapshot holds and what follows it in the log is there, and commands go on from it."""
     entries = [commands(1, 6, term=1), commands(7, 8, term=2, data=b"later")]
@@ -98,6 +99,7 @@ async def test_position_of_a_lost_entry(tmp_path, monkeypatch, how):
             assert (await anext(node.changes(after=index))).command == b"0"
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_own_storage_with_lost_entries(tmp_path, monkeypatch):
     """A machine that has applied more than the survivor had is refused, although the new log is longer (S8)."""

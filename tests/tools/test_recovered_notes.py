@@ -8,7 +8,7 @@ import trio_raft
 from tests.support.ports import held_ports
 from trio_raft import MethodFailed, recovery
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_clock]
 
 REVIEWS = "create table reviews (stars)"
 FAILS_WITH_ORDERS = "create table copies (id check (id < 0)); insert into copies select id from orders"

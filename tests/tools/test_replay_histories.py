@@ -36,7 +36,7 @@ from trio_raft.recovery import recover, reject_entry, replay
 
 __all__ = ["few_placeholders", "short_first_start"]
 
-pytestmark = pytest.mark.usefixtures("short_first_start")
+pytestmark = [pytest.mark.usefixtures("short_first_start"), pytest.mark.real_clock]
 
 
 KEEP_ALL = Snapshots(keep=9)
@@ -141,6 +141,7 @@ async def test_replay_compacted_log_and_backup(tmp_path):
     assert got[200:] == outcomes(run(tmp_path / "n1", Shop(), backup=newest.name)[0])
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_replays_and_listings_beside_a_node_that_writes_and_compacts(tmp_path, capsys):
     """Each replay is a part of what the callers got, although the node removes its files meanwhile."""
@@ -176,7 +177,6 @@ async def test_replays_and_listings_beside_a_node_that_writes_and_compacts(tmp_p
         assert [each for each in Path("/proc/self/fd").iterdir() if each.resolve().is_relative_to(tmp_path)] == []
 
 
-@pytest.mark.real_clock
 async def test_an_entry_without_a_quorum_has_no_step(tmp_path):
     async with cluster(tmp_path, lambda _: Shop(), learners=1) as [leader, follower]:
         await leader.add_member(follower.node_id, follower._server.config.own_address)
@@ -189,7 +189,6 @@ async def test_an_entry_without_a_quorum_has_no_step(tmp_path):
         assert got == outcomes(run(tmp_path / "n1", Shop())[0])
 
 
-@pytest.mark.real_clock
 @pytest.mark.usefixtures("few_placeholders")
 async def test_a_recovered_directory_has_the_random_values_of_the_old_cluster(tmp_path):
     got = await record_shop(tmp_path)

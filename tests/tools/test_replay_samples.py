@@ -105,6 +105,7 @@ def check_program(root, facts, machine, start, misfit, *, has_record):
             assert last_step_of(program.pad(part, len(result))).result == result
 
 
+@pytest.mark.gate_cases(19)
 @from_both_starts
 @samples("classes")
 def test_class(name, start, tmp_path):
@@ -112,6 +113,7 @@ def test_class(name, start, tmp_path):
     check_program(tmp_path, facts, class_of(name)(), start, TypeError, has_record=format_of(name) >= 2)
 
 
+@pytest.mark.gate_cases(13)
 @from_both_starts
 @samples("databases")
 def test_database(name, start, tmp_path):
@@ -122,6 +124,7 @@ def test_database(name, start, tmp_path):
     check_program(tmp_path, facts, database, start, misfit, has_record=format_of(name) >= 3)
 
 
+@pytest.mark.gate_cases(18)
 @samples("classes")
 def test_rehearsal_with_the_same_class(name, tmp_path):
     """A rehearsal starts at the newest snapshot, and most samples have two."""
@@ -141,6 +144,7 @@ def outcome_of(step):
     return repr(step.result) if step.error is None else f"{type(step.error).__name__}: {step.error}"
 
 
+@pytest.mark.gate_cases(12)
 @samples("refusals")
 def test_refused_commands_have_their_outcomes(name, tmp_path):
     facts = unpack_sample("refusals", name, tmp_path)
@@ -160,6 +164,7 @@ def contents_of_member(name, member, directory, root):
     return replay_program(directory, machine)[1]
 
 
+@pytest.mark.gate_cases(10)
 @samples("fenced")
 def test_fenced_member_and_the_others(name, tmp_path):
     facts = unpack_sample("fenced", name, tmp_path)
@@ -169,6 +174,7 @@ def test_fenced_member_and_the_others(name, tmp_path):
     assert sorted(each[:6] for each in found["n3"]["owners"]) == ["('ANN'", "('ann'"]
 
 
+@pytest.mark.gate_cases(7)
 @pytest.mark.slow
 @samples("doubts")
 def test_members_in_doubt(name, tmp_path):
@@ -191,6 +197,7 @@ def check_store_part(store, part, facts):
     assert store.query(v1.StoreLengthV1(part)) == [2]
 
 
+@pytest.mark.gate_cases(9)
 @samples("stores")
 def test_store(name, tmp_path):
     """The log alone gives the same whole state as the backup and the entries after it, but for erased values."""

@@ -138,6 +138,7 @@ async def test_the_replay_is_still_checked(config):
         await numbers_in(attrs.evolve(back, accept_code=accept_code), Changed)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 @pytest.mark.usefixtures("in_format_6")
 async def test_the_refusal_across_a_paused_deploy_names_a_backup(config, tmp_path):
@@ -172,6 +173,7 @@ async def test_the_refusal_across_a_paused_deploy_names_a_backup(config, tmp_pat
     assert await total_in(go_back(config, good, "again", backup=backup), 2) == 210
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 async def test_a_fenced_member_stays_fenced(tmp_path):
     """A state differs before a comparison finds that, so also at an entry before the comparison (V4)."""
@@ -192,6 +194,7 @@ async def test_a_fenced_member_stays_fenced(tmp_path):
             assert await node.query(OLD.show()) == ([], 11)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 async def test_a_log_store_is_never_told_to_compact_what_it_has_lost(config, tmp_path):
     """A store of the program's may compute an offset from its first entry."""
@@ -220,6 +223,7 @@ class Pages(Table):
         pass
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 async def test_a_backup_after_the_wrong_command_leaves_a_database_its_way_back(config):
     """The log on disk reaches the snapshot before the newest, and no further."""
@@ -243,6 +247,7 @@ async def test_a_backup_after_the_wrong_command_leaves_a_database_its_way_back(c
         assert await numbers_of(node) == [0, 1, 2]
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 async def test_a_backup_reaches_further(config, tmp_path):
     config = attrs.evolve(config, snapshots=trio_raft.Snapshots(keep=1))

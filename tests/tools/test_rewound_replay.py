@@ -80,6 +80,7 @@ async def test_newer_code_is_refused_and_code_with_the_same_past_then_starts(con
     assert await total(back, code) == 1
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 async def test_an_accepted_replay_is_the_past_from_then_on(config):
     first, good, *_ = await buy_with(config, FIRST, FIRST, FIRST, SECOND)
@@ -98,6 +99,7 @@ async def test_a_replay_across_a_deploy_without_a_version_is_refused_with_either
     await refusal(back, UNVERSIONED)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 async def test_digests_of_lost_entries_refuse_nothing_and_the_others_check_a_second_recovery(config):
     first, good, *_ = await buy_with(config, FIRST, FIRST, SECOND, SECOND)
@@ -138,6 +140,8 @@ async def test_a_close_records_the_digest_whose_write_it_has_cancelled(config, m
     await refusal(config, release(2))
 
 
+@pytest.mark.real_clock
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_each_of_three_members_keeps_its_earlier_digests(tmp_path):
     async with three_members(tmp_path, OLD) as members:

@@ -327,6 +327,7 @@ def test_command(lone, tmp_path, capsys):
     assert (audited["intact"]["index"], audited["highest_index"]) == (11, LAST)
 
 
+@pytest.mark.real_clock
 @pytest.mark.slow
 def test_store(tmp_path, unix_time):
     """The error at the start leads to the recovery.  No revision or token of a lost write comes again (O2)."""

@@ -23,6 +23,8 @@ ctypes.CDLL(None).malloc_stats()
 SERVE = ["serve", "--log-level", "wrong"]
 
 
+@pytest.mark.real_clock
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has a heap for each thread")
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ import trio
 import trio_raft
 from tests.support.ports import held_ports
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("warm_starts")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("warm_starts"), pytest.mark.real_clock]
 
 TALKER = """
 import signal, sys, warnings, trio_raft

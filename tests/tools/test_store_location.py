@@ -11,7 +11,7 @@ import pytest
 
 from tests.processes.programs import ROOT
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.usefixtures("warm_starts")]
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.usefixtures("warm_starts"), pytest.mark.real_clock]
 
 COMMAND = [sys.executable, "-m", "trio_raft"]
 ENVIRONMENT = {"PYTHONPATH": str(ROOT), "TRIO_RAFT_TIMEOUT": "60"}

@@ -24,7 +24,7 @@ from trio_raft.store import LeaseLost, Push, Put, Store
 from trio_raft.store._client.calls import Calls
 from trio_raft.store._format.commands_v2 import StoreDeletePrefixV2
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.real_clock]
 
 STAMP = r"[0-9a-f]{16}-[0-9a-f]{16}"
 UNKNOWN = "0000000000000000-0000000000000000"
@@ -404,6 +404,7 @@ def test_partial_delete_says_so(store, tool, monkeypatch):
     assert "deleted at least 1,000 keys" in result.err
 
 
+@pytest.mark.soak
 def test_whole_queue_is_listed_and_requeued_once_although_its_jobs_fail_again(store, tool, monkeypatch):
     async def requeue_and_fail(self, job_id, real=Store.requeue_job):
         await real(self, job_id)
@@ -436,7 +437,6 @@ def test_singleton_shows_its_process(store, tool):
         assert f"process {os.getpid()} on {socket.gethostname()}" in tool("locks", "report").out
 
 
-@pytest.mark.real_clock
 def test_token_ends_one_holder_of_a_semaphore(store, tool):
     with (
         store.lock("two", ttl=60, limit=2) as kept,
@@ -495,6 +495,7 @@ def test_refusals_advise_the_shell(tool, words, status, advice):
     assert advice in result.json["error"]["message"]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("encoding", ["ascii", "cp1252", "utf-16", "utf-8"])
 def test_json_is_valid_in_every_encoding(store, tool, monkeypatch, encoding):
     def printed(*words):

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_clock]
 
 SERVE = "serve --machine blog:Blog --address 127.0.0.1:1"
 TARGET = "--node-id n1 --cluster-id new"
@@ -46,6 +46,7 @@ WRITERS = [
 ]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("arguments", WRITERS)
 def test_read_only_file_system(work, arguments):
     script = 'mount --bind disk disk && mount -o remount,bind,ro disk && exec "$@"'
@@ -58,12 +59,14 @@ def without_privileges():
     return ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.geteuid() == 0 else []
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("arguments", WRITERS)
 def test_directory_below_one_that_cannot_be_entered(work, arguments):
     (work / "disk").chmod(0)
     assert f"this user may not enter {work / 'disk'}," in error_of(without_privileges(), arguments, work)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("arguments", [f"{SERVE} -d disk/new", f"{SERVE} -d data --database disk/blog.db"])
 def test_directory_without_write_permission(work, arguments):
     (work / "disk").chmod(0o500)
@@ -76,6 +79,7 @@ def test_unreachable_client_certificate_is_not_called_missing(work):
     assert "client cannot be reached" in error_of(without_privileges(), "get key --config serve.toml", work)
 
 
+@pytest.mark.soak
 def test_unreachable_source_is_not_called_missing(work):
     (work / "disk").chmod(0)
     reserved = "data", "data/recovery.partial"

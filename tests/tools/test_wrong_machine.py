@@ -18,7 +18,7 @@ from trio_raft._types import lost_indexes
 from trio_raft.events import StateRestored
 from trio_raft.store import open_store
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_clock]
 
 SMALL = trio_raft.Limits(
     max_command_bytes="16KiB",
@@ -213,6 +213,7 @@ async def check_others_are_refused(right, config):
         assert before == contents(config.data_directory), wrong
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("source", ["snapshot", "log", pytest.param("snapshot and log", marks=pytest.mark.soak)])
 @pytest.mark.parametrize("kind", RIGHT)
 async def test_wrong_machines_change_nothing(kind, source, config):
