@@ -75,6 +75,7 @@ def stored_bytes(directory):
 # ------------------------------------------------------------------------------------ arguments
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("kind", [Users, OpenUsers])
 @pytest.mark.parametrize("method", ["create", "set_pin"])
 async def test_an_argument_is_stored_only_on_request(one_node, path, kind, method, caplog):
@@ -88,6 +89,7 @@ async def test_an_argument_is_stored_only_on_request(one_node, path, kind, metho
     assert PASSWORD not in caplog.text
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("has_key", [False, True])
 async def test_only_a_call_with_a_key_leaves_a_checksum(one_node, config, path, has_key):
     """A reader of the files could test guesses of a password with it."""
@@ -103,6 +105,7 @@ async def test_only_a_call_with_a_key_leaves_a_checksum(one_node, config, path, 
     assert [checksum.to_bytes(4, order) in stored for order in ("little", "big")] == [has_key] * 2
 
 
+@pytest.mark.real_clock
 async def test_changes_need_the_arguments_and_pass_a_command_that_lacks_them(one_node, path):
     async with one_node(Users(path)) as node:
         with pytest.raises(trio_raft.ConfigurationError, match="logs_arguments = True"):
@@ -156,6 +159,7 @@ def test_a_rejection_keeps_its_class_through_a_member_that_lacks_it(monkeypatch)
     assert vars(rejection_in(outcome)) == {"owner": "ada"}
 
 
+@pytest.mark.real_clock
 async def test_a_notification_wakes_only_the_queries_of_its_topic(one_node, path):
     keys = [uuid.UUID(int=1), uuid.UUID(int=2)]
     async with one_node(Users(path)) as node, trio.open_nursery() as nursery:
@@ -205,6 +209,7 @@ class Odd(Sql):
                 self.db.execute(f"insert into t {endless} where note() < 0")
 
 
+@pytest.mark.real_clock
 async def test_writes_of_functions_and_of_a_select_are_replayed(one_node, path):
     everything = Sql.rows("select a from t union all select count(*) from words_segdir")
     async with one_node(Odd(path)) as node:
@@ -227,6 +232,7 @@ def test_a_function_may_not_do_what_a_replay_could_not_repeat(function, cure):
     assert machine.rows("select * from t") == []
 
 
+@pytest.mark.real_clock
 async def test_a_bare_cursor_may_read_but_not_write_even_a_cached_statement(one_node, path):
     insert = "insert into t values (1)"
     async with one_node(Odd(path)) as node:
@@ -244,6 +250,7 @@ def test_a_locked_table_fails_the_command_even_if_it_catches_that():
         Odd(":memory:").drop_beside_a_cursor()
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("way", ["rows", "answers"])
 async def test_a_command_ends_as_soon_as_its_record_is_too_large(one_node, path, monkeypatch, way):
     monkeypatch.setattr(recorder, "MAX_EFFECTS_BYTES", 50_000)
@@ -254,6 +261,7 @@ async def test_a_command_ends_as_soon_as_its_record_is_too_large(one_node, path,
         assert await node.query(ROWS) == [(1,), (1,)]
 
 
+@pytest.mark.real_clock
 async def test_rows_of_many_steps_are_replayed(one_node, path, monkeypatch):
     monkeypatch.setattr(recorder, "STEP_BYTES", 100)
     machine = with_migrations("create table t (a unique)")
@@ -265,6 +273,7 @@ async def test_rows_of_many_steps_are_replayed(one_node, path, monkeypatch):
         assert await node.query(ROWS) == rows
 
 
+@pytest.mark.real_clock
 async def test_explicit_commits_log_what_the_leader_has_kept(one_node, path):
     """A pragma after the last commit stays.  Rows after it are undone, and reach no disk."""
 

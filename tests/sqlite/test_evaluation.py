@@ -453,6 +453,7 @@ async def die_and_repeat(one_node, path):
         return await node.query(Shop.names())
 
 
+@pytest.mark.real_clock
 async def test_a_member_refuses_the_command_during_which_it_has_died_but_not_a_new_call(one_node, path):
     """(L7)"""
     assert await die_and_repeat(one_node, path) == ["other"]
@@ -477,6 +478,7 @@ def test_a_leader_leaves_a_suspect_to_another_member():
     simulated(story)
 
 
+@pytest.mark.real_clock
 async def test_the_mutant_without_a_note_runs_a_deadly_command_again(one_node, path):
     with EVALUATION_MUTANTS["running-command-not-noted"].applied():
         assert await die_and_repeat(one_node, path) == ["other", "deadly"]

@@ -54,6 +54,7 @@ async def require_equal(cluster, count):
     assert all(each == first for each in others)
 
 
+@pytest.mark.real_clock
 async def test_a_lone_node_of_format_6_starts_at_once(one_node, path, hold, caplog):
     async with one_node(Tickets(path)) as node:
         await node.propose(Tickets.add("old"))

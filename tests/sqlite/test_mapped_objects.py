@@ -161,6 +161,7 @@ def test_check_machine():
     check_machine(Heroes, [Heroes.add(Hero(name=name)) for name in "ab"])
 
 
+@pytest.mark.real_clock
 async def test_a_column_has_the_type_of_its_annotation_or_of_its_sql(one_node, path):
     heroes = database_of(Hero, Team, Session)
     values = {"name": "a", "birthday": date(2000, 1, 2), "mood": Mood.GLAD}

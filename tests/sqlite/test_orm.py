@@ -201,6 +201,7 @@ async def compare(kind, seed, commands, run, rows):
     assert agreed > commands / 2
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("seed", seeds(1, 50))
 @pytest.mark.parametrize("kind", SHOPS)
 async def test_drawn_code_agrees_with_plain_sqlalchemy(kind, seed):
@@ -338,6 +339,7 @@ def adds_and_commits(shop):
     shop.session.commit()
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("name", [adds, adds_and_commits])
 async def test_a_query_changes_nothing(one_node, path, name):
     with pytest.raises(Exception, match="command"):
@@ -367,6 +369,7 @@ def test_expire_needs_no_commit_in_a_unit_test():
     assert shop.rows() == []
 
 
+@pytest.mark.real_clock
 async def test_expire_needs_no_commit_on_a_node(one_node, path):
     async with one_node(Expiring(path)) as node:
         await node.propose(Expiring.do(adds_and_commits))
@@ -386,6 +389,7 @@ def test_other_code_has_no_session():
         shop.switch_version(shop.entry)
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("in_format_6")
 async def test_a_command_that_all_members_run_has_no_session(one_node, path):
     async with one_node(Shop(path)) as node:
@@ -396,6 +400,7 @@ async def test_a_command_that_all_members_run_has_no_session(one_node, path):
 # ---------------------------------------------------------------------------------------------- the class
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("script", "missing"),
     [("drop table part", "the table part,"), ("alter table item rename count to n", "the column item.count,")],
@@ -414,6 +419,7 @@ def create(db, name):
     db.commit()
 
 
+@pytest.mark.real_clock
 async def test_a_start_takes_a_helper_that_commits_a_session_named_db(one_node, path):
     class WithHelper(Shop):
         migrations = [TABLES, 'alter table item rename count to "COUNT"; alter table item add column later']

@@ -64,6 +64,7 @@ def release(earlier, models):
     return Teams
 
 
+@pytest.mark.real_clock
 async def test_a_new_column_and_a_rebuilt_parent_keep_the_children(one_node, path):
     first = release([], models_with(Column("name", String)))
     second = release(first.migrations, models_with(Column("name", String), Column("city", String, index=True)))

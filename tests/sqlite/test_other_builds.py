@@ -431,6 +431,7 @@ async def test_a_rollback_fails_no_call_with_the_parameter_that_it_removes():
         assert await leader.query(New.sales()) == [(1, 20)] * 7
 
 
+@pytest.mark.real_clock
 async def test_clients_of_the_other_styles_misread_nothing(config, tmp_path):
     def in_plain_python(address):
         with SyncClient([address], config.cluster_id, Old) as client:

@@ -14,6 +14,8 @@ import pytest
 import trio_raft
 from trio_raft.testing import MemoryStore
 
+pytestmark = pytest.mark.real_clock
+
 BEGINNING = """
 import dataclasses, typing
 from dataclasses import dataclass
