@@ -54,6 +54,10 @@ def test_a_script_that_only_adds_does_not_wait(why_waits, script):
         ("alter table users add column euros; update users set euros = cents / 100.0", "users"),
         ("delete from sqlite_sequence", "writes to sqlite_sequence"),
         ("create table totals as select sum(cents) from users", "reads users"),
+        (
+            "create table copy (id integer primary key, name, cents default 0); insert into copy select * from users",
+            "reads",
+        ),
         ("create table copy as select * from names", "reads "),
         ("alter table users rename cents to euros", "renames a table or a column"),
         ("alter table users rename to people", "renames a table or a column"),
