@@ -165,6 +165,29 @@ async def test_one_damaged_follower_is_repaired_without_a_question(raft_cluster)
         await check_serves(cluster, [1, 2])
 
 
+class NewerShop(Shop):
+    migrations = [*Shop.migrations, "create table refunds (number)"]
+
+    @command
+    def raise_prices(self) -> None:
+        self.db.execute("update sales set price = price + 2")
+
+
+async def test_a_repair_in_a_deploy_needs_neither_equal_commands_nor_a_pause(raft_cluster):
+    async with raft_cluster(Shop, WITH_LOG) as cluster:
+        cluster.expect_divergence()
+        await cluster.wait_leader()
+        await cluster.deploy(NewerShop, "n1", orderly=True)
+        await cluster.nodes["n3"].propose(Shop.sell(1))
+        damage(cluster, "n3")
+        await cluster.nodes["n1"].propose(Shop.raise_prices())
+        await trio.sleep(1)
+        assert "code of" not in (await problems(cluster.nodes["n1"], "fenced"))["n3"].text
+        [done] = await repair_as_told(cluster.nodes["n3"])
+        assert (done.error, done.replaced, cluster.nodes["n1"].writes_paused) == ("", ["n3"], False)
+        await check_serves(cluster, [1])
+
+
 async def test_a_repair_ends_if_its_member_halts_again(raft_cluster):
     async with raft_cluster(Shop, WITH_LOG) as cluster:
         leader = await halt(cluster, "n3")

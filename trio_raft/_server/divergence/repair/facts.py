@@ -10,10 +10,10 @@ import attrs
 from trio_raft._rules.log import Log
 from trio_raft._rules.repair import Facts
 from trio_raft._rules.trust import ApplyCondition, Finding, Trust
-from trio_raft._server.deploys.builds import Build
+from trio_raft._server.deploys.builds import RUN_BY_ALL, Build
 from trio_raft._server.divergence.advice import has_other_effects, is_fenced, trust_of
 from trio_raft._server.divergence.digests import report_key
-from trio_raft._server.status.comparing import digests_at, finding_at, mixed_code, parts_at, scheme_of
+from trio_raft._server.status.comparing import digests_at, finding_at, logs_effects, mixed_code, parts_at, scheme_of
 from trio_raft._server.status.gathering import Answers
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId, StatusReply
@@ -98,8 +98,10 @@ def is_taking(report: StatusReply) -> bool:
 
 
 def code_difference(answers: Answers) -> str:
-    """Say how the members' code differs; empty if it does not."""
+    """Say how the members' code differs, as far as that bears on their states; empty if it does not."""
     reports = answers.reports.values()
+    if logs_effects(answers):
+        return mixed_code(answers, RUN_BY_ALL)
     if code := mixed_code(answers):
         return code
     if len({each.state_version for each in reports}) > 1:
