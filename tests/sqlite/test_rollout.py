@@ -7,6 +7,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.sqlite.rollout_mutants import ROLLOUT_MUTANTS
 from trio_raft import ConfigurationError, NotDeployed, command, query
 from trio_raft._cli.cluster.output import _build_lines
 from trio_raft._server.rollout import problems, rules
@@ -245,6 +246,17 @@ async def test_what_all_members_run_is_still_compared():
         await cluster.start(canary)
 
 
+@simulated
+async def test_no_member_is_said_to_differ_once_all_have_an_edit_in_a_pause():
+    async with shop() as (cluster, leader, *_):
+        await cluster.nodes[leader].pause_writes()
+        await cluster.deploy(Twelve, orderly=True)
+        await trio.sleep(1)
+        assert {code for code, _ in await problems_of(cluster, leader)} == {"paused"}
+        await cluster.nodes[leader].resume_writes()
+        assert await sell(cluster, leader) == 12
+
+
 # ------------------------------------------------------------------------------------ migrations
 
 
@@ -328,6 +340,20 @@ async def test_a_learner_deploys_once_it_is_a_voter():
         await leader.add_member(learner, address, voter=True)
         await trio.sleep(1)
         assert await sell(cluster, learner) == 11
+
+
+CAUGHT_BY = {
+    "stand-in-keeps-lead": test_other_code_leads_only_while_the_canary_is_down,
+    "conversion-taken-for-addition": test_an_edit_beside_a_conversion_is_refused_and_never_runs_before_it,
+}
+"""The careless deploys catch the other mutants."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", CAUGHT_BY)
+def test_a_story_catches_a_mutant(name):
+    with ROLLOUT_MUTANTS[name].applied(), pytest.raises((AssertionError, KeyError)):
+        CAUGHT_BY[name]()
 
 
 # ------------------------------------------------------------------------------------ the tables

@@ -100,6 +100,9 @@ class _Leading:
 
     def _note_builds(self) -> None:
         rollout = self._rollout
+        if self._server.is_paused:  # No build comes into force before its end, and ``mixed_code`` tells who differs.
+            rollout.differences.forget()
+            return
         offers = {member: each.build_offer for member, each in self._leadership.followers.items()}
         offers[self._server.node_id] = rollout.offer()
         version = self._server.versions.current
