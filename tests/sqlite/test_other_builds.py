@@ -431,6 +431,79 @@ async def test_a_rollback_fails_no_call_with_the_parameter_that_it_removes():
         assert await leader.query(New.sales()) == [(1, 20)] * 7
 
 
+class Untyped(ReplicatedSQLite):
+    migrations = ["create table sales (price)"]
+
+    @command
+    def announce(self) -> None:
+        self.publish("sales", Pair(4, True))
+
+    @query
+    def count(self) -> int:
+        return 0
+
+
+class Typed(Untyped):
+    message_type = Pair
+
+    @command
+    def announce(self) -> None:
+        self.publish("sales", Pair(5, True))
+
+
+@simulated
+async def test_a_subscriber_that_declares_any_gets_no_dict_in_place_of_a_record():
+    async with running_cluster(Untyped, SETTINGS) as cluster:
+        old = await cluster.wait_leader()
+        canary = next(each for each in cluster.ids if each != old.node_id)
+        await cluster.deploy(Typed, canary, orderly=True)
+        async with (
+            client_of(cluster, Untyped, canary) as old_client,
+            client_of(cluster, Typed, old.node_id) as new_client,
+            old.subscribe(Untyped.count(), "sales") as on_member,
+            old_client.subscribe(Untyped.count(), "sales") as on_client,
+            new_client.subscribe(Typed.count(), "sales") as with_type,
+        ):
+            for updates in on_member, on_client, with_type:
+                assert await anext(updates) == State(0)
+            await old.propose(Untyped.announce())
+            assert await anext(on_member) == await anext(on_client) == State(0, after_gap=True)
+            assert await anext(with_type) == Message("sales", Pair(5, True))
+
+
+def tagging(kind):
+    class Shop(ReplicatedSQLite):
+        migrations = ["create table sales (price)"]
+
+        @command
+        def tag(self, tags: kind) -> str:
+            return repr(tags)
+
+    return Shop
+
+
+@simulated
+async def test_a_member_that_is_down_holds_back_no_retyped_argument():
+    """While it runs, it may be the caller."""
+    old, new = tagging(list[str]), tagging(set[str])
+    async with running_cluster(old, SETTINGS) as cluster:
+        missed = (await cluster.wait_leader()).node_id
+        others = [each for each in cluster.ids if each != missed]
+        await cluster.deploy(new, *others, orderly=True)
+        await cluster.kill(missed)
+        await trio.sleep(2)
+        for member in others:
+            assert await cluster.nodes[member].propose(new.tag({"a"})) == "{'a'}"
+        await cluster.start(missed)
+        async with cluster.nodes[missed].session() as session:
+            for is_heard in True, False:
+                if not is_heard:  # As if only the connection for the heartbeats had ended.
+                    [leader] = [each.leadership for each in cluster.servers() if each.leadership]
+                    leader.followers[missed].forget_process()
+                with pytest.raises(NotDeployed, match="another type"):
+                    await session.propose(old.tag(["a", "a"]))
+
+
 @pytest.mark.real_clock
 async def test_clients_of_the_other_styles_misread_nothing(config, tmp_path):
     def in_plain_python(address):

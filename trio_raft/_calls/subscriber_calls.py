@@ -36,6 +36,8 @@ class MessagesReply:
 
     messages: list[tuple[str, bytes]]
     cursor: Cursor | None
+    outline: str = ""
+    """The paths of all the messages' outlines.  At worst, those of another message cause a gap."""
 
 
 @attrs.frozen

@@ -63,6 +63,5 @@ class ClientSource:
         await trio.lowlevel.checkpoint_if_cancelled()
         data = await self._ask(MESSAGES, codecs.requests.encode(MessagesRequest(topics, after)))
         reply: MessagesReply = codecs.replies.decode(data)
-        return MessageBatch(
-            [Published(topic, message, was_decoded=True) for topic, message in reply.messages], reply.cursor
-        )
+        messages = [Published(topic, each, was_decoded=True, outline=reply.outline) for topic, each in reply.messages]
+        return MessageBatch(messages, reply.cursor)

@@ -28,13 +28,15 @@ def apply_effects(
 
     Raises EffectsDiffer if a statement goes otherwise here, and MethodFailed for a violated deferred foreign key.
     """
-    outcome, record, messages, topics = Effects.decode(entry.command.effects)
+    outcome, record, messages, topics, outline = Effects.decode(entry.command.effects)
     result = _result_in(outcome, entry.command.name, builds)
     if record is not None and entry.index > writer.applied:  # A leader may still have the writes of its dry run.
         write_record(writer, entry, record, result)
     if messages and outbox is not None:
         step = entry.index, COMMAND
-        outbox.steps[step] = [Published(topic, data, (*step, number)) for topic, data, number in messages]
+        outbox.steps[step] = [
+            Published(topic, data, (*step, number), outline=outline) for topic, data, number in messages
+        ]
     for topic in (EVERY_TOPIC,) if topics is None else topics:
         applying.get()(topic)
     if isinstance(result, Raised):

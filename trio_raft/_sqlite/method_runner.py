@@ -107,7 +107,9 @@ class MethodRunner:
         messages = [(each.topic, each.data, each.position[2]) for each in self._outbox.take(entry.index)]
         topics = () if record is None or not self._topics else recordable(self._topics)
         self._topics.clear()
-        return Effects(outcome, record, messages, topics)
+        has_data = any(data for _, data, _ in messages)  # A class that never publishes may have no codec.
+        outline = self._machine.__raft_declaration__.message_codec.outline if has_data else ""
+        return Effects(outcome, record, messages, topics, outline)
 
 
 def failure_of(call: bytes, error: Exception) -> MethodFailed:
