@@ -7,6 +7,7 @@ import trio
 
 from tests.replicated.conftest import config, one_node, short_first_start
 from tests.sqlite.machines import Sql, with_migrations
+from trio_raft._sqlite.migrations.migrations import ONLY_ADDS
 
 __all__ = ["config", "one_node", "short_first_start"]
 
@@ -45,7 +46,7 @@ async def test_old_scripts_replay_as_they_ran(python_of, config, one_node, tmp_p
             await node.propose(Sql.run("insert into u (m) values (1)"))
             assert await node.query(Sql.rows("select n from t")) == [("a\r\nb",)]
             recorded = await node.query(Sql.rows("select script from _trio_raft_migrations"))
-            assert recorded == [(each,) for each in [*SCRIPTS, *scripts[2:]]]
+            assert recorded == [(each,) for each in [*SCRIPTS, *(ONLY_ADDS + new for new in scripts[2:])]]
             if scripts[0] != SCRIPTS[0]:
                 while not node.statistics().snapshots.index:  # noqa: ASYNC110
                     await trio.sleep(0.01)
