@@ -57,7 +57,7 @@ class DrawnLog:
             first_index=self._index + 1,
             vote=self._vote,
             bootstrap=self._bootstrap,
-            upgraded=self._upgraded,
+            version=2 if self._upgraded else 1,
         )
         self._batch_number += 1
         first = self._batch_number

@@ -389,13 +389,13 @@ def test_unused_segments_are_discarded() -> None:
 
 def test_newer_format_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """A log with a newer format version is refused with that version, and nothing is changed."""
-    monkeypatch.setattr(log_format, "FIRST_VERSION", 3)
+    monkeypatch.setattr(log_format, "FIRST_VERSION", 4)
     log = small_log()
     monkeypatch.undo()
     before = log.disk.contents(FIRST)
-    with pytest.raises(IncompatibleVersion, match="format version 3") as caught:
+    with pytest.raises(IncompatibleVersion, match="format version 4") as caught:
         recover(log.disk)
-    assert (caught.value.what, caught.value.found, caught.value.supported) == (str(FIRST), 3, 2)
+    assert (caught.value.what, caught.value.found, caught.value.supported) == (str(FIRST), 4, 3)
     assert log.disk.contents(FIRST) == before
 
 

@@ -1,4 +1,4 @@
-"""The mark of format 2 on a log."""
+"""The marks of formats 2 and 3 on a log."""
 
 import contextlib
 import itertools
@@ -6,10 +6,11 @@ import itertools
 import pytest
 
 from tests.simulation.simulated import Counter
-from tests.storage.support import DIRECTORY, commands, keep_up, open_store, position, power_cuts, recover, save
+from tests.storage.support import DIRECTORY, append, commands, keep_up, open_store, position, power_cuts, recover, save
 from trio_raft import LogCorrupt
 from trio_raft._recovery.directories import segment_headers
 from trio_raft._storage.log_segments import segment_numbers, segment_path
+from trio_raft._types.entry import EntryKind, make_evaluated
 from trio_raft.abc import Compact
 from trio_raft.testing._world.disk import PowerCut, SimDisk
 
@@ -25,7 +26,7 @@ def log_of(entries):
 
 
 def marks(disk):
-    return [header.upgraded for header in segment_headers(disk, DIRECTORY, segment_numbers(disk, DIRECTORY))]
+    return [header.version for header in segment_headers(disk, DIRECTORY, segment_numbers(disk, DIRECTORY))]
 
 
 @pytest.mark.parametrize("entries", [0, 7, 15])
@@ -43,7 +44,26 @@ def test_power_cut_at_every_step(entries):
             found = recover(after)
             assert found.last_index >= entries + is_saved
             assert found.upgraded or found.last_index == entries
-            assert marks(after)[0] or not found.upgraded
+            assert marks(after)[0] == 2 or not found.upgraded
+        if is_saved:
+            break
+
+
+@pytest.mark.parametrize("entries", [0, 7, 15])
+def test_an_evaluated_entry_is_never_there_without_its_mark(entries):
+    """Release 0.20.0 would take it for damage, and advise moving the data away."""
+    evaluated = make_evaluated(entries + 1, 1, EntryKind.COMMAND, 0, b"", b"sell", b"effects")
+    for step in itertools.count():
+        disk, store = log_of(entries)
+        disk.power_cut_before(len(disk.operations) + step)
+        is_saved = False
+        with contextlib.suppress(PowerCut):
+            save(store, append(evaluated))
+            is_saved = True
+        for after in power_cuts(disk):
+            found = recover(after)
+            assert found.last_index >= entries + is_saved
+            assert found.last_index == entries or marks(after)[0] == marks(after)[-1] == 3
         if is_saved:
             break
 
@@ -57,7 +77,7 @@ def test_mark_outlasts_compaction():
         save(store, commands(index, index, term=1))
     keep_up(store)
     store.close()
-    assert marks(disk) == [True] * 3
+    assert marks(disk) == [2] * 3
     assert recover(disk, snapshot=position(8, 1)).last_index == 23
 
 
@@ -81,4 +101,4 @@ async def test_each_member_marks_its_log(raft_cluster):
             await node.barrier()
             disk = cluster.members[name].disk
             [first] = [path for path in disk.paths() if path == segment_path(path.parent, 1)]
-            assert [header.upgraded for header in segment_headers(disk, first.parent, [1])] == [True]
+            assert [header.version for header in segment_headers(disk, first.parent, [1])] == [2]

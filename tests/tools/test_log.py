@@ -208,11 +208,11 @@ def rewrite_second_record(path: Path, at: int) -> int:
 
 def test_newer_format_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A log of a later version is refused with its file."""
-    monkeypatch.setattr(log_format, "FIRST_VERSION", 3)
+    monkeypatch.setattr(log_format, "FIRST_VERSION", 4)
     directory = simple_directory(tmp_path / "n1")
     monkeypatch.undo()
     before = contents(directory)
-    with pytest.raises(IncompatibleVersion, match="format version 3") as caught:
+    with pytest.raises(IncompatibleVersion, match="format version 4") as caught:
         recovery.inspect_log(directory)
     assert caught.value.what == str(segment_path(directory, 1))
     assert contents(directory) == before

@@ -430,7 +430,7 @@ def test_recover_refuses_what_is_damaged(place: Place) -> None:
 
 def test_recover_refuses_a_newer_format(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     """A log of a later version is reported, and not recovered from."""
-    monkeypatch.setattr(log_format, "FIRST_VERSION", 3)
+    monkeypatch.setattr(log_format, "FIRST_VERSION", 4)
     simple_directory(place.root / "old1")
     monkeypatch.undo()
     [survivor] = recovery.survey(place.old).survivors

@@ -161,7 +161,7 @@ def write_zeros(files: Files, descriptor: int, *, start: int, end: int) -> None:
         files.write(descriptor, _ZEROS[: end - offset], offset=offset)
 
 
-def upgrade_segment(files: Files, directory: Path, number: int) -> None:
+def upgrade_segment(files: Files, directory: Path, number: int, version: int) -> None:
     """Raise the format version of a segment, atomically and durably.  Raises StorageError."""
     path = segment_path(directory, number)
     with storage_errors(path, "writing"):
@@ -169,7 +169,7 @@ def upgrade_segment(files: Files, directory: Path, number: int) -> None:
         try:
             start = files.read(descriptor, size=MAX_SEGMENT_HEADER_BYTES, offset=0)
             # Damage must not get a valid checksum.  The next start reports it.
-            if sector := upgraded_sector(start, segment_number=number):
+            if sector := upgraded_sector(start, version, segment_number=number):
                 files.bypass_cache(descriptor)
                 files.write_durably(descriptor, aligned_copy(sector), offset=0)
         finally:
