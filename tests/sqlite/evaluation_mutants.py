@@ -45,7 +45,10 @@ def append_at_once():
         server.append_no_op(leadership)
         await server.change_lot.park()
 
-    return [replaced(leader_jobs, "wait_for_batch", append)]
+    async def go_on(_server, _leadership):
+        pass
+
+    return [replaced(leader_jobs, "wait_for_batch", append), replaced(leader_jobs, "wait_for_earlier_commands", go_on)]
 
 
 @replaces("lost-batch-not-mended", "L3", Writer, "mend_dry_run")
