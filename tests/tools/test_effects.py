@@ -68,6 +68,7 @@ def listed(capsys):
 # ------------------------------------------------------------------------------------ log inspect
 
 
+@pytest.mark.real_clock
 async def test_the_log_shows_and_finds_a_method_and_its_sql(tmp_path, listed):
     commands = Notes.add("Tea\x1b[2J", 57), Notes.add("huge", 100), Notes.add("fleeting"), Notes.add_large()
     directory = await record(tmp_path, Notes, *commands)
@@ -85,6 +86,7 @@ async def test_the_log_shows_and_finds_a_method_and_its_sql(tmp_path, listed):
     assert len(large) < 1100
 
 
+@pytest.mark.real_clock
 async def test_the_log_shows_the_arguments_that_it_has(tmp_path, listed):
     [entry] = listed(await record(tmp_path, OpenNotes, Notes.add("tea")), "--find", "text=tea")
     assert entry["call"] == "add(text='tea', size=1): insert into notes values (?, ?) -- ('tea', 1)"
@@ -93,6 +95,7 @@ async def test_the_log_shows_the_arguments_that_it_has(tmp_path, listed):
 # ------------------------------------------------------------------------------------ replay
 
 
+@pytest.mark.real_clock
 async def test_a_replay_needs_the_setting_and_names_a_command_without_arguments(tmp_path):
     directory = await record(tmp_path, Notes, Notes.add("tea"))
     with pytest.raises(trio_raft.ConfigurationError, match="logs_arguments = True"):
@@ -101,6 +104,7 @@ async def test_a_replay_needs_the_setting_and_names_a_command_without_arguments(
     assert (steps[-1].command, steps[-1].result, checked) == ("add", 1, 0)
 
 
+@pytest.mark.real_clock
 async def test_a_replay_runs_each_method_and_reports_other_writes(tmp_path):
     commands = Notes.add("fleeting"), Notes.add_large(), Notes.add_time(), Notes.add("huge", 100)
     directory = await record(tmp_path, OpenNotes, *commands)
@@ -116,6 +120,7 @@ async def test_a_replay_runs_each_method_and_reports_other_writes(tmp_path):
     assert frame.f_locals["text"] == "huge"
 
 
+@pytest.mark.real_clock
 async def test_a_replay_shows_that_an_edit_breaks_a_command(tmp_path):
     class Broken(OpenNotes):
         @trio_raft.command
@@ -133,6 +138,7 @@ async def test_a_replay_shows_that_an_edit_breaks_a_command(tmp_path):
 # ------------------------------------------------------------------------------------ recover and reject
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(("before", "count"), [(0, 202), (1, 1)], ids=["at its entry", "at one of its parts"])
 async def test_a_recovery_keeps_a_large_command_whole_or_not_at_all(tmp_path, listed, before, count):
     directory = await record(tmp_path, Notes, Notes.add("tea"), Notes.add_large(), Notes.add("later"))
@@ -145,6 +151,7 @@ async def test_a_recovery_keeps_a_large_command_whole_or_not_at_all(tmp_path, li
         assert await node.query(Notes.count()) == count + 1
 
 
+@pytest.mark.real_clock
 async def test_a_rejection_takes_along_what_rests_on_its_entry(tmp_path, listed):
     directory = await record(tmp_path, Notes, Notes.add("tea"), Notes.add_large(), Notes.add("fleeting"))
     [large] = listed(directory, "--find", "add_large")
