@@ -1,10 +1,18 @@
 """A release whose migrations only add need not wait for all members.  Each other one says why it does."""
 
+import sqlite3
+from contextlib import closing
+
 import pytest
 
 import trio_raft
 from trio_raft import command, query
-from trio_raft._sqlite.tools.releases import why_release_waits
+from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._formats import LATEST_FORMAT
+from trio_raft._sqlite.database import IN_MEMORY
+from trio_raft._sqlite.tools import offline
+from trio_raft._types.entry import LogIndex, Term
+from trio_raft.abc import Committed
 
 FIRST = (
     "pragma foreign_keys = on; create table users (id integer primary key autoincrement, name, cents default 0);"
@@ -14,6 +22,19 @@ FIRST = (
 
 class Scripted(trio_raft.ReplicatedSQLite):
     migrations = [FIRST]
+
+
+def why_release_waits(kind, done):
+    """Why the migrations of ``kind`` after the first ``done`` wait for all members; empty if they only add."""
+    machine = offline.instance_of(kind, IN_MEMORY)
+    host = machine._raft_host()
+    entry = Committed(LogIndex(0), Term(0), None, version=FIRST_VERSION + done)
+    try:
+        machine._raft_open().take_format(LATEST_FORMAT, entry)
+        host.switch_version(entry)
+        return host.why_migrations_wait()
+    finally:
+        machine._raft_close()
 
 
 @pytest.fixture
@@ -37,6 +58,7 @@ def why_waits(monkeypatch):
         "create table plans (name); insert into plans values ('free'); update plans set name = 'basic'",
         "create table a (b); create trigger t after insert on a begin delete from users; end",
         "create table a (b); alter table a rename to c",
+        "create table a (oid)",
         "create view rich as select id from users where cents > 100",
         "create virtual table words using fts5 (text)",
         "begin; create table a (b); commit;\n-- +goose Down\ndrop table a",
@@ -81,6 +103,21 @@ def test_any_other_script_waits_and_is_named(why_waits, script, reason):
     found = why_waits("create table other (a)", script)
     assert found.startswith("migration 3 ")
     assert reason in found
+
+
+@pytest.mark.parametrize("name", ["rowid", "OID", '"_rowid_"'])
+def test_a_column_that_hides_the_rowid_waits(why_waits, name):
+    """(D4)  Older code that selects the rowid would get null."""
+    script = f"alter table users add column {name}"
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(FIRST)
+        try:
+            db.execute(script)
+        except sqlite3.OperationalError:  # The newest SQLite refuses such a column.
+            reason = "cannot be tried on empty tables"
+        else:
+            reason = "gives users a column that hides its rowid"
+    assert why_waits(script) == f"migration 2 {reason}"
 
 
 class Added(trio_raft.ReplicatedSQLite):

@@ -13,7 +13,7 @@ _COLUMNS = """
     select owner.name, part.name from sqlite_master as owner, pragma_table_xinfo(owner.name) as part
     where owner.type in ('table', 'view')
 """
-_ROWID_NAMES = ("rowid", "oid", "_rowid_")
+ROWID_NAMES = ("rowid", "oid", "_rowid_")
 _MAX_STEPS = 1_000_000
 """The most SQLite instructions for one statement on empty tables.  ``create table ... as`` may never end."""
 
@@ -28,7 +28,7 @@ def columns_after(scripts: Sequence[str]) -> dict[str, set[str]] | None:
             for sql in filter(_CHANGES_TABLE.match, statements):
                 db.execute(sql)
             for table, column in db.execute(_COLUMNS):
-                found.setdefault(table.lower(), set(_ROWID_NAMES)).add(column.lower())
+                found.setdefault(table.lower(), set(ROWID_NAMES)).add(column.lower())
         except (Unreadable, sqlite3.Error, ValueError):  # A script may need a function, or a table from a command.
             return None
     return found

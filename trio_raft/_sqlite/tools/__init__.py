@@ -5,5 +5,4 @@
 * ``constraints.py``, ``expressions.py``: what an imported file's tables enforce, whatever their wording.
 * ``exporting.py``: makes a plain SQLite file from the state of a snapshot.
 * ``vacuuming.py``: shrinks the file of a stopped member.
-* ``releases.py``: tells whether the new migrations of a class wait for all members.
 """
