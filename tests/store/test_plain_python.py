@@ -14,7 +14,7 @@ import trio
 from tests.store.styles import PATIENCE, ROLES, place_for
 from tests.support.warm_starts import warmly
 from trio_raft import sync
-from trio_raft._bridge import blocking
+from trio_raft._bridge.thread import Alarm
 from trio_raft.store import Change, Conflict
 
 pytestmark = [pytest.mark.usefixtures("awaited_releases"), pytest.mark.real_clock]
@@ -79,7 +79,7 @@ def ctrl_c_just_after(write):
         earlier = None
         while not has_ended.wait(0.05):
             frame = sys._current_frames()[main]
-            if frame is earlier and frame.f_code is blocking.call.__code__:
+            if frame is earlier and frame.f_code is Alarm.wait.__code__:
                 signal.pthread_kill(main, signal.SIGINT)
                 return
             earlier = frame

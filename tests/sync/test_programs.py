@@ -85,7 +85,7 @@ def send(number):
 
 def send_when_blocked(number):
     earlier = None
-    while (frame := sys._current_frames()[main]) is not earlier or frame.f_code.co_name != "call":
+    while (frame := sys._current_frames()[main]) is not earlier or frame.f_code.co_qualname != "Alarm.wait":
         earlier = frame
         time.sleep(0.05)
     signal.pthread_kill(main, number)
