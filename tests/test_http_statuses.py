@@ -12,11 +12,11 @@ PACKAGE = Path(trio_raft.__file__).parent
 
 PRIVATE = {
     409: "RejectedByOperator",
-    503: "MemberFenced TimedOutUnsent",
+    503: "MemberFenced NotDecoded NotMigrated TimedOutUnsent",
     504: "ClosedInDoubt NoLeaderDuringChange NotLeaderDuringChange RefusedDuringChange",
     500: """
-        CannotApply Contradiction NoTemporaryFile NotASnapshot OtherProtocol RefusedByPeer ReplayDiffers _SeemsDamaged
-        _SeemsFull _Unreadable
+        CannotApply Contradiction EffectsDiffer NoTemporaryFile NotASnapshot OtherProtocol RefusedByPeer ReplayDiffers
+        _SeemsDamaged _SeemsFull _Unreadable
         Failure NoQuorum NotFound NotPermitted Refused SqlFailed Stopped Unanswered Unavailable UnknownMember
     """,
 }

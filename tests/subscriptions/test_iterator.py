@@ -154,7 +154,8 @@ async def test_client_that_learns_of_a_fence_has_one_gap(during_request):
         return codecs.replies.encode(MessagesReply([("a", b"x")], cursor))
 
     members = SimpleNamespace(run_blocking=None, clock=SimpleNamespace(stopwatch=None), fenced_at=fences.__len__)
-    source = ClientSource(members, SimpleNamespace(answers=SimpleNamespace(decode=bytes)), ask, b"", is_limited=False)
+    of_machine = SimpleNamespace(machine=Ledger, answers=SimpleNamespace(decode=bytes))
+    source = ClientSource(members, of_machine, ask, b"", is_limited=False)
     if not during_request:
         fences.append("n1")
     assert (await source.read_messages(("a",), cursor), bool(requests)) == (GAP, during_request)

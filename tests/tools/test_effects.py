@@ -155,11 +155,13 @@ async def test_a_recovery_keeps_a_large_command_whole_or_not_at_all(tmp_path, li
 async def test_a_rejection_takes_along_what_rests_on_its_entry(tmp_path, listed):
     directory = await record(tmp_path, Notes, Notes.add("tea"), Notes.add_large(), Notes.add("fleeting"))
     [large] = listed(directory, "--find", "add_large")
+    added, expired = listed(directory, "--find", "fleeting")
     for file in [*directory.glob("*.notes"), *tmp_path.glob("notes.db*")]:  # As if it had applied nothing.
         file.unlink()
     place = {"index": large["index"], "term": large["term"]}
     recovery.reject_entry(directory, **place)
-    assert [each.index - large["index"] for each in recovery.inspect_log(directory).rejected] == [0, 1, 2]
+    rejected = [each.index for each in recovery.inspect_log(directory).rejected]
+    assert rejected == [large["index"], added["index"], expired["index"]]
     recovery.reject_entry(directory, **place, undo=True)
     assert recovery.inspect_log(directory).rejected == ()
     recovery.reject_entry(directory, **place)
