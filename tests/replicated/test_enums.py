@@ -49,7 +49,6 @@ def database_with(kind):
 
 
 @pytest.mark.real_clock
-@pytest.mark.gate_cases(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ["log", "snapshot"])
 @pytest.mark.parametrize("make", [shop_with, database_with])
