@@ -526,6 +526,7 @@ def choosing(choice):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("in_format_6")
 async def test_a_change_of_the_choice_is_an_edit(raft_cluster):
     async with raft_cluster(choosing(None), settings=ClusterSettings(compares_code=True)) as cluster:
         await cluster.client().propose(CommitsAtTheEnd.add())

@@ -163,7 +163,8 @@ async def test_a_corrected_hook_waits_for_the_operator(raft_cluster, caplog):
 
 @pytest.mark.slow
 async def test_a_member_that_cannot_follow_the_switch_stops_alone(raft_cluster):
-    async with raft_cluster(OLD) as cluster:
+    """As after an edit that the code hashes miss."""
+    async with raft_cluster(OLD, ClusterSettings(compares_code=False)) as cluster:
         cluster.expect_failure("n3", trio_raft.StateMachineError)
         await cluster.deploy(Faulty, "n3")
         await cluster.deploy(Mended, "n1")

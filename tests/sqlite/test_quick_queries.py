@@ -287,6 +287,7 @@ async def test_those_of_one_turn_share_no_attribute(config, path):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("in_format_6")  # Only a logged call lets a command hold the commit up.
 async def test_later_one_of_a_turn_sees_a_commit_of_that_turn(config, path):
     """A reader in a thread may have seen it already, and reads must not go backwards."""
     has_begun, may_go_on, seen = threading.Event(), threading.Event(), []
