@@ -14,14 +14,13 @@ A database stays in format 6, because later its leader fails such a command, and
 
 import sys
 from collections import Counter
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 
 import trio
 
 from tests.simulation.hotel_runs import HotelRun, ledger_of
 from tests.simulation.hotels import HOTEL, INN
 from tests.store.simulated import main
-from tests.support.formats import held_at
 from trio_raft import RaftError, StateMachineError, StorageError, StorageFull
 from trio_raft.testing import run
 
@@ -267,7 +266,7 @@ class PoisonRun(HotelRun):
 def run_seed(seed):
     """Raises SimulationFailed and AssertionError.  Returns how often each thing happened."""
     poison_run = PoisonRun(seed)
-    with nullcontext() if poison_run.kind == "a class" else held_at(6):
+    with poison_run.with_logged_calls():
         return run(poison_run.run, seed=seed)
 
 

@@ -50,6 +50,7 @@ async def fenced_after_a_deploy(change, seconds):
         return follower, [server.node_id for server in cluster.servers() if not server.trust.may.serve]
 
 
+@pytest.mark.usefixtures("in_format_6")
 @pytest.mark.parametrize("kind", changes_of("database", WRONG))
 def test_a_wrong_database_is_fenced_within_5_s_or_by_the_next_digest(kind):
     seconds = VERIFY_SECONDS + 1 if kind == INSIDE_SQLITE else 5
@@ -57,6 +58,7 @@ def test_a_wrong_database_is_fenced_within_5_s_or_by_the_next_digest(kind):
     assert fenced == [follower]
 
 
+@pytest.mark.usefixtures("in_format_6")
 @pytest.mark.parametrize("kind", REWRITES)
 def test_a_rewrite_of_sql_fences_nobody(kind):
     _, fenced = run(fenced_after_a_deploy, REWRITES[kind], 5, seed=0)
