@@ -42,8 +42,8 @@ def copies_of(config):
 
 
 @pytest.fixture
-async def edited(config):
-    """The settings of a node whose present code cannot rebuild its file."""
+async def edited(config, in_format_6):
+    """The settings of a node whose present code cannot rebuild its file, because the log has calls of other code."""
     config = attrs.evolve(config, snapshots=NO_SNAPSHOTS)
     await serve(config, FIRST, 1)
     await serve(config, SECOND, 1)

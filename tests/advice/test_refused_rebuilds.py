@@ -15,7 +15,7 @@ from tests.replicated.deploys import DEARER, OLD
 from tests.sqlite.machines import plain_rows
 from trio_raft import recovery
 
-pytestmark = pytest.mark.real_clock
+pytestmark = [pytest.mark.real_clock, pytest.mark.usefixtures("in_format_6")]  # Later, a replay runs no command.
 
 __all__ = ["config", "short_first_start"]
 
