@@ -92,12 +92,15 @@ async def test_a_refused_rebuild_puts_the_file_back_but_never_serves_it(edited):
     await rebuild_by_the_runbook(edited)
 
 
-async def test_a_refusal_before_the_replay_puts_the_file_back(edited, monkeypatch):
-    plain_rows(file_of(edited), "vacuum")
+async def test_a_refusal_before_the_replay_puts_the_file_back(config, monkeypatch):
+    """Also the SQL that a leader has logged may compute other rows with another SQLite."""
+    await serve(config, FIRST, 1, 2)
+    await until_released(config)
+    plain_rows(file_of(config), "vacuum")
     monkeypatch.setattr(runtimes, "present_runtime", lambda: "SQLite 9.0.0 and Python 3.99")
     with pytest.raises(trio_raft.ConfigurationError, match="may compute other rows"):
-        await serve(edited, SECOND)
-    assert totals_in(file_of(edited)) == [100, 200]
+        await serve(config, FIRST)
+    assert totals_in(file_of(config)) == [100, 200]
 
 
 async def test_a_real_file_outlasts_a_rebuild_that_began_while_its_volume_was_missing(edited):

@@ -69,7 +69,7 @@ async def _refusal(stored: StoredData, periods: list[Period], present: str) -> R
         return None
     first = others[0][0]
     last = LogIndex(others[-1][1])
-    if stored.accepts_replay(last) or not await stored.decode_log():
+    if stored.accepts_replay(last) or not await stored.decode_log(counts_effects=True):
         return None
     runtimes = ", and ".join(dict.fromkeys(runtime for _, _, runtime in others))
     finding = (
