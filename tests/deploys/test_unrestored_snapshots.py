@@ -10,7 +10,10 @@ from trio_raft import Snapshots
 
 __all__ = ["open_shop"]
 
-SHORT_LOG = attrs.evolve(COMPARING, snapshots=Snapshots(trailing_entries=0, keep=1))
+ONLY_ON_REQUEST = Snapshots(threshold_entries=0, threshold_bytes=0, interval=0, trailing_entries=0, keep=1)
+"""Otherwise a database takes a snapshot after an edit, and drops the entries that these stories need."""
+
+SHORT_LOG = attrs.evolve(COMPARING, snapshots=ONLY_ON_REQUEST)
 
 
 async def until(condition):
