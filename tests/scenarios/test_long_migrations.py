@@ -29,7 +29,7 @@ class Shop(trio_raft.ReplicatedSQLite):
 
 
 class NewShop(Shop):
-    migrations = (*Shop.migrations, "create index by_item on orders (item)")
+    migrations = (*Shop.migrations, "update orders set item = 2")  # One that only adds switches no version.
 
 
 class Journal(SavedJournal):
@@ -73,7 +73,9 @@ async def migrating(old, new, *, size=3, trial=0, leader=0, followers=0, next_co
                 cluster.workers[leaders[0]].stall(next_command, Worker.MACHINE)
 
     timeouts = trio_raft.Timeouts(replication_stall_timeout=STALL_SECONDS, request_timeout=STALL_SECONDS)
-    settings = ClusterSettings(size=size, timeouts=timeouts, snapshots=trio_raft.Snapshots(), heals=False)
+    settings = ClusterSettings(
+        size=size, timeouts=timeouts, snapshots=trio_raft.Snapshots(), heals=False, compares_code=False
+    )
     async with running_cluster(old, settings) as cluster, trio.open_nursery() as nursery:
         await (await cluster.wait_leader()).propose(Shop.order() if old is Shop else b"first")
         nursery.start_soon(cluster.deploy, Slow)
