@@ -67,15 +67,18 @@ class MethodRunner:
             # Not the instance's ``apply``, which the simulator replaces to watch the committed entries.
             result = type(machine).apply(machine, decoded)
         except Rejected as error:
-            effects = self._effects(entry, b"")
-            outcome = (effects.record is None and lacked_by(error, machine)) or error
-            return Run(effects._replace(outcome=self.rejection(outcome)), outcome)
+            return self._rejected(entry, error)
         except StorageError:
             raise
         except Exception as error:  # No member differs if this one fails the command, even for lack of memory.
-            failure = failure_of(entry.command, error)
-            return Run(self._effects(entry, self.rejection(failure)), failure)
+            return self._rejected(entry, failure_of(entry.command, error))
         return Run(self._effects(entry, self.outcomes.encode(result)), None)
+
+    def _rejected(self, entry: Committed[bytes], error: Rejected) -> Run:
+        """In ``command``, a variable for the error would be in a cycle with its traceback, and keep the arguments."""
+        effects = self._effects(entry, b"")
+        outcome = (effects.record is None and lacked_by(error, self._machine)) or error
+        return Run(effects._replace(outcome=self.rejection(outcome)), outcome)
 
     def _decode(self, call: bytes) -> Any:
         """Raises NotDecoded.  The leader refuses most such calls earlier, but may not know their sender's build yet."""
