@@ -360,6 +360,7 @@ def files(directory):
     return {name: data for name, data in contents.items() if data.strip(b"\0")}
 
 
+@pytest.mark.real_clock
 async def test_old_code_refuses_to_start_after_the_switch_and_changes_nothing(tmp_path):
     never = {"threshold_entries": 0, "threshold_bytes": 0, "interval": 0}
     await add_alone(tmp_path, Euros(), **never)
@@ -377,6 +378,7 @@ async def test_old_code_refuses_to_start_after_the_switch_and_changes_nothing(tm
     assert await add_alone(tmp_path, Cents(), **never) == (2, 300)
 
 
+@pytest.mark.real_clock
 async def test_a_migration_that_raises_names_both_versions_and_loses_nothing(tmp_path):
     class Broken(Cents):
         def switch_version(self, entry):
@@ -389,6 +391,7 @@ async def test_a_migration_that_raises_names_both_versions_and_loses_nothing(tmp
     assert await add_alone(tmp_path, Cents()) == (2, 200)
 
 
+@pytest.mark.real_clock
 async def test_a_machine_with_its_own_storage_is_migrated_once(tmp_path):
     disk = {"index": 0, "total": 0}
 
@@ -418,6 +421,7 @@ async def test_a_machine_with_its_own_storage_is_migrated_once(tmp_path):
     assert machine.state_version == 3
 
 
+@pytest.mark.real_clock
 async def test_own_storage_is_asked_for_its_expiry_in_the_version_that_it_has(tmp_path):
     disk = {"index": 0, "total": 0}
 
@@ -447,6 +451,7 @@ async def test_own_storage_is_asked_for_its_expiry_in_the_version_that_it_has(tm
     assert [await add_alone(tmp_path, Expiring()) for _ in range(2)] == [(2, 0)] * 2
 
 
+@pytest.mark.real_clock
 async def test_a_late_migration_beside_the_store_that_raises_stops_the_node(tmp_path):
     class Broken(Cents):
         def switch_version(self, entry):
@@ -462,6 +467,7 @@ async def test_a_late_migration_beside_the_store_that_raises_stops_the_node(tmp_
     assert await add(Cents()) == 200
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("tool", ["restore", "recover"])
 async def test_a_rebuilt_cluster_keeps_the_version(tmp_path, tool):
     old, new = tmp_path / "old", tmp_path / "new"
@@ -481,6 +487,7 @@ async def test_a_rebuilt_cluster_keeps_the_version(tmp_path, tool):
     assert await add_alone(new, Cents(), cluster_id="next") == (2, 300)
 
 
+@pytest.mark.real_clock
 async def test_a_snapshot_store_of_an_earlier_release_keeps_the_version(tmp_path, monkeypatch):
     """It writes only the fields that it knows."""
     begin = FileSnapshotStore.begin
@@ -497,6 +504,7 @@ async def test_a_snapshot_store_of_an_earlier_release_keeps_the_version(tmp_path
     assert await add_alone(tmp_path, Cents()) == (2, 300)
 
 
+@pytest.mark.real_clock
 async def test_a_snapshot_without_the_version_does_not_repeat_the_switch(tmp_path, monkeypatch):
     """A member that went back to 0.5.0 has taken it."""
     await add_alone(tmp_path, Euros())
@@ -545,6 +553,7 @@ async def test_each_way_to_declare_a_version_switches(raft_cluster, kind):
         assert [type(each.state_version) for each in status.members] == [int] * 3
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("version", [0, -1, 1.5, "2", None, True, 1 << 63])
 @pytest.mark.parametrize("wrap", [lambda machine: machine, StoreMachine])
 async def test_a_version_must_be_a_positive_integer(tmp_path, version, wrap):

@@ -306,6 +306,7 @@ class OneAfterTheOther(TLSTransport):
         return [ShakesHandsInAccept(listener) for listener in await super().listen(address)]
 
 
+@pytest.mark.real_clock
 async def test_transport_suite_finds_a_handshake_in_accept(monkeypatch: pytest.MonkeyPatch) -> None:
     """A transport whose ``accept`` waits for the peer fails the test with a silent connection, and only that."""
     monkeypatch.setattr(transport_suite, "TIMEOUT_SECONDS", 1.0)
@@ -316,6 +317,7 @@ async def test_transport_suite_finds_a_handshake_in_accept(monkeypatch: pytest.M
             await suite.test_silent_connection(OneAfterTheOther(), f"127.0.0.1:{port}")
 
 
+@pytest.mark.real_clock
 async def test_transport_suite_finds_names_at_one_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """A transport that knows only the side that listens would let anybody dial."""
 

@@ -56,6 +56,7 @@ def restore(bench: Bench, index: int, digest: str | None = None) -> None:
     bench.invariants._checks[N3].snapshots.restored(type(bench.machines[N3]), state, digest)
 
 
+@pytest.mark.real_clock
 async def test_install_is_left_alone() -> None:
     """A correct install violates nothing (N8, S7)."""
     bench = await set_stage_with_commands()
@@ -73,6 +74,7 @@ async def test_install_is_left_alone() -> None:
     assert bench.violation == ""
 
 
+@pytest.mark.real_clock
 async def test_log_that_begins_with_a_later_segment_is_left_alone() -> None:
     """The disk may still hold any part of a compacted log, if a snapshot covers the rest (S6, S7)."""
     bench = await set_stage_with_commands()
@@ -253,6 +255,7 @@ DEEDS: list[tuple[Deed, str]] = [
 ]
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(("deed", "rule"), DEEDS, ids=[deed.__name__ for deed, _ in DEEDS])
 async def test_violation_is_found(deed: Deed, rule: str) -> None:
     """Each violation of a rule for snapshots is found (N1, N2, N3, N5, N6, N7, N8, R9, S7)."""

@@ -60,6 +60,7 @@ def test_mistake_is_found(mistake: Mistake) -> None:
     assert len(message) <= SCREEN[1]
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("one_hash_seed")
 @pytest.mark.parametrize(
     ("machine", "commands"),
@@ -218,6 +219,7 @@ class Timers(trio_raft.StateMachine[int, int]):
         self.ends = [end for end in self.ends if end > time]
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("one_hash_seed")
 def test_next_expiry_of_none():
     """None means that nothing expires, in the check and in a node (C2)."""

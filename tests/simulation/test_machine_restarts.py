@@ -224,6 +224,7 @@ def lock_without_path():
     return Lock(":memory:")
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("one_hash_seed")
 @pytest.mark.parametrize(
     "machine",
@@ -242,6 +243,7 @@ def test_box_office_passes():
     check_machine(BoxOffice, [*commands, Buy("a", "bob"), Hold("b", "cy", math.nan), Hold("a", "cy")])
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("one_hash_seed")
 def test_state_that_cannot_be_seen():
     """A warning says if only results could be compared."""
@@ -274,6 +276,7 @@ def test_command_that_changes():
         check_machine(Notes, [note])
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("one_hash_seed")
 @pytest.mark.parametrize(("text", "message"), [("a", "declared type"), ("", r"slice\(None, 3, None\) when sent")])
 def test_outcome_that_does_not_travel(text, message):

@@ -178,6 +178,7 @@ def test_exception_of_an_expiry(commands, problem):
     assert "The cluster would go on, but what is due might never expire" in str(failure)
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("one_hash_seed")
 def test_an_expiry_that_never_comes_is_not_tried():
     check_machine(Leases, [Leases.take("refused", 1e18)])
@@ -453,6 +454,7 @@ def test_a_hang_in_another_process(monkeypatch):
     assert "in sleep: time.sleep(1000)" in str(failure)
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("nothing_left", "one_hash_seed")
 @pytest.mark.parametrize("timeout", [30, None])
 def test_a_slow_command_passes_in_the_callers_thread(monkeypatch, timeout):
@@ -464,6 +466,7 @@ def test_a_slow_command_passes_in_the_callers_thread(monkeypatch, timeout):
     assert threads == {threading.get_ident()}
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("nothing_left", "one_hash_seed")
 def test_a_pause_in_a_debugger_is_no_hang(monkeypatch):
     debugger = {"__name__": "bdb", "pauses": [2 * SHORT], "time": time}

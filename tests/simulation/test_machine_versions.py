@@ -179,6 +179,7 @@ async def test_stored_machine_is_deployed(raft_cluster):
         assert rows == [("ann", 1), ("bob", 0)]
 
 
+@pytest.mark.real_clock
 async def test_memory_store_switches_before_the_first_command():
     machine = Guests()
     with MemoryStore(machine=machine):

@@ -41,6 +41,7 @@ class Forgetful(Leases):
         return [msgpack.packb(dict.fromkeys(self.ends, 0.0))]
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("one_hash_seed")
 def test_check_machine_lets_leases_end() -> None:
     """``check_machine`` gives each command a later time, and tests ``expire``, too (C2)."""

@@ -96,6 +96,7 @@ async def test_a_lost_quorum_comes_first_and_like_a_restart_causes_no_early_warn
     assert warnings(caplog) == []
 
 
+@pytest.mark.real_clock
 @pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize(

@@ -45,6 +45,7 @@ async def until(condition):
         await trio.sleep(0.01)
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("first_to_expire", ["limited", "client", "intermediate"])
 async def test_connection_ends_with_the_chain(tmp_path, monkeypatch, first_to_expire):
     """Those of other clients stay (A8)."""
@@ -64,6 +65,7 @@ async def test_connection_ends_with_the_chain(tmp_path, monkeypatch, first_to_ex
             await until(lambda: connections_of(operator) == [lasting] and store.why_not_connected)
 
 
+@pytest.mark.real_clock
 async def test_renewed_client_notices_nothing(tmp_path, monkeypatch):
     """It moves to a new connection before the old one expires, with its lock, its calls and its watch (A8)."""
     monkeypatch.setattr(credentials, "POLL_SECONDS", 0.05)
@@ -85,6 +87,7 @@ async def test_renewed_client_notices_nothing(tmp_path, monkeypatch):
         lock.check()
 
 
+@pytest.mark.real_clock
 async def test_leases_are_renewed_while_the_old_connection_awaits_a_reply(tmp_path, monkeypatch):
     """After a certificate's renewal, that reply may take longer than a lease lasts (X15)."""
     monkeypatch.setattr(credentials, "POLL_SECONDS", 0.05)
@@ -109,6 +112,7 @@ async def test_leases_are_renewed_while_the_old_connection_awaits_a_reply(tmp_pa
         await until(lambda: len(connections_of(operator)) == 1)
 
 
+@pytest.mark.real_clock
 async def test_certificate_with_other_rights_is_no_renewal(tmp_path, monkeypatch):
     """The program keeps its connection, and so its rights, until it is restarted."""
     monkeypatch.setattr(credentials, "POLL_SECONDS", 0.05)

@@ -336,6 +336,7 @@ def fill(driver, quota):
     return jobs
 
 
+@pytest.mark.real_clock
 def test_errors_do_not_grow_a_full_store_on_the_fixture(monkeypatch):
     monkeypatch.setattr(logging.getLogger("trio_raft.store"), "disabled", True)
 

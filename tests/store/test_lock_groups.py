@@ -249,6 +249,7 @@ async def test_a_namespace_has_its_own_group_and_a_block_ends_it(raft_cluster):
                 assert function.ends == ["cancelled"] * 3
 
 
+@pytest.mark.real_clock
 def test_the_fixture_ends_one_lock_of_several():
     runs = []
     with MemoryStore() as memory, connect_store() as store:

@@ -444,6 +444,7 @@ async def read(place, machine):
         return (await store.get("key")).value, machine and (await store.query(AtLeast(0))).total
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("snapshot", [pytest.param(False, marks=pytest.mark.soak), True])
 async def test_a_directory_gains_a_machine_and_then_needs_it(tmp_path, snapshot):
     await fill(tmp_path, None, snapshot=snapshot)
@@ -455,6 +456,7 @@ async def test_a_directory_gains_a_machine_and_then_needs_it(tmp_path, snapshot)
     assert await read(tmp_path, Bank()) == ("kept", 5)
 
 
+@pytest.mark.real_clock
 async def test_a_machine_without_restore_starts_only_from_a_snapshot_without_its_state(tmp_path):
     await fill(tmp_path, None, snapshot=True)
     await fill(tmp_path, BankWithoutSnapshots(), snapshot=False)
@@ -465,6 +467,7 @@ async def test_a_machine_without_restore_starts_only_from_a_snapshot_without_its
     assert await read(tmp_path, Bank()) == ("kept", 10)
 
 
+@pytest.mark.real_clock
 async def test_the_stored_bytes(tmp_path):
     async with open_store(tmp_path, machine=Bank()) as store:
         await store.propose(Deposit(5))
@@ -474,6 +477,7 @@ async def test_the_stored_bytes(tmp_path):
     assert any(command in path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
 
 
+@pytest.mark.real_clock
 async def test_the_own_machine_has_its_own_state_version(tmp_path):
     versions = []
 
@@ -494,6 +498,7 @@ async def test_the_own_machine_has_its_own_state_version(tmp_path):
     assert (await read(tmp_path, Later()), versions) == (("kept", 10), [1, 7])
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("state", [None, b"", b"[5, [], []]"])
 async def test_the_directory_of_the_machine_alone_is_refused(tmp_path, held_address, state):
     class Alone(Bank):
@@ -509,6 +514,7 @@ async def test_the_directory_of_the_machine_alone_is_refused(tmp_path, held_addr
         await read(config, Bank())
 
 
+@pytest.mark.real_clock
 async def test_a_machine_in_a_thread_is_closed_there(tmp_path):
     threads = []
 
@@ -530,6 +536,7 @@ async def test_a_machine_in_a_thread_is_closed_there(tmp_path):
     assert threads[0] is not threading.current_thread()
 
 
+@pytest.mark.real_clock
 async def test_wrong_machines_are_refused_at_once(tmp_path, held_address):
     class Stored(Bank):
         def applied_index(self):
@@ -570,14 +577,17 @@ async def use_async(package, config):
         assert await member.node.read(lambda both: both.own.total) == await plain.add("count", 2)
 
 
+@pytest.mark.real_clock
 async def test_on_trio(config):
     await use_async(trio_raft.store, config)
 
 
+@pytest.mark.real_clock
 def test_on_asyncio(config):
     asyncio.run(use_async(aio, config))
 
 
+@pytest.mark.real_clock
 def test_in_plain_python(config):
     with sync.open_store(config, machine=Bank()) as member, sync.connect_store(config.members, machine=Bank) as client:
         for total, store in enumerate((member, client), start=1):

@@ -70,6 +70,7 @@ def claims_through(store, send):
 # ---------------------------------------------------------------------------------------- every
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(("old", "new", "expected"), [("7d", "1d", [0, 24, 48, 72]), ("3h", "2d", [0, 48])])
 def test_a_changed_period_counts_from_the_last_start(memory, old, new, expected):
     live(memory, "2h", runs := [], every=old)
@@ -79,6 +80,7 @@ def test_a_changed_period_counts_from_the_last_start(memory, old, new, expected)
     assert hours(runs) == expected
 
 
+@pytest.mark.real_clock
 def test_a_process_that_comes_back_makes_one_run_and_says_so(memory, caplog):
     live(memory, "1m", runs := [], every="1h")
     memory.advance("10h29m")
@@ -88,6 +90,7 @@ def test_a_process_that_comes_back_makes_one_run_and_says_so(memory, caplog):
     assert "missed a run at 2027-01-04 13:00:00+00:00" in line
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("rule", [{"every": "1m"}, {"cron": "* * * * *"}])
 def test_a_full_store_runs_the_job_that_frees_it(memory, rule, caplog):
     memory.set_quota(2000)
@@ -100,6 +103,7 @@ def test_a_full_store_runs_the_job_that_frees_it(memory, rule, caplog):
     assert (list(memory.list("seen/").items), lines(caplog, "")) == ([], [])
 
 
+@pytest.mark.real_clock
 def test_a_run_that_the_store_cannot_record_is_due_by_the_wall_clock(memory, monkeypatch):
     monkeypatch.setattr("trio_raft.store._machine.schedules.MAX_SCHEDULES", 0)
     before = datetime.now(UTC)
@@ -108,6 +112,7 @@ def test_a_run_that_the_store_cannot_record_is_due_by_the_wall_clock(memory, mon
     assert before <= lock.due <= datetime.now(UTC)
 
 
+@pytest.mark.real_clock
 def test_deleting_the_key_starts_a_run_and_a_new_period(memory):
     runs = []
     with memory.singleton("job", runs.append, every="1d"):
@@ -163,6 +168,7 @@ async def test_a_blocked_event_loop_does_not_shorten_the_period(raft_cluster):
     assert report.gaps() == [10, 10]
 
 
+@pytest.mark.real_clock
 def test_a_suspended_machine_catches_up(memory):
     runs = []
     with memory.singleton("job", runs.append, every="1h", ttl="1d"):
@@ -220,6 +226,7 @@ async def test_a_claim_that_is_answered_during_a_stop_is_left_to_the_next_proces
 # ---------------------------------------------------------------------------------------- cron
 
 
+@pytest.mark.real_clock
 def test_a_week_of_nightly_runs_in_each_style(memory, run):  # noqa: F811
     locks = []
 
@@ -237,6 +244,7 @@ def test_a_week_of_nightly_runs_in_each_style(memory, run):  # noqa: F811
     assert memory.get("bills").value == 7
 
 
+@pytest.mark.real_clock
 def test_missed_instants_are_made_up_by_one_run(memory, caplog):
     live(memory, "14h59m", runs := [], cron="0 3 * * *")
     memory.advance("2m")
@@ -249,6 +257,7 @@ def test_missed_instants_are_made_up_by_one_run(memory, caplog):
     assert "missed a run at 2027-01-06 03:00:00+00:00" in line
 
 
+@pytest.mark.real_clock
 def test_an_instant_in_an_outage_is_made_up_once(memory):
     runs = []
     with connect_store() as one, connect_store() as two:
@@ -260,6 +269,7 @@ def test_an_instant_in_an_outage_is_made_up_once(memory):
     assert hours(runs) == [1, 2]
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("old", "new", "expected"),
     [
@@ -278,6 +288,7 @@ def test_a_changed_rule_runs_for_no_past_instant(memory, old, new, expected):
     assert hours(runs) == expected
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(("cron", "expected"), [("0 4 * * *", [16]), ("0 2 * * *", [])])
 def test_a_missed_run_passes_to_a_later_instant_of_a_changed_expression(memory, caplog, cron, expected):
     live(memory, "1h", runs := [], cron="0 3 * * *")
@@ -288,6 +299,7 @@ def test_a_missed_run_passes_to_a_later_instant_of_a_changed_expression(memory, 
     assert "missed a run at 2027-01-05 03:00:00+00:00" in line
 
 
+@pytest.mark.real_clock
 def test_a_run_by_hand_waits_for_the_present_one_and_moves_no_instant(memory):
     def start():
         memory._call(None, lambda store: store._calls.propose(v3.StoreRepairScheduleV3("job", remove=False)))
@@ -306,6 +318,7 @@ def test_a_run_by_hand_waits_for_the_present_one_and_moves_no_instant(memory):
     assert hours(runs) == [1, 1, 15]
 
 
+@pytest.mark.real_clock
 def test_a_run_by_hand_after_a_failure_is_for_the_same_instant(memory):
     def job(lock):
         runs.append(lock)
@@ -332,6 +345,7 @@ def test_a_year_of_nights_has_one_run_each(memory, zone):
     assert (len(times), unusual, times[0].tzinfo) == (365, gaps.get(zone, []), ZoneInfo(zone))
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("zone", "days"),
     [
@@ -369,6 +383,7 @@ async def test_after_a_failed_run_the_lock_moves_on(raft_cluster, caplog):
     assert ["The next run is due at 2027-01-15" in line for line in lines(caplog, "singleton")] == [True, True]
 
 
+@pytest.mark.real_clock
 def test_a_hung_run_is_logged_at_growing_intervals(memory, caplog):
     answer = threading.Event()
     with memory.singleton("rates", lambda _: answer.wait(), every="1m"):
@@ -440,6 +455,7 @@ async def test_calls_that_ignore_their_time_limit_are_abandoned_up_to_a_bound(ra
         assert len(locks) > 16
 
 
+@pytest.mark.real_clock
 def test_a_thread_learns_of_its_time_limit(memory):
     ends = []
     with memory.singleton("a", lambda lock: ends.append(lock.lost.wait(60)), every="1h", time_limit="1m"):

@@ -139,6 +139,7 @@ async def test_the_autojump_clock_waits_for_a_cancel_that_is_on_its_way(raft_sto
     assert function.ends == ["cancelled"]
 
 
+@pytest.mark.real_clock
 def test_a_slow_thread_gets_its_grace_period_in_real_time(raft_store, monkeypatch):
     def send(_):
         has_begun.set()
@@ -153,6 +154,7 @@ def test_a_slow_thread_gets_its_grace_period_in_real_time(raft_store, monkeypatc
     assert raft_store.get_job(job_id) is None
 
 
+@pytest.mark.real_clock
 def test_a_worker_goes_on_after_an_inner_block_although_the_clock_stands_still(raft_store):
     was_sent = threading.Event()
     with raft_store.worker("mail", lambda _: was_sent.set()):

@@ -239,6 +239,7 @@ def test_a_release_removes_its_keys_in_a_revision_of_their_own():
     assert driver.machine.query(v1.StoreWatchV1("", before, wait=False)) == [after, "k", after, EXPIRED]
 
 
+@pytest.mark.real_clock
 async def test_a_restore_between_two_pages_mixes_no_states():
     backup, later = Driver(), Driver()
     for driver in (backup, later):

@@ -37,6 +37,7 @@ def occurrences(cluster: Scenario, command: bytes) -> list[int]:
 # ------------------------------------------------------------------------------------------- the tool
 
 
+@pytest.mark.real_clock
 async def test_every_cut_counts_suspensions() -> None:
     """``every_cut`` cancels at each suspension in turn, and ends with the first run that is not cancelled."""
     reached: list[int] = []
