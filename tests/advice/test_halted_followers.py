@@ -132,6 +132,7 @@ async def test_with_the_leaders_functions_the_followers_go_on(raft_cluster):
         await check_serves(cluster, [1, 2, 3])
 
 
+@pytest.mark.real_clock
 async def test_the_rows_that_a_damaged_leader_has_lost_are_in_the_saved_states(raft_cluster, tmp_path):
     async with raft_cluster(Shop, WITH_LOG) as cluster:
         cluster.expect_divergence()

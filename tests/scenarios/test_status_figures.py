@@ -24,6 +24,7 @@ class LimitedInThread(Limited):
     runs_in_thread = True
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("machine", [Limited, pytest.param(LimitedInThread, marks=pytest.mark.soak)])
 async def test_limit_gives_a_notice_and_then_a_problem(raft_cluster, machine):
     async with raft_cluster(machine) as cluster:

@@ -401,6 +401,7 @@ def test_a_command_that_uses_up_its_budget():
     )
 
 
+@pytest.mark.real_clock
 @pytest.mark.usefixtures("one_hash_seed")
 def test_an_interrupt_by_the_programs_own_handler_is_a_rejection():
     class Careful(Folders):

@@ -190,6 +190,7 @@ async def beside_a_slow_command(cluster, leader, act):
     assert runs["slow"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", OTHER_ENTRIES)
 def test_another_entry_waits_for_a_running_command(name):
     """(L3)"""
@@ -270,6 +271,7 @@ async def large_command(cluster, leader):
     assert runs["large"] == 1
 
 
+@pytest.mark.slow
 def test_effects_span_entries():
     """(L5)"""
     simulated(large_command)
@@ -285,6 +287,7 @@ def test_tokens_rise_although_a_command_with_parts_has_the_index_of_the_first():
     simulated(story)
 
 
+@pytest.mark.slow
 def test_the_parts_of_a_leader_that_dies_have_no_effect():
     """(L5)"""
 
@@ -327,6 +330,7 @@ async def stalled_batch(cluster, leader, stalled, is_in_method):
     return leader.role == "leader"
 
 
+@pytest.mark.slow
 def test_the_remedy_for_an_endless_command_does_not_take_it_to_the_next_leader():
     async def story(cluster, leader):
         follower = cluster.nodes[followers(cluster, leader)[0]]
@@ -352,11 +356,13 @@ async def hung_disk(cluster, leader):
     assert not await stalled_batch(cluster, leader, [Worker.MACHINE, Worker.CERTIFICATES], is_in_method=True)
 
 
+@pytest.mark.slow
 def test_a_leader_hands_over_if_the_disk_of_its_database_hangs_in_a_method():
     """(E13)"""
     simulated(hung_disk)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_in_method", [False, True])
 def test_only_a_slow_method_keeps_its_leader(is_in_method):
     """(E13)"""
@@ -387,12 +393,14 @@ async def submit_before(cluster, leader, act):
     assert set(runs.values()) == {1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("act", [close, only_pause, OTHER_ENTRIES["transfer"]], ids=["close", "pause", "transfer"])
 def test_what_was_submitted_is_logged_first(act):
     """(L6)"""
     simulated(submit_before, act, settings=SMALL_BATCHES)
 
 
+@pytest.mark.slow
 def test_a_new_leader_is_cancelled_while_it_holds_commands_that_were_returned_to_it():
     async def story(cluster, leader):
         name = followers(cluster, leader)[0]
@@ -414,6 +422,7 @@ def test_a_new_leader_is_cancelled_while_it_holds_commands_that_were_returned_to
     simulated(story)
 
 
+@pytest.mark.slow
 def test_a_leader_refuses_its_accepted_commands_in_a_tie():
     """It may not run them, and a tie lasts until the operator ends it."""
 
@@ -505,6 +514,7 @@ async def read_after_outage(cluster, leader):
             nursery.start_soon(read, node)
 
 
+@pytest.mark.slow
 def test_the_first_read_after_an_outage_sees_nothing_overdue():
     """(L8)"""
     simulated(read_after_outage)
@@ -536,6 +546,7 @@ def test_what_the_last_command_of_a_batch_makes_due_expires_however_old_it_is():
     simulated(story)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [MemoryError, ImportError])
 def test_an_expiry_that_lacks_memory_or_a_module_stops_no_leader(kind):
     async def story(cluster, leader):
@@ -552,6 +563,7 @@ def test_an_expiry_that_lacks_memory_or_a_module_stops_no_leader(kind):
     simulated(story)
 
 
+@pytest.mark.slow
 def test_an_idle_leader_runs_an_expiry_and_probes_no_disk(monkeypatch):
     async def story(cluster, leader):
         await leader.propose(Shop.hold(1))

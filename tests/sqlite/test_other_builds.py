@@ -121,6 +121,7 @@ def read_as(own, kind, result):
     return builds.results["sell"].fit(for_caller(builds.outcomes.decode(declaration.outcome_codec.encode(sent))))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("own", "kind", "result", "expected"), list(both_directions()))
 def test_a_result_fits_its_caller_or_raises(own, kind, result, expected):
     assert read_as(kind, kind, result) == result

@@ -115,6 +115,7 @@ def adapters_of_plain_types():
             del sqlite3.adapters[kind, sqlite3.PrepareProtocol]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(12, 600))
 def test_a_replay_gives_the_recorded_database(path, seed):
     random = Random(seed)

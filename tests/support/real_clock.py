@@ -67,7 +67,7 @@ class Permission:
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_call(self, item):
         yield
-        if self._started and not (item.get_closest_marker("real_clock") or item.get_closest_marker("slow")):
+        if self._started and not item.get_closest_marker("real_clock"):
             pytest.fail(
                 f"This test has started {self._started}, so it depends on the real clock. If it needs that, mark it "
                 "with @pytest.mark.real_clock. Otherwise run it on trio_raft.testing, or with autojump_clock.",
