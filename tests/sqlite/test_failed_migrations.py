@@ -142,7 +142,7 @@ async def test_members_with_different_scripts_do_not_switch(raft_cluster):
 @pytest.mark.slow
 async def test_a_corrected_hook_waits_for_the_operator(raft_cluster, caplog):
     """No hash shows who has the correction.  A leader that switched by itself would stop the others."""
-    async with raft_cluster(OLD) as cluster:
+    async with raft_cluster(OLD, ClusterSettings(compares_code=False)) as cluster:
         await cluster.deploy(Faulty)
         version, problems = await settled(cluster)
         assert version == 2

@@ -87,6 +87,7 @@ async def test_a_member_that_replays_the_log_with_an_edited_migration_stops(one_
 
 @pytest.mark.soak
 @pytest.mark.slow
+@pytest.mark.usefixtures("in_format_6")  # Later, the build decides who leads, and has an entry of its own.
 async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
     """It must not log its own hash beside that of the last leader, because no class would pass both."""
     draft = with_migrations(FIRST, "alter table t add m default 1", "-- Only equal versions compare their scripts.")
