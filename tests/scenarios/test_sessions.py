@@ -9,6 +9,7 @@ import trio_raft
 from tests.support.extent import extent
 from tests.support.scenario import Journal, SavedJournal, limits_with, running_scenario
 from trio_raft import LeadershipLost, NoLeader, NotLeader, Rejected
+from trio_raft._calls.session_table import LAST_KEY_NUMBER
 from trio_raft._types.entry import COMMAND_ID_BYTES, CommandId, EntryKind, in_session, record_size
 from trio_raft.testing import OwnStorage
 
@@ -72,7 +73,7 @@ async def test_session_with_a_machine_that_stores_its_state(autojump_clock: obje
             assert [machine.commands for machine in cluster.machines.values()] == [[b"a", b"b", b"c"]] * 3
             await cluster.restart(leader.node_id)
             leader = await cluster.elected()
-            copy = in_session(CommandId(*session._id, 1), b"a")
+            copy = in_session(CommandId(*session._id, LAST_KEY_NUMBER + 1), b"a")
             ticket = leader._server.proposals.submit_if_possible(copy, EntryKind.SESSION_COMMAND)
             assert ticket is not None
             assert await ticket.wait() == 1
