@@ -100,6 +100,7 @@ async def test_a_snapshot_lets_a_command_change(start, program, old, new):
 OTHER_COMMAND = "    @command\n    def plus(self, step: int) -> None: ...\n    @command"
 
 
+@pytest.mark.usefixtures("in_format_6")
 @pytest.mark.real_clock
 @pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
