@@ -110,7 +110,9 @@ def no_free_space(path, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_caught", [False, True])
-async def test_a_full_disk_stops_the_node_and_loses_no_command(one_node, path, stored, no_free_space, is_caught):
+async def test_a_full_disk_stops_the_node_and_loses_no_logged_command(
+    logs_calls, one_node, path, stored, no_free_space, is_caught
+):
     class Full(Blobs):
         def connection_opened(self, db):
             db.execute("pragma max_page_count = 30")
@@ -122,6 +124,9 @@ async def test_a_full_disk_stops_the_node_and_loses_no_command(one_node, path, s
                 await node.propose(command)
             await trio.sleep_forever()
     async with one_node(Blobs(path)) as node:
+        if not logs_calls:  # The command has failed before it had an entry.
+            assert await node.query(COUNT) == [(1,)]
+            await node.propose(command)
         assert await node.query(COUNT) == [(2,)]
 
 
@@ -159,20 +164,25 @@ def damage(path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("statement", ["select 1", "create virtual table words using fts5 (text)"])
-async def test_a_damaged_file_is_no_rejection_and_can_be_built_again(one_node, path, stored, statement):
+async def test_a_damaged_file_is_no_rejection_and_can_be_built_again(logs_calls, one_node, path, stored, statement):
     async with one_node(Blobs(path)) as node:
         await node.propose(Sql.run(statement))
     damage(path)
+    command = Sql.careless(["insert into t (data) values (1)"])
     with pytest.raises(trio_raft.StorageError, match=r"malformed.*move it away"):
         async with one_node(Blobs(path)) as node:
             with pytest.raises(OSError, match="malformed"):
                 await node.query(COUNT)
             with pytest.raises(trio_raft.SnapshotUnavailable, match=r"damaged|malformed"):
                 await node.snapshot()
-            node.submit_nowait(Sql.careless(["insert into t (data) values (1)"]))
+            with pytest.raises(trio_raft.OutcomeUnknown):
+                await node.propose(command)
             await trio.sleep_forever()
     path.unlink()
     async with one_node(Blobs(path)) as node:
+        if not logs_calls:  # The command has failed before it had an entry.
+            assert await node.query(COUNT) == [(1,)]
+            await node.propose(command)
         assert await node.query(COUNT) == [(2,)]
 
 
