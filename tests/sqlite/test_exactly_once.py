@@ -17,6 +17,7 @@ import trio_raft
 from tests.sqlite.machines import plain_rows
 from tests.sqlite.mutants import STORAGE_MUTANTS
 from trio_raft._sqlite.file.owned_file import OwnedFile
+from trio_raft._sqlite.queries.readers import ReadTransaction
 from trio_raft._storage.files import OsFiles
 
 pytestmark = pytest.mark.real_clock
@@ -428,6 +429,33 @@ async def test_a_file_that_is_replaced_answers_nothing_and_loses_nothing(one_nod
             node.submit_nowait(Ledger.scan())
             await trio.sleep_forever()
     assert await balance_after_start(one_node, path) == 2
+
+
+@pytest.mark.slow
+async def test_a_new_connection_that_finds_no_wal_is_closed(one_node, path):
+    """If it has read, it keeps the -shm of the lost WAL, and the next start in this process fails on that."""
+    connections = []
+
+    class Reading(Ledger):
+        def connection_opened(self, db):
+            connections.append(db)  # As the traceback of the query's error does.
+            db.execute("select * from sqlite_master").fetchall()
+            if held:
+                wal_of(path).unlink(missing_ok=True)
+
+    held = []
+    with pytest.raises(trio_raft.StorageError):
+        async with one_node(Reading(path)) as node:
+            await node.propose(Ledger.deposit())
+            readers = node.machine._raft_database.readers
+            with ReadTransaction(readers) as first, ReadTransaction(readers) as second:  # So no connection is idle.
+                held += first, second
+                with pytest.raises(OSError, match="removed or replaced"):
+                    await node.query(Ledger.balance())
+            node.submit_nowait(Ledger.scan())
+            await trio.sleep_forever()
+    held.clear()
+    assert await balance_after_start(one_node, path, Reading) == 1
 
 
 @pytest.mark.slow
