@@ -18,6 +18,7 @@ from trio_raft._server.raft.core.server import Server
 from trio_raft._sqlite.database import Database
 from trio_raft._sqlite.effects import Effects, recordable
 from trio_raft._sqlite.migrations.lacking import lacked_by
+from trio_raft._values.classes import type_of
 from trio_raft.abc import Committed
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ class MethodRunner:
             call = self._decode(entry.command)
             decoded = Committed(entry.index, entry.term, call, entry.time, entry.version, entry._seed)  # noqa: SLF001
             # Not the instance's ``apply``, which the simulator replaces to watch the committed entries.
-            result = type(machine).apply(machine, decoded)
+            result = type_of(machine).apply(machine, decoded)
         except Rejected as error:
             return self._rejected(entry, error)
         except StorageError:

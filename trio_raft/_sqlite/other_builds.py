@@ -46,7 +46,7 @@ class OtherBuilds:
         arguments = {parameter_of(key): item for key, item in encoded.items()}
         signature = self._calls.signatures.get(name)
         if signature is None:
-            call = _stand_in_class(name)()
+            call: object = _stand_in_class(name)()
             vars(call).update(arguments)
             return call
         require_no_renamed_field(signature.call_class, signature.parameters.keys(), arguments.keys())

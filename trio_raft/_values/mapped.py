@@ -64,7 +64,7 @@ def mapped_shape(kind: Any, fields: list[Field], parts: records.Parts, untyped: 
     return Shape(encode, structure, weigh=records.weigher(parts, steps=8))
 
 
-def copy_of_mapped(value: Any, copy: Callable[[Any], Any]) -> Any:
+def copy_of_mapped(value: object, copy: Callable[[Any], Any]) -> Any:
     """Copy an argument, with ``copy`` for its parts.  An object that is no valid argument is returned as it is."""
     if _unfit_as_argument(value):
         return value
@@ -74,7 +74,7 @@ def copy_of_mapped(value: Any, copy: Callable[[Any], Any]) -> Any:
     return _new_row(kind, copy(columns), copy(model_state))
 
 
-def _unfit_as_argument(value: Any) -> str:
+def _unfit_as_argument(value: object) -> str:
     """Say what the object would lose as an argument; empty if nothing."""
     kind, state = type_of(value), vars(value)[_STATE]
     if state.has_identity:
@@ -100,7 +100,7 @@ def _new_row(kind: Any, columns: dict[str, Any], model_state: dict[str, Any]) ->
     mapper = mapper_of(kind)
     if not mapper.configured:  # A client may have made no object yet.
         mapper.registry.configure(cascade=True)
-    row = mapper.class_manager.new_instance()
+    row: object = mapper.class_manager.new_instance()
     vars(row).update(columns)
     for name, item in model_state.items():
         object.__setattr__(row, name, item)

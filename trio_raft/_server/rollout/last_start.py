@@ -41,7 +41,7 @@ class LastStartFile:
         return ChangedStart(replaced, last_index, self._environment.clock.wall_time())
 
     async def save(self, start: ChangedStart | None) -> None:
-        record = [self._build, *(attrs.astuple(start) if start else ())]
+        record: list[object] = [self._build, *(attrs.astuple(start) if start else ())]
         if record != self._on_disk:
             with suppress(RaftError):
                 await self._environment.run_blocking(Worker.PREPARE, self._notes.replace, [record])

@@ -98,10 +98,10 @@ class _Player(Tape):
         return result
 
     def _next_answer(self) -> Any:
-        answer = next(self._answers, _NO_ANSWER)
+        answer: Any = next(self._answers, _NO_ANSWER)
         if answer is _NO_ANSWER:
             raise RecordDiffers("a statement has called the program's SQL functions more often")
-        if type(answer) is not tuple or answer == RAISED:
+        if answer.__class__ is not tuple or answer == RAISED:
             return answer
         result, writes = answer
         self.is_writing = False

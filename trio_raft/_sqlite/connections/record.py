@@ -59,5 +59,6 @@ def read_record(record: bytes) -> tuple[Header, Iterator[Step]]:
 
 
 def steps_in(items: Iterator[Any], texts: Sequence[str]) -> Iterator[Step]:
+    number: int
     for number, changes, has_failed, answers in items:
         yield Step(texts[number], next(items), changes, has_failed, answers)

@@ -269,7 +269,7 @@ class _RecordedWrite(TapedWrite):
 
 def _storable(result: Any) -> Any:
     """Return the result of a function, or raise if SQLite would refuse it."""
-    kind = type(result)
+    kind = type(result)  # pyright: ignore[reportUnknownVariableType]
     if kind not in PLAIN_TYPES:
         raise TypeError(f"an SQL function cannot return {kind.__name__}")
     if kind is int and not -(2**63) <= result < 2**63:
