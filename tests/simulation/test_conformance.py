@@ -62,6 +62,7 @@ class TestMemoryLogStore(LogStoreConformance):
         return lambda: store
 
 
+@pytest.mark.real_clock
 class TestTCPTransport(TransportConformance):
     """Real sockets."""
 
@@ -91,6 +92,7 @@ class TestBuiltInTLS(TestTCPTransport):
         return Authority(tmp_path).transport("n1")
 
 
+@pytest.mark.real_clock
 class TestTLSOverMemory(TransportConformance):
     """A transport of a user's own that proves who its peers are, over the simulated network."""
 
@@ -103,6 +105,7 @@ class TestTLSOverMemory(TransportConformance):
         return "n1:1"
 
 
+@pytest.mark.real_clock
 class TestMemoryNetwork(TransportConformance):
     """The simulated network."""
 
