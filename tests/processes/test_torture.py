@@ -31,7 +31,7 @@ async def test_interrupted_run(tmp_path: Path) -> None:
         await program.wait_until(lambda output: output.count("acknowledged") > extent(1, 2))
         program.process.send_signal(signal.SIGTERM)
         await program.wait_until(lambda output: '"status"' in output and output.endswith("\n"))
-        assert await program.process.wait() == 130
+        assert await program.process.wait() == 130, program.output
     result = json.loads(program.output.splitlines()[-1])
     assert result["error"] == "interrupted"
     found = result["nodes"]

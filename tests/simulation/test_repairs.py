@@ -1,5 +1,6 @@
 """A sample of the drawn repairs, and staged cases of what they have found.  ``make soak`` runs 500 seeds."""
 
+from contextlib import nullcontext
 from functools import partial
 
 import pytest
@@ -11,6 +12,7 @@ from tests.simulation.repair_elections import ElectionRun
 from tests.simulation.repair_faults import FaultRun, shop_class
 from tests.support.catching import check_some_seed_fails
 from tests.support.extent import extent
+from tests.support.formats import held_at
 from trio_raft import Snapshots
 from trio_raft.testing import ClusterSettings
 
@@ -58,7 +60,8 @@ class OutvotedLeaderRun(AccidentRun):
 @pytest.mark.fixed_seeds  # Without its likely seed, a search can take minutes.
 def test_the_repairs_catch_each_mutant(name, part, likely_seed, failure):
     """A change of the protocol may move the mistake to another seed."""
-    with repairs.REPAIR_MUTANTS[name].applied():
+    # In a later format, the followers of a damaged leader halt, and do not outvote it.
+    with repairs.REPAIR_MUTANTS[name].applied(), held_at(6) if name == "outvoted-leader-first" else nullcontext():
         check_some_seed_fails(partial(repairs.run_seed, parts=[part]), (likely_seed, *range(100)), match=failure)
 
 

@@ -96,21 +96,25 @@ def failure_of(kind, *commands):
     return str(caught.value)
 
 
+@pytest.mark.real_clock
 def test_commands_and_expire_may_need_a_migration_that_only_adds():
     """A command that fails on the old tables too is no matter of the deploy.  (D4)"""
     check_machine(Taxed, [Taxed.give(1), Taxed.sell(5), Taxed.broken(), Taxed.give(1)])
 
 
+@pytest.mark.real_clock
 def test_an_added_constraint_may_refuse_a_command():
     check_machine(Positive, [Positive.sell(5), Positive.give(7)])
 
 
+@pytest.mark.real_clock
 def test_an_addition_is_tried_on_the_rows_of_the_commands_that_do_not_need_it():
     failure = failure_of(Dated, Dated.give(1), Dated.sell(5))
     assert "the switch from version 2 to 3 after command 1 of 2" in failure
     assert "non-constant default" in failure
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(("call", "error"), [(Taxed.total(), "too many values"), (Taxed.copy(), "has 3 columns")])
 def test_a_command_that_an_added_column_breaks_is_named(call, error):
     failure = failure_of(Taxed, Taxed.give(1), call)
@@ -119,6 +123,7 @@ def test_a_command_that_an_added_column_breaks_is_named(call, error):
     assert error in failure
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("kind", "reason"), [(Cents, "migration 2 writes to sales"), (Versioned, "Versioned tests its version")]
 )

@@ -111,6 +111,7 @@ async def test_stopping_a_worker_takes_as_many_steps_among_many(raft_cluster):
 # ---------------------------------------------------------------------------------------- the fixture
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize(("grace", "seconds", "end"), [(60, 50, "done"), (1, 2, "cancelled")])
 @pytest.mark.parametrize("block", ["worker", "singleton"])
 async def test_the_autojump_clock_runs_for_the_grace_period(raft_store, autojump_clock, block, grace, seconds, end):
@@ -125,6 +126,7 @@ async def test_the_autojump_clock_runs_for_the_grace_period(raft_store, autojump
     assert function.ends == [end]
 
 
+@pytest.mark.real_clock
 async def test_the_autojump_clock_waits_for_a_cancel_that_is_on_its_way(raft_store, autojump_clock, monkeypatch):
     def on_loop_late(portal, *arguments):
         time.sleep(0.05)
