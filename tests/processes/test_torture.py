@@ -22,6 +22,7 @@ def real_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(FILLS_SEGMENTS, "1")
 
 
+@pytest.mark.alone
 async def test_interrupted_run(tmp_path: Path) -> None:
     """The control run loses writes and the faults lose none. SIGTERM then ends everything, and leaves no file and no
     process.
