@@ -584,9 +584,9 @@ def test_an_idle_leader_runs_an_expiry_and_probes_no_disk(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(2, 20))
+@pytest.mark.parametrize("seed", [*seeds(2, 20), 7001])
 def test_a_ledger_loses_and_doubles_nothing(seed):
-    """(L1, L2, L4, L5)"""
+    """The last seed has snapshots before and after an expiry with the time of its predecessor.  (L1, L2, L4, L5)"""
     counts = ledger.run_seed(seed)
     assert counts["acknowledged"] > 0
 

@@ -20,7 +20,7 @@ from trio_raft._calls.versions import FIRST_VERSION, switch_in
 from trio_raft._server.raft.core.server import Server
 from trio_raft._sqlite.storage import ADDITIONS
 from trio_raft._types.configuration import Configuration, decode_configuration
-from trio_raft._types.entry import Entry, EntryKind, no_op_data_in, seconds_of, time_in
+from trio_raft._types.entry import Entry, EntryKind, is_evaluated, is_part, no_op_data_in, seconds_of, time_in
 from trio_raft._types.lineage import Lineage
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import SaveBootstrap, StateMachine
@@ -74,6 +74,16 @@ class Slot:
     def is_applied(self) -> bool:
         """Whether state machines apply this entry.  For a command in a session: whether any has applied it so far."""
         return not self.is_rejected and (self.kind is EntryKind.COMMAND or bool(self.commands))
+
+    @property
+    def is_expiry(self) -> bool:
+        """Whether this entry has what a leader's call of ``expire`` has written."""
+        return (
+            self.kind is EntryKind.NO_OP
+            and bool(self.record)
+            and is_evaluated(self.record)
+            and not is_part(self.record)
+        )
 
     @property
     def is_switch(self) -> bool:
