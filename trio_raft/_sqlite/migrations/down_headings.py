@@ -44,14 +44,16 @@ _DOWN_WORDS = re.compile(rf"(({_FILLER}) )*(({_DOWN}) )+(({_FILLER}) )*")
 _NAME_OF_TOOL = re.compile(r"[+@][a-z-]+(?=[ :]+[a-z])")
 _TITLE = re.compile(r"(?<=[a-z])( *[:(]| +- ).*", re.DOTALL)
 _LEAD_IN = rf"{_FILLER}|to|for|on|in case of|how to|the|manual|optional|(if|when) (you )?(need|want) to"
+_UNDOING = rf"{_DOWN}|rolling back|reversal|reverting|reversing|undoing|downgrading|teardown"
+"""The words of a title.  Not "tear down", which more often tells the script to drop its helpers."""
 _DOWN_SENTENCE = re.compile(rf"(({_LEAD_IN}) )*({_DOWN}) (?!compat).*")
 _WHOLE_SCRIPT = r"procedures?|plan|instructions|commands|v|this|these|the|all|everything|above"
-_DOWN_PART = rf"(({_DOWN}) )+(({_FILLER}|{_WHOLE_SCRIPT}) )*((for|of) .*)?"
+_DOWN_PART = rf"(({_UNDOING}) )+(({_FILLER}|{_WHOLE_SCRIPT}) )*((for|of) .*)?"
 _FIRST_PART = re.compile(rf"(({_LEAD_IN}) )*{_DOWN_PART}")
 _LATER_PART = re.compile(rf"(({_FILLER}) )*{_DOWN_PART}")
 _END_OF_PART = re.compile(r"[:(\[|\n\u2013\u2014]|(?<=\S) +-+>? ")
 _DENIAL = re.compile(r"[:(-]\s*(not?|none|nothing|n/a|impossible|irreversible|unsupported)\b")
-_MENTIONS_DOWN = re.compile(r"down|backward|undo|roll ?back|rever[st]|drop below", re.IGNORECASE)
+_MENTIONS_DOWN = re.compile(r"down|backward|undo|roll(ing)? ?back|rever[st]|drop below", re.IGNORECASE)
 _ADDS = re.compile(r"(create|insert)\b|alter\s+table\s+\S+\s+add\b", re.IGNORECASE)
 _END_OF_SQL = re.compile(r"; *(\*/|$)", re.MULTILINE)
 _OF_LIQUIBASE = re.compile(r"\s*--\s*liquibase formatted sql", re.IGNORECASE)
