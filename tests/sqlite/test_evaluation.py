@@ -2,6 +2,7 @@
 
 import os
 import threading
+import traceback
 import uuid
 from collections import Counter
 from contextlib import suppress
@@ -57,6 +58,13 @@ class Shop(trio_raft.ReplicatedSQLite):
     def token(self, size: int) -> tuple[int, int]:
         self.db.execute("insert into sales values (null, ?)", (bytes(size),))
         return self.entry.token
+
+    @command
+    def parse(self, text: str) -> int:
+        try:
+            return int(text)
+        except ValueError as error:
+            raise Rejected("no number") from error
 
     def next_expiry(self):
         return self.db.execute("select min(ends) from holds").fetchone()[0]
@@ -244,6 +252,20 @@ async def repeat_a_key(cluster, leader):
 def test_a_copy_does_not_run_whether_in_the_same_batch_or_at_the_next_leader():
     """(L4)"""
     simulated(repeat_a_key)
+
+
+def test_a_rejection_shows_its_line_and_its_cause_to_the_leaders_own_caller():
+    async def story(cluster, leader):
+        with pytest.raises(Rejected, match="no number") as own:
+            await leader.propose(Shop.parse("x"))
+        shown = "".join(traceback.format_exception(own.value))
+        assert 'raise Rejected("no number") from error' in shown
+        assert "ValueError: invalid literal" in shown
+        with pytest.raises(Rejected, match="no number") as remote:
+            await cluster.nodes[followers(cluster, leader)[0]].propose(Shop.parse("x"))
+        assert remote.value.__cause__ is None
+
+    simulated(story)
 
 
 def test_a_ticket_shows_no_index_before_its_command_has_run():
@@ -491,6 +513,67 @@ def test_a_leader_leaves_a_suspect_to_another_member():
 async def test_the_mutant_without_a_note_runs_a_deadly_command_again(one_node, path):
     with EVALUATION_MUTANTS["running-command-not-noted"].applied():
         assert await die_and_repeat(one_node, path) == ["other", "deadly"]
+
+
+async def die_in_expiry(one_node, path, times):
+    expiry_errors.append(SystemExit)
+    for attempt in range(times):
+        with pytest.raises(SystemExit):
+            async with one_node(Shop(path)) as node:
+                if not attempt:
+                    await node.propose(Shop.hold(0.05))
+                await trio.sleep_forever()
+
+
+@pytest.mark.real_clock
+async def test_a_member_that_has_died_twice_in_expire_serves_without_it_until_its_next_start(one_node, path):
+    """(L7)"""
+    await die_in_expiry(one_node, path, times=2)
+    async with one_node(Shop(path)) as node:
+        await node.propose(Shop.sell("next"))
+        assert await node.query(Shop.holds()) == 1
+        [problem] = [each for each in (await node.status()).problems if each.code == "expiry_failed"]
+        assert "until its next start" in str(problem)
+    expiry_errors.clear()
+    async with one_node(Shop(path)) as node:
+        assert await node.query(Shop.holds()) == 0
+
+
+class CorrectedShop(Shop):
+    def expire(self, time):
+        self.db.execute("delete from holds")
+
+
+@pytest.mark.real_clock
+@pytest.mark.parametrize(("times", "machine"), [(1, Shop), (2, CorrectedShop)])
+async def test_expire_runs_again_after_one_death_or_with_other_code(one_node, path, times, machine):
+    """(L7)"""
+    await die_in_expiry(one_node, path, times)
+    expiry_errors.clear()
+    async with one_node(machine(path)) as node:
+        assert await node.query(machine.holds()) == 0
+
+
+@pytest.mark.real_clock
+async def test_a_traced_leader_notes_each_method_while_it_runs(one_node, path, tmp_path, monkeypatch):
+    notes = []
+
+    class Traced(Shop):
+        @command
+        def look(self) -> None:
+            notes.extend(each.read_text() for each in tmp_path.rglob("trio-raft.stalled"))
+            self.hold(0)
+
+        def expire(self, time):
+            notes.extend(each.read_text() for each in tmp_path.rglob("trio-raft.stalled"))
+            super().expire(time)
+
+    monkeypatch.setenv("TRIO_RAFT_TRACE_COMMANDS", "1")
+    async with one_node(Traced(path)) as node:
+        await node.propose(Traced.look())
+        assert not list(tmp_path.rglob("trio-raft.stalled"))
+    assert [each.partition("began to run ")[2].partition(",")[0] for each in notes] == ["look", "expire"]
+    assert not any("trio-raft reject" in each for each in notes)
 
 
 # ------------------------------------------------------------------------------------ expiry

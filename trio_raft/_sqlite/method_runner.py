@@ -12,7 +12,7 @@ from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import MethodFailed, NotDecoded, NotMigrated, Rejected, StorageError, text_of, twin_of
 from trio_raft._log_text import log_text
 from trio_raft._runtime.topics import applying
-from trio_raft._server.applying.method_traceback import traceback_to_log
+from trio_raft._server.applying.method_traceback import MethodTraceback, traceback_of_rejection, traceback_to_log
 from trio_raft._server.applying.outbox import MessageOutbox
 from trio_raft._server.raft.core.server import Server
 from trio_raft._sqlite.database import Database
@@ -44,6 +44,7 @@ class MethodRunner:
         self._calls = machine._raft_other_builds().whole_calls  # noqa: SLF001
         self._outbox = MessageOutbox(server.config)
         self._topics: list[Hashable] = []
+        self.last_traceback: MethodTraceback | None = None
 
     @contextmanager
     def collecting(self) -> Iterator[None]:
@@ -60,6 +61,7 @@ class MethodRunner:
 
     def command(self, entry: Committed[bytes]) -> Run:
         machine: Any = self._machine
+        self.last_traceback = None
         try:
             if self._server.rollout.withheld:
                 self._require_own_version(entry.command)
@@ -79,6 +81,7 @@ class MethodRunner:
         """In ``command``, a variable for the error would be in a cycle with its traceback, and keep the arguments."""
         effects = self._effects(entry, b"")
         outcome = (effects.record is None and lacked_by(error, self._machine)) or error
+        self.last_traceback = traceback_of_rejection(outcome)
         return Run(effects._replace(outcome=self.rejection(outcome)), outcome)
 
     def _decode(self, call: bytes) -> Any:

@@ -4,6 +4,13 @@ A member cannot know whether the others have applied the entry.  ``trio-raft rej
 running it on all members, before any starts, is the check.
 """
 
+ADVICE_FOR_UNLOGGED_HANG = (
+    "Wait if the method is only slow. It is not logged yet, so to give it up, stop its caller, which may send it "
+    "again. Then kill this member with SIGKILL, because an orderly stop may pass the command to the next leader. If "
+    "the method is expire, correct it first, because each leader runs it"
+)
+"""The steps for a method that a leader runs before it logs it."""
+
 
 def advice_to_reject(command: str) -> str:
     """When and how to reject the entry.  It ends with ``command``, the shell command for this member."""

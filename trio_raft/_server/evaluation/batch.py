@@ -18,6 +18,7 @@ from trio_raft._calls.command_codec import names_in
 from trio_raft._calls.session_table import NO_CHECKSUM, SessionForecast, checksum_to_log
 from trio_raft._calls.tickets import AcceptedTicket
 from trio_raft._errors import MethodFailed, StorageError
+from trio_raft._log_text import with_log_text
 from trio_raft._server.evaluation.suspects import Suspects
 from trio_raft._server.machine.evaluator import MAX_EFFECTS_BYTES, Evaluator
 from trio_raft._server.machine.lifetime import machine_failure
@@ -70,6 +71,7 @@ class BatchRun:
         self._suspects = suspects
         self._sessions = SessionForecast(server.sessions)
         self._stopwatch = server.environment.clock.stopwatch
+        self._trace = server.machine_calls.trace_run
         self._is_alone = server.is_alone
         self.after = server.state.log.last_index
         """The entry on whose state this batch runs."""
@@ -98,10 +100,9 @@ class BatchRun:
     def run(self) -> None:
         """Fill ``entries``.  Runs in the machine's thread.  Raises StorageError and StateMachineError."""
         began = self._stopwatch()
-        with self._evaluator.batch():
+        with self._evaluator.batch(), closing(self._suspects):
             if self._commands:
-                with closing(self._suspects):
-                    self._run_commands(until=began + THREAD_SECONDS)
+                self._run_commands(until=began + THREAD_SECONDS)
             elif self._is_expiry_due():
                 self._expire()
             else:  # Only a session has expired.
@@ -158,7 +159,9 @@ class BatchRun:
     def _run(self, command: AcceptedTicket, call: bytes) -> bytes:
         self.running = command
         self.is_in_method = True
-        effects = self._evaluator.command(self._next_entry(call), MAX_EFFECTS_BYTES)
+        with self._trace(call):
+            effects = self._evaluator.command(self._next_entry(call), MAX_EFFECTS_BYTES)
+        command.cause = self._evaluator.last_traceback
         self.is_in_method = False
         self.running = None
         return effects
@@ -194,14 +197,25 @@ class BatchRun:
         began = self._stopwatch()
         self.is_in_method = True
         try:
-            effects = self._evaluator.expiry(self._next_entry(None), MAX_EFFECTS_BYTES)
+            effects = self._run_expiry()
         except Exception as error:
+            self._suspects.note_expired()  # The disk is to blame.
             self._fail_in_expiry(error)
         self.is_in_method = False
         seconds = self._stopwatch() - began
         if seconds > THREAD_SECONDS and self._server.host.is_expiry_held_up():
             self.expiry_rests_until = seconds_of(self._time) + (1 + REST_AFTER_FAILED_EXPIRY) * seconds
         self._add(None, b"", EXPIRE, effects)
+
+    def _run_expiry(self) -> bytes:
+        if self._suspects.is_expiry_deadly():
+            text = f"it has ended the process of {self._server.node_id} twice, so it fails there until its next start"
+            return self._evaluator.failed_expiry(with_log_text(RuntimeError(text)), seconds_of(self._time))
+        self._suspects.note_expiring()
+        with self._trace(None):
+            effects = self._evaluator.expiry(self._next_entry(None), MAX_EFFECTS_BYTES)
+        self._suspects.note_expired()
+        return effects
 
     def _fail_in_expiry(self, error: Exception) -> NoReturn:
         """Stop the node, because a hook has met a fault of the machine's storage (X4)."""

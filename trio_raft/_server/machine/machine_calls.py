@@ -5,7 +5,7 @@ On a real node, ``machine/watchdog.py`` does that.  In a simulation, the clock a
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 
 import attrs
 
@@ -38,6 +38,8 @@ class MachineCalls:
         self.running_read: MachineCall | None = None
         """The read that the machine's thread is running.  The thread sets this, as a read may outlast its caller."""
         self.stall_of_watchdog: Callable[[], MachineStalled | None] | None = None
+        self.trace_run: Callable[[bytes | None], AbstractContextManager[object]] = nullcontext
+        """Surrounds a leader's run of an encoded command, or with None that of ``expire``.  The watchdog may set it."""
 
     @contextmanager
     def waiting_for(self, name: str) -> Iterator[MachineCall]:
