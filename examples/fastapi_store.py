@@ -1,13 +1,20 @@
-"""A web service with shared flags, one periodic report and background jobs, in any number of processes::
+"""A web service with shared flags, one periodic report and background jobs, in any number of processes.
 
-    pip install '.[demo]'
-    trio-raft serve &
-    uvicorn --app-dir examples fastapi_store:app --workers 3 &
+Run it in this directory, beside ``trio-raft serve``::
+
+    pip install fastapi uvicorn
+    uvicorn fastapi_store:app --workers 3
+
+In another terminal::
+
     trio-raft put --type json flags/dark true
     curl localhost:8000/flags
     curl localhost:8000/mail --json '{"to": "ada@example.com", "text": "Hello"}'
 
 It finds the store as the shell does, for example in TRIO_RAFT_ADDRESS.
+
+It starts even in an outage, and then answers a write with 503.  If that answer says ``unknown``, the store may have the
+job, so a repeated request may queue it twice.
 """
 
 import logging

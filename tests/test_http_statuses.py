@@ -25,7 +25,7 @@ PRIVATE = {
 
 def documented():
     """The status of each public error, from the manual."""
-    text = section("errors-and-events", "Errors") + section("errors-and-events", "Errors of the store")
+    text = section("clients", "Errors") + section("store", "Errors")
     rows = re.findall(r"^\| (`.*?) \| (\d+) \|", text, flags=re.MULTILINE)
     return {name: int(status) for names, status in rows for name in re.findall(r"`(\w+)`", names)}
 

@@ -1,4 +1,4 @@
-"""The recipes of docs/recipes.md, also when a job fails for good, its process dies, or the store is away."""
+"""The recipes for jobs, also when a job fails for good, its process dies, or the store is away."""
 
 import importlib.util
 import os

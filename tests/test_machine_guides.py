@@ -51,7 +51,7 @@ def in_memory(monkeypatch):
         monkeypatch.setattr(trio_raft, name, opener)
 
 
-@pytest.mark.parametrize("page", ["state-machines", "clients", "leadership", "leases", "live-updates"])
+@pytest.mark.parametrize("page", ["state-machines", "clients", "leases", "live-updates"])
 async def test_program_prints_what_the_page_shows(page, in_memory, autojump_clock, capsys):
     assert opening(page).endswith("\ntrio.run(main)\n")
     with trio.fail_after(10):
@@ -213,32 +213,21 @@ async def test_query_waits_and_key_adds_once(raft_cluster):
             assert await client.query(guide.WatchedCounter.reach(10)) == 12
 
 
-async def test_job_follows_a_transfer(raft_cluster, capsys):
-    """The job runs on one of three nodes, and after the transfer on the new leader (T1)."""
-    guide = Guide("leadership")
-    async with raft_cluster(guide.Empty) as cluster, trio.open_nursery() as nursery:
+async def test_job_follows_a_transfer(raft_cluster):
+    """The job runs on one of three nodes, and after the transfer on the new leader, with a higher token (T1)."""
+    guide, billing = Guide("leases"), AsyncMock(**{"unsent.return_value": ["first"]})
+    async with raft_cluster(guide.Printer) as cluster, trio.open_nursery() as nursery:
         old = await cluster.wait_leader()
         term = old.term
         for node in cluster.nodes.values():
-            await guide.run("Leader-only jobs", nursery=nursery, node=node)
+            await guide.run("Leader-only jobs", nursery=nursery, node=node, billing=billing)
         await trio.sleep(5)
-        await guide.run("Transfers", node=old)
+        new = await old.transfer_leadership()
         await trio.sleep(5)
-        assert old.leader != old.node_id
-        assert sorted(capsys.readouterr().out.splitlines()) == [
-            f"cleaning up in term {term}",
-            f"cleaning up in term {term + 1}",
-            f"{old.leader} leads now",
-        ]
+        assert old.leader == new != old.node_id
+        sent = [(*call.args, call.kwargs["token"][0]) for call in billing.send.await_args_list]
+        assert sent == [("first", term), ("first", term + 1)]
         nursery.cancel_scope.cancel()
-
-
-async def test_invoices_carry_a_token(raft_cluster):
-    guide, billing = Guide("leadership"), AsyncMock(**{"unsent.return_value": ["first"]})
-    await guide.run("Traps", billing=billing)
-    async with raft_cluster(guide.Empty) as cluster, (await cluster.wait_leader()).leadership() as leadership:
-        await guide.send_invoices(leadership)
-        billing.send.assert_awaited_once_with("first", token=leadership.token)
 
 
 @pytest.mark.slow

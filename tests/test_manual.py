@@ -1,6 +1,5 @@
 """The README, the manual and help(trio_raft) agree with the code: their programs run, their tables are complete."""
 
-import logging
 import re
 import signal
 import textwrap
@@ -19,7 +18,7 @@ import trio.testing
 import trio_raft
 from tests.simulation.test_fixtures import run_pytest
 from tests.support.manual import DOCS, blocks, counter_of_three, section
-from trio_raft import events, store
+from trio_raft import store
 from trio_raft._cli.serve import settings as serve_settings
 from trio_raft.store._machine.snapshot_timing import SNAPSHOTS
 from trio_raft.testing._world.environment import test_environment
@@ -55,26 +54,11 @@ def test_serve_has_its_defaults():
     assert (default.config.tls, default.http) == (None, None)
 
 
-@pytest.mark.parametrize(("title", "module"), [("Errors", trio_raft), ("Errors of the store", store)])
-def test_no_error_is_missing(title, module):
+@pytest.mark.parametrize(("page", "module"), [("clients", trio_raft), ("store", store)])
+def test_no_error_is_missing(page, module):
     """The tables name exactly the public errors."""
     names = _public_subclasses(module, trio_raft.RaftError)
-    assert _first_column("errors-and-events", title) == names - set(trio_raft.__all__ if module is store else ())
-
-
-def test_events_have_their_logger_and_level():
-    """The list names exactly the public events, each with its logger and level."""
-    text = section("errors-and-events", "Events")
-    shown = {
-        name: (level.upper(), logger)
-        for logger, item in re.findall(r"^- \*\*(\S+)\*\*(.*(?:\n  .*)*)", text, re.MULTILINE)
-        for level, names in re.findall(r"\*(\w+):\*([^*]+)", item)
-        for name in re.findall(r"\w+", names)
-    }
-    assert shown.keys() == _public_subclasses(events, events.Event)
-    for name, level_and_logger in shown.items():
-        event = getattr(events, name)
-        assert (logging.getLevelName(event.level), event.logger) == level_and_logger, name
+    assert _first_column(page, "Errors") == names - set(trio_raft.__all__ if module is store else ())
 
 
 def _public_subclasses(module, base):
@@ -112,7 +96,7 @@ async def test_first_program_runs(
 
 async def test_events_example_runs(autojump_clock, monkeypatch, capsys):
     """The watcher prints the first leader."""
-    async with _shown_program("errors-and-events", "Events", monkeypatch) as (names, nodes):
+    async with _shown_program("clients", "Events", monkeypatch) as (names, nodes):
         with trio.move_on_after(5):
             await names["watch"](nodes[0])
         assert capsys.readouterr().out.endswith(f"the leader is {nodes[0].leader}\n")

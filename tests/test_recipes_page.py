@@ -1,27 +1,15 @@
-"""The page of recipes quotes the files in examples/.  processes/test_recipes.py and test_job_recipes.py run them."""
+"""The manual links each recipe in examples/.  processes/test_recipes.py and test_job_recipes.py run them."""
 
 import re
 
-from tests.support.manual import DOCS, blocks, section
-
-EXAMPLES = DOCS.parent / "examples"
-PAGE = (DOCS / "recipes.md").read_text(encoding="utf-8")
+from tests.support.manual import EXAMPLES, section
 
 
-def linked_files(text):
-    return {EXAMPLES / name for name in re.findall(r"\(\.\./examples/(\S+\.py)\)", text)}
-
-
-def test_the_page_links_each_file():
-    linked = linked_files(PAGE + section("database-tools", "Load a CSV file"))
-    assert linked >= {EXAMPLES / "fastapi_store.py", *EXAMPLES.glob("recipes/**/[!_]*.py")}
-
-
-def test_each_excerpt_is_part_of_a_file_that_its_recipe_links():
-    shown = [(title, code) for title in re.findall(r"\n## (.*)", PAGE) for code in blocks("recipes", title)]
-    assert len(shown) == PAGE.count("```python") > 0
-    for title, code in shown:
-        assert any(code in file.read_text(encoding="utf-8") for file in linked_files(section("recipes", title))), title
+def test_the_manual_links_each_recipe():
+    text = section("examples", "Recipes") + section("database-tools", "Load a CSV file")
+    linked = {EXAMPLES / name for name in re.findall(r"\(\.\./examples/(\S+?\.py)\)", text)}
+    recipes = {file for file in EXAMPLES.glob("recipes/**/*.py") if file.parent.name != "shop"}
+    assert linked == recipes | {EXAMPLES / "fastapi_store.py", EXAMPLES / "recipes" / "shop" / "__init__.py"}
 
 
 def test_django_needs_few_lines_that_are_not_the_applications_own():

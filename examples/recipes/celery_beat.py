@@ -6,6 +6,12 @@
 * A ``beat_scheduler`` of your own must keep the last runs where all hosts see them.
 * ``beat_init`` is sent at each takeover.  Pass the log level and file to ``Beat``.
 * ``celery inspect ping`` gets no answer.
+
+Start it, and Celery's workers as usual::
+
+    pip install celery
+    python celery_beat.py
+    celery --app celery_beat worker --pool solo
 """
 
 import signal

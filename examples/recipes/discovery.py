@@ -1,6 +1,10 @@
 """An instance of a service registers its address, and knows those of the others.
 
 After an outage longer than the singleton's ``ttl``, the list may be briefly incomplete.
+
+Run it with::
+
+    python discovery.py a 10.0.0.1:8000
 """
 
 import asyncio

@@ -1,4 +1,13 @@
-"""A Flask application with shared flags and background jobs.  gunicorn_hooks.py starts them in each worker."""
+"""A Flask application with shared flags and background jobs.  gunicorn_hooks.py starts them in each worker.
+
+It starts even in an outage, and then answers a write with 503.  If that answer says ``unknown``, the store may have the
+job, so a repeated request may queue it twice.
+
+Run it with::
+
+    pip install flask gunicorn
+    gunicorn --config gunicorn_hooks.py --workers 3 flask_app:app
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -9,6 +9,11 @@
   running.
 * Jobs go on when their process loses the lock, so guard their writes with ``holding=lock``.  ``lock.check()`` also
   raises after SIGTERM.
+
+For new code, prefer the store's own schedules, which make up for a missed run.  Run this with::
+
+    pip install 'apscheduler<4'
+    python one_scheduler.py
 """
 
 import signal

@@ -1,8 +1,12 @@
 """The leadership returns to one member whenever that has been healthy for a while.
 
-* Another leader hands over (docs/leadership.md) once the preferred member has been healthy for 30 s.  Each attempt
-  doubles that wait, up to an hour.
+* Another leader hands over once the preferred member has been healthy for 30 s.  Each attempt doubles that wait,
+  up to an hour.
 * The recipe also undoes ``trio-raft transfer``, so stop the preferred member for maintenance.
+
+Start it beside every node, and cancel it before the node closes.  This prefers n1::
+
+    nursery.start_soon(prefer_leader, node, "n1")
 """
 
 import logging

@@ -1,4 +1,9 @@
-"""Each user may make five requests a minute, counted across all processes."""
+"""Each user may make five requests a minute, counted across all processes.
+
+In an outage, every request is allowed.  Run it with::
+
+    python rate_limit.py ada
+"""
 
 import sys
 

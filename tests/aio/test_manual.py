@@ -44,5 +44,5 @@ def test_node_in_plain_python(program):
     with trio_raft.sync.open_node(names["CONFIG"], names["Counter"]()) as names["node"]:
         exec(blocks("without-trio", "Leader jobs in threads")[0], names)
         names["node"].wait_for(lambda node: node.machine.value == 2, timeout=PATIENCE)
-        exec(blocks("without-trio", "Busy threads")[0], names)
+        exec(blocks("without-trio", "Reads in your own thread")[0], names)
     assert names["value"] == 2

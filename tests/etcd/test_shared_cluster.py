@@ -1,4 +1,4 @@
-"""Applications and Patroni on the same members, each with a limited certificate, as namespaces.md says."""
+"""Applications and Patroni on the same members, each with a limited certificate, as etcd.md says."""
 
 import re
 import socket
@@ -29,7 +29,7 @@ def addresses_of(cluster):
 def settings_of_the_manual(limited):
     import yaml
 
-    [text] = blocks("namespaces", "etcd's clients", "yaml")
+    [text] = blocks("etcd", "Namespaces", "yaml")
     shown = yaml.safe_load(re.sub("tls/client.patroni", str(limited.client_files), text))
     shown["etcd3"]["hosts"] = ",".join(f"127.0.0.1:{member.port}" for member in limited.members)
     return shown

@@ -1,4 +1,4 @@
-"""The Django recipe, with the commands that docs/recipes.md prints."""
+"""The Django recipe, with the commands of its docstring."""
 
 import itertools
 import re
@@ -15,7 +15,7 @@ import pytest
 from tests.processes.programs import ROOT, TIMEOUT_SECONDS
 from tests.processes.terminals import open_terminals, until
 from tests.support.extent import extent
-from tests.support.manual import blocks
+from tests.support.manual import commands_of
 from tests.support.ports import held_ports
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
@@ -74,8 +74,7 @@ with MemoryStore() as store, glue.store.worker("mail", send, value_type=jobs.Mai
 
 
 def command(beginning):
-    lines = "".join(blocks("recipes", "Django", "sh")).splitlines()
-    [found] = [line for line in lines if line.startswith(beginning)]
+    [found] = [line for line in commands_of("recipes/shop/__init__.py") if line.startswith(beginning)]
     return found
 
 

@@ -8,7 +8,6 @@ import pytest
 import trio_raft
 import trio_raft.sync
 from tests.processes.programs import ROOT, TIMEOUT_SECONDS, environment
-from tests.support.manual import blocks, section
 from tests.support.ports import held_ports
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
@@ -62,8 +61,8 @@ def test_a_failed_backup_removes_nothing_if_sigchld_is_ignored(tmp_path):
 @pytest.mark.parametrize("is_in_order", [True, False])
 def test_an_exit_handler_can_use_the_store_if_it_was_registered_after_the_first_call(served, tmp_path, is_in_order):
     store, address = served
-    [shown] = blocks("without-trio", "Exit handlers and log handlers")
-    lines = shown.splitlines() if is_in_order else reversed(shown.splitlines())
+    steps = ['store.put("workers/w1", "running")', 'atexit.register(store.delete, "workers/w1")']
+    lines = steps if is_in_order else reversed(steps)
     program = tmp_path / "program.py"
     opening = ["import atexit, trio_raft.sync", f"store = trio_raft.sync.connect_store([{address!r}])"]
     program.write_text("\n".join([*opening, *lines]))
@@ -98,7 +97,6 @@ print("goes on")
 @pytest.mark.soak
 def test_a_log_handler_behind_a_queue_may_call_a_store_that_refuses_it(tmp_path):
     """Without the queue, the client's warning would wait for the lock of the handler that waits for that client."""
-    assert "`logging.handlers.QueueHandler`" in section("without-trio", "Exit handlers and log handlers")
     with held_ports(1) as (port,):
         address = f"127.0.0.1:{port}"
         config = trio_raft.Config(

@@ -1,4 +1,4 @@
-"""Each recipe runs as printed, with the real programs and ``trio-raft serve``.  Django has its own file."""
+"""Each recipe runs as its docstring says, with the real programs and ``trio-raft serve``.  Django has its own file."""
 
 import fcntl
 import json
@@ -13,10 +13,12 @@ import pytest
 import trio_raft.sync
 from tests.processes.programs import TIMEOUT_SECONDS
 from tests.processes.terminals import open_terminals, until
-from tests.support.manual import DOCS, blocks, section
+from tests.support.manual import EXAMPLES, blocks, commands_of
 from trio_raft import recovery
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
+
+FLASK = "recipes/flask_app.py", "recipes/gunicorn_hooks.py"
 
 
 @pytest.fixture
@@ -25,17 +27,17 @@ def terminals(tmp_path):
         yield terminals
 
 
-def save(terminals, title):
-    """Copy the files of a recipe, and return its commands."""
-    for file in re.findall(r"\((\.\./examples/\S+\.py)\)", section("recipes", title)):
-        shutil.copy(DOCS / file, terminals.directory)
-    return [line for line in "".join(blocks("recipes", title, "sh")).splitlines() if not line.startswith("pip ")]
+def save(terminals, *files):
+    """Copy the files of a recipe, and return the commands of the first."""
+    for file in files:
+        shutil.copy(EXAMPLES / file, terminals.directory)
+    return commands_of(files[0])
 
 
 @pytest.mark.soak
 def test_fastapi(terminals):
     """test_fastapi_faults.py kills its workers."""
-    command, put, _, post = save(terminals, "FastAPI")
+    command, put, _, post = save(terminals, "fastapi_store.py")
     server, http = terminals.start_web_server(command)
     assert terminals.start(put).end() == 0
     until(lambda: http.get("/flags").json() == {"flags": {"dark": True}, "is_current": True})
@@ -62,7 +64,7 @@ def send(job, send=send):
 @pytest.mark.parametrize("option", [pytest.param("", marks=pytest.mark.soak), "--preload"])
 def test_gunicorn(terminals, option):
     """A job that runs during a reload, or during a stop, is finished."""
-    [command], store = save(terminals, "Flask under gunicorn"), terminals.store
+    [command], store = save(terminals, *FLASK), terminals.store
     with (terminals.directory / "flask_app.py").open("a") as file:
         file.write(HELD_SEND)
     server, http = terminals.start_web_server(f"{command} {option}")
@@ -112,14 +114,14 @@ def take_turns(terminals, command, name, sign, wait_for_work):
 
 @pytest.mark.soak
 def test_celery_beat(terminals):
-    beat, work = save(terminals, "One Celery beat among several")
+    beat, work = save(terminals, "recipes/celery_beat.py")
     worker = terminals.start(work)
     take_turns(terminals, beat, "beat", "is the beat", lambda: worker.wait_for_another("cleaned up"))
 
 
 @pytest.mark.soak
 def test_apscheduler(terminals):
-    [command] = save(terminals, "One APScheduler among several")
+    [command] = save(terminals, "recipes/one_scheduler.py")
 
     def runs():
         return sum(log.read_text().count("cleaned up") for log in terminals.directory.glob("python-*.log"))
@@ -133,7 +135,7 @@ def test_apscheduler(terminals):
 
 def test_discovery(terminals):
     """During one outage, an instance is killed and the other loses its lease.  Only that one registers again."""
-    [command] = save(terminals, "Service discovery")
+    [command] = save(terminals, "recipes/discovery.py")
     first, second = terminals.start(command), terminals.start("python discovery.py b 10.0.0.2:8000")
     for instance in (first, second):
         instance.wait_for("[('a', '10.0.0.1:8000'), ('b', '10.0.0.2:8000')]")
@@ -150,14 +152,14 @@ def test_discovery(terminals):
 
 
 def test_rate_limit(terminals):
-    [command] = save(terminals, "A rate limit")
+    [command] = save(terminals, "recipes/rate_limit.py")
     copies = [terminals.start(command) for _ in range(2)]
     assert [copy.end() for copy in copies] == [0, 0]
     assert sorted("".join(copy.output for copy in copies).split()) == ["allowed"] * 5 + ["refused"] * 9
 
 
 def test_cron_line(terminals):
-    [line] = blocks("recipes", "One cron line on several hosts", "text")
+    [line] = blocks("schedules", "One cron line on several hosts", "text")
     (script := terminals.directory / "backup.sh").write_text("#!/bin/sh\necho saved\n")
     script.chmod(0o755)
     machines = [terminals.start(line.split(maxsplit=5)[5]) for _ in range(3)]
@@ -168,7 +170,7 @@ def test_cron_line(terminals):
 @pytest.mark.soak
 def test_backups_rotate_only_after_a_good_one(terminals):
     """The older files have later names, as after a clock that was set back."""
-    _, command = save(terminals, "Scheduled backups")
+    _, command = save(terminals, "recipes/rotate_backups.py")
     (folder := terminals.directory / "backups").mkdir()
     earlier = [folder / f"auto-2999010{day}T030000Z.snapshot" for day in range(1, 9)]
     for file in (*earlier, folder / "mine.snapshot", folder / ".trio-raft-backup-killed"):
@@ -193,7 +195,7 @@ def test_backups_rotate_only_after_a_good_one(terminals):
 @pytest.mark.soak
 def test_backups_of_an_unrelated_cluster_are_not_rotated_away(terminals):
     """The newest of them is damaged, and so names no cluster."""
-    _, command = save(terminals, "Scheduled backups")
+    _, command = save(terminals, "recipes/rotate_backups.py")
     (folder := terminals.directory / "backups").mkdir()
     with trio_raft.sync.open_store(terminals.directory / "earlier") as store:
         store.put("key", 1)
@@ -216,15 +218,15 @@ def outage(terminals):
 
 
 @pytest.mark.parametrize(
-    ("title", "flags", "mail"),
+    ("files", "flags", "mail"),
     [
-        ("FastAPI", {"flags": {}, "is_current": False}, {"json": {"to": "ada", "text": "Hello"}}),
-        ("Flask under gunicorn", {}, {"data": {"to": "ada"}}),
+        (["fastapi_store.py"], {"flags": {}, "is_current": False}, {"json": {"to": "ada", "text": "Hello"}}),
+        (FLASK, {}, {"data": {"to": "ada"}}),
     ],
     ids=["FastAPI", "Flask"],
 )
-def test_a_site_starts_serves_and_stops_in_an_outage(outage, title, flags, mail):
-    server, http = outage.start_web_server(save(outage, title)[0].replace("--workers 3", "--workers 1"))
+def test_a_site_starts_serves_and_stops_in_an_outage(outage, files, flags, mail):
+    server, http = outage.start_web_server(save(outage, *files)[0].replace("--workers 3", "--workers 1"))
     assert http.get("/flags").json() == flags
     refused = http.post("/mail", **mail)
     assert (refused.status_code, refused.json()) == (503, {"written": "no"})
@@ -233,12 +235,12 @@ def test_a_site_starts_serves_and_stops_in_an_outage(outage, title, flags, mail)
     assert ("Traceback" in server.output, "SIGKILL" in server.output) == (False, False)
 
 
-@pytest.mark.parametrize("title", ["One Celery beat among several", "One APScheduler among several"])
-def test_a_scheduler_starts_and_stops_in_an_outage(terminals, title):
+@pytest.mark.parametrize("file", ["recipes/celery_beat.py", "recipes/one_scheduler.py"])
+def test_a_scheduler_starts_and_stops_in_an_outage(terminals, file):
     """Its store hangs up, and then stays silent.  That shows the start sooner than the first warning would."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(TIMEOUT_SECONDS)
-        program = terminals.start(save(terminals, title)[0], TRIO_RAFT_ADDRESS=f"127.0.0.1:{listener.getsockname()[1]}")
+        program = terminals.start(save(terminals, file)[0], TRIO_RAFT_ADDRESS=f"127.0.0.1:{listener.getsockname()[1]}")
         for _ in range(3):
             listener.accept()[0].close()
         assert program.end(signal.SIGTERM) == 0
@@ -246,11 +248,11 @@ def test_a_scheduler_starts_and_stops_in_an_outage(terminals, title):
 
 
 def test_discovery_starts_and_stops_in_an_outage(outage):
-    program = outage.start(save(outage, "Service discovery")[0])
+    program = outage.start(save(outage, "recipes/discovery.py")[0])
     program.wait_for("[]\n")
     assert program.end(signal.SIGTERM) == -signal.SIGTERM
 
 
 def test_the_rate_limit_allows_everything_in_an_outage(outage):
-    program = outage.start(save(outage, "A rate limit")[0])
+    program = outage.start(save(outage, "recipes/rate_limit.py")[0])
     assert (program.end(), program.output.count("allowed\n")) == (0, 7)

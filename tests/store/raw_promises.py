@@ -174,7 +174,7 @@ class RawRun:
                     yield f"{first} and {revision} have the same number"
 
     def _is_replaced_write(self, first: _Revision, second: _Revision) -> bool:
-        """The exception in ``docs/etcd.md``: ``recover`` has kept a write that a later leader had replaced.
+        """The exception that ``store.raw`` names: ``recover`` has kept a write that a later leader had replaced.
 
         It holds only for the first cluster.  In later ones, each term has its own numbers.
         """

@@ -311,7 +311,7 @@ async def test_writes_with_cancels_and_failovers_are_applied_once_and_in_order(r
                     break
                 applied += [(change.key, change.value) for change in batch.changes]
     assert len(applied) == len(set(applied))
-    # In a failover, a cancelled write may follow the next one of its task (docs/store-guarantees.md).
+    # In a failover, a cancelled write may follow the next one of its task (see ``Store``).
     in_order = [write for write in applied if write in acknowledged]
     assert sorted(in_order, key=lambda write: write[0]) == sorted(acknowledged)
     assert acknowledged

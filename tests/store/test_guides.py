@@ -46,7 +46,7 @@ FOR_ASYNCIO = {"import trio\n": "import asyncio\n", "raft.store": "raft.aio", "t
 
 @pytest.mark.parametrize(("style", "edits"), [("In plain Python", {}), ("With Trio", {}), ("With Trio", FOR_ASYNCIO)])
 def test_quick_start(raft_store, run, style, edits):
-    [program], [output] = blocks("store-quickstart", style), blocks("store-quickstart", "In plain Python", "text")
+    [program], [output] = blocks("store", style), blocks("store", "In plain Python", "text")
     for old, new in edits.items():
         program = program.replace(old, new)
     program = re.sub(r"\w+\.sleep\(1\)", "raft_store.advance(0)", program)
@@ -136,7 +136,7 @@ def test_namespaces(raft_store, run):
 
 
 def test_outages(raft_store, run):
-    first, repeatable, check = programs("outages")
+    first, repeatable, check = blocks("store", "Outages")
     raft_store.put("flags/dark", True)
     raft_store.put("flags/refunds", True)
     with raft_store.outage():
@@ -194,11 +194,11 @@ def entered(block):
         (r"lock \| ([\d,]+) holders", lambda store, count: entered(store.lock("lock", limit=count)), 1),
         (r"`concurrency` \| ([\d,]+)", lambda store, count: entered(store.worker("q", id, concurrency=count)), 1),
         (r"`attempts` \| ([\d,]+)", lambda store, count: entered(store.worker("q", id, attempts=count)), 1),
-        (r"`ttl` of a lease.* \| at least (\d+) s", lambda store, seconds: entered(store.lease(seconds)), -0.1),
+        (r"(\d+) s\. The store refuses less", lambda store, seconds: entered(store.lease(seconds)), -0.1),
     ],
 )
 def test_a_shown_limit_is_the_last_value_that_works(raft_store, row, use, beyond):
-    limit = int(re.search(row, (DOCS / "store-guarantees.md").read_text(encoding="utf-8"))[1].replace(",", ""))
+    limit = int(re.search(row, text_of("limits"))[1].replace(",", ""))
     use(raft_store, limit)
     with pytest.raises(InvalidArgument):
         use(raft_store, limit + beyond)

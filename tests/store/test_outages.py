@@ -18,7 +18,7 @@ from trio_raft.testing._cluster import CLUSTER_ID
 from trio_raft.testing._world.environment import test_environment as make_environment
 
 NO_LEADER_SECONDS = 14
-"""As docs/node-guarantees.md promises for the default timeouts."""
+"""As docs/clients.md promises for the default timeouts."""
 
 
 def both_roles(test):

@@ -1,9 +1,11 @@
 """Reads the pages of the manual, so that tests run their examples as printed."""
 
+import ast
 import re
 from pathlib import Path
 
 DOCS = Path(__file__).parents[2] / "docs"
+EXAMPLES = DOCS.parent / "examples"
 
 
 def section(page, title):
@@ -26,3 +28,9 @@ def counter_of_three():
 def opening(page, language="python"):
     """The first code block of a page: a guide's whole program, or with "text" its output."""
     return re.findall(rf"```{language}\n(.*?)```", (DOCS / f"{page}.md").read_text(encoding="utf-8"), re.DOTALL)[0]
+
+
+def commands_of(example):
+    """The shell commands in the docstring of a file in examples/, apart from installations."""
+    docstring = ast.get_docstring(ast.parse((EXAMPLES / example).read_text(encoding="utf-8")), clean=False)
+    return re.findall(r"^    (?!pip )(\S.*)", docstring, flags=re.MULTILINE)

@@ -1,6 +1,6 @@
 """Checks that each call ends within its time bound, even in an outage that is longer than every timeout (X6).
 
-The random simulations of the core and of the store both use this.  ``docs/node-guarantees.md`` states the bounds.
+The random simulations of the core and of the store both use this.  ``docs/clients.md`` states the bounds.
 
 House rule: no call here has a time limit of its caller, because a caller that gives up hides a call that hangs.
 """

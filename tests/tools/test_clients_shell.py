@@ -84,7 +84,7 @@ def test_runbook_stops_a_namespace_that_has_all_connections(terminals, tool, sto
         for output in tool(*listing).out, tool("usage").out:
             assert re.search(r"^web +\d+ +1 +0 +0 +\d+ +\d+ +no$", output, re.M)
         lines = tool(*connections).out.splitlines()
-        assert lines[0].split() == re.search("MEMBER  NAMESPACE.*", section("command-line", "Clients"))[0].split()
+        assert lines[0].split() == ["MEMBER", "NAMESPACE", "ADDRESS", "AGE", "PROTOCOL", "WATCHES"]
         assert len(lines) > MAX_CLIENTS
         assert all(re.fullmatch(r"n\d +web +127\.0\.0\.1:\d+ +[\d.]+s +native +\d", line) for line in lines[1:])
 

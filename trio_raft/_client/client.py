@@ -355,6 +355,14 @@ async def open_client(
     successful connection, it also warns if host names do not resolve, or only one side uses TLS.  Elections and closed
     ports cause no warning.
 
+    At an address without an id, the client accepts any certificate of your CA except a client's.  If that CA also signs
+    for other services, one of those could pose as a member, so give the ids.
+
+    The client moves to another member if its own fails, has a full, slow or hanging disk, answers no call for
+    ``request_timeout``, or is silent for 1.5 times ``heartbeat_timeout``.  It takes all addresses that you give it to
+    be near, so leave out distant members.  Do not give it a shorter ``heartbeat_timeout`` than the members have, or it
+    must poll them.
+
     Raises ConfigurationError.  An exception of the block is raised unchanged.  Cancelled: the client is closed at once.
     """
     require_trio("open_client")

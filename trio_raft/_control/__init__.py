@@ -1,5 +1,9 @@
 """The node's side of ``trio-raft status``, ``member``, ``transfer``, ``events``, ``backup``, ``verify`` and ``sql``.
 
+A node serves 32 commands at once, of which 8 may be ``events``.  With ``forwarding=False``, only the leader can change
+the members, pause, back up or verify.  A node that cannot create its socket publishes ``CommandsUnavailable``, and
+keeps serving.
+
 Reading order: ``address`` (where the socket is, and who may use it), ``service`` (connections and their lines),
 ``requests`` (what each command does), ``quorum``.  The other side is ``_cli/cluster/connection.py``.
 

@@ -2,6 +2,10 @@
 
 A browser sends ``Origin`` with each POST, and a page cannot prevent that.  The check of ``Host`` also stops the GET of
 a page whose own name was made to resolve to this machine (DNS rebinding).
+
+Without TLS, ``Host`` must be an IP address, ``localhost``, or a host of ``--etcd``, ``--etcd-url``, ``--etcd-hosts`` or
+the member's address.  Names that only the local network resolves pass too: those without a dot, or that end in
+``.local``, ``.internal`` or ``.svc``.  On loopback, they pass only from a proxy.
 """
 
 import functools

@@ -2,6 +2,9 @@
 
 Each page is read when the client has taken the one before.  The store's history is then used to undo what has changed
 since the first page, so the whole answer is that of one revision.
+
+The connection is closed if the history no longer has that revision, or if a write whose old and new values exceed 5 MiB
+changes keys that are not sent yet.  With over 10,000 keys, ``count`` may include keys that have just expired.
 """
 
 from collections.abc import Callable

@@ -2,6 +2,10 @@
 
 The store's own rules decide, and keys get no namespace prefix added.
 
+Any client may ask for the members, the status, the version and the health.  A limited client must let the gateway
+choose its leases' ids, because an id shows the namespace.  The clients of a blocked namespace get HTTP 403 with the
+code 9, after which Patroni keeps trying.
+
 House rule: a call that is not in ``CHECKED`` is refused.  Add one only if it asks its ``Caller``, or has no data.
 """
 

@@ -13,6 +13,15 @@ end of the block raises LeaseLost.
 
 ``open_node`` runs a state machine of your own, in the same style.  That machine, and the functions that you pass to
 ``read`` and ``wait_for``, run in the node's thread; ``Node.read`` says which reads run in yours.
+
+Log handlers run in the node's threads too, where ``close`` and any call that waits for the node raise RuntimeError.
+With ``timeout=0``, a node's iterators, tickets and methods such as ``wait_leader`` return only what is already there.
+
+If a method of your machine hangs without holding the GIL, a timeout still ends a call, at most about half a second
+late.  A call without a timeout waits until you close the node.
+
+In a forked child, ``check()`` of an inherited lock raises LeaseLost, and an inherited mirror or node raises
+RuntimeError.  Python 3.12 warns if a process with threads forks.  To avoid that, make no call before the fork.
 """
 
 from trio_raft._bridge.feed import Feed

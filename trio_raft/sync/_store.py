@@ -585,7 +585,16 @@ def connect_store(
     fail_fast: bool = False,
     namespace: str | None = None,
 ) -> Store[OwnT]:
-    """Return a store that connects to its cluster as a client: see ``trio_raft.store.connect_store``."""
+    """Return a store that connects to its cluster as a client: see ``trio_raft.store.connect_store``.
+
+    Without ``with``, the client connects at the process's first call, and then registers an ``atexit`` handler that
+    closes it.  Python runs the newest handler first.  So if a handler of yours uses the store, register it after that
+    first call.
+
+    A call that waits for a lock, a job or a change may reach its ``timeout`` although the store is healthy.  Its
+    TimeoutError is then not a NoLeader.  In an outage, ``lock``, ``lease`` and ``take`` may exceed their ``timeout`` by
+    a second.
+    """
     return Store(
         partial(
             on_trio.connect_store,

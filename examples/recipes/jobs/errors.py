@@ -1,4 +1,4 @@
-"""Errors in Sentry: docs/recipes.md.
+"""Errors in Sentry.
 
 It needs ``sentry-sdk>=3.1``.  A worker logs each failed attempt as an error, which goes to Sentry without the job's
 value.  A killed process sends nothing, so a second worker reports each job of ``mail/failed`` as ``fatal``, and moves

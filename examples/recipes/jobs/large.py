@@ -1,4 +1,4 @@
-"""A large payload: docs/recipes.md.
+"""A large payload.
 
 Crashes and failed jobs leave files, so run ``sweep`` daily.  Do not delete the file if ``push`` raises: the job may
 exist.

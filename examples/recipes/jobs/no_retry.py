@@ -1,4 +1,4 @@
-"""Failing without a retry: docs/recipes.md.
+"""Failing without a retry.
 
 The failed job has a new id and no ``error``, so the log must say why.  ``Store.requeue_job`` sends it back to ``mail``.
 

@@ -1,4 +1,4 @@
-"""A job that is queued only once: docs/recipes.md.
+"""A job that is queued only once.
 
 While the job runs, ``push_once`` pushes no other.  A second worker frees the key of a failed job.
 

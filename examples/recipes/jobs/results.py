@@ -1,4 +1,4 @@
-"""Waiting for a job's result or failure: docs/recipes.md.
+"""Waiting for a job's result or failure.
 
 After ``NoLeader`` or ``TimeoutError``, wait again, and do not push again.
 

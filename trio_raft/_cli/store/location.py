@@ -1,4 +1,9 @@
-"""How ``--data-directory`` and ``--config`` tell a command where the store is."""
+"""How ``--data-directory`` and ``--config`` tell a command where the store is.
+
+A client cannot use the node's certificate, so for ``tls = "tls/n1"`` in a settings file, the command takes
+``tls/client``.  It ignores the file of ``TRIO_RAFT_CONFIG`` if it is also given an address, and always ignores
+``TRIO_RAFT_DATA_DIRECTORY``.
+"""
 
 import argparse
 import os

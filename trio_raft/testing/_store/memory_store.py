@@ -58,6 +58,11 @@ class MemoryStore(sync.Store):
     This store ignores the cluster id, ``max_clients``, the limit of 16,384 waiting queries, and certificates.  So a
     test must name its namespace.  ``open_store`` still opens a real store.  Your ``machine`` is never saved, restored
     or compared, and its ``runs_in_thread`` is ignored: test it with ``check_machine``.
+
+    This store never raises OutcomeUnknown.  To test that, patch the call with ``side_effect=OutcomeUnknown("test")``.
+
+    Leaving the block of a worker or singleton waits for running functions, for ``grace`` but at most 30 s.  That is
+    real time, except on Trio's ``autojump_clock``.  If your function hangs, pass ``grace=0``.
     """
 
     def __init__(self, *, machine: StateMachine[Any, Any] | None = None) -> None:
