@@ -1,6 +1,7 @@
 """An object of SQLAlchemy or SQLModel travels as its columns, and never loses anything else in silence."""
 
 import enum
+import warnings
 from dataclasses import dataclass
 from datetime import date
 from typing import Any
@@ -103,6 +104,12 @@ def database_of(hero_class, team_class, session_class):
             self.session.commit()
             return hero
 
+        @command
+        def replace(self, hero: hero_class) -> None:
+            self.session.delete(self.session.get(hero_class, hero.id))
+            self.session.add(hero)
+            self.session.commit()
+
         @query
         def like(self, hero: hero_class) -> Page:
             return Page(list(self.session.scalars(select(hero_class).where(hero_class.name == hero.name))))
@@ -174,6 +181,77 @@ async def test_a_column_has_the_type_of_its_annotation_or_of_its_sql(one_node, p
         hero.password = "secret"
         with pytest.raises(TypeError, match="password is no column"):
             await node.propose(heroes.add(hero))
+
+
+@pytest.mark.real_clock
+@STYLES
+async def test_the_columns_of_an_argument_count_as_changed(one_node, path, hero_class, team_class, session_class):
+    """SQLAlchemy makes one update of a delete and an insert with the same key, and writes only the changed columns."""
+    heroes = database_of(hero_class, team_class, session_class)
+    new = hero_class(name="b")
+    new.id = 1
+    async with one_node(heroes(path)) as node:
+        await node.propose(heroes.add(hero_class(name="a")))
+        await node.propose(heroes.replace(new))
+        assert [hero.id for hero in (await node.query(heroes.like(hero_class(name="b")))).heroes] == [1]
+
+
+@pytest.mark.real_clock
+async def test_a_tracked_dict_of_an_argument_stays_tracked(one_node, path):
+    class Stamping(Heroes):
+        @command
+        def stamp(self, hero: Hero) -> Hero:
+            self.session.add(hero)
+            self.session.flush()
+            hero.extra["id"] = hero.id
+            self.session.commit()
+            return hero
+
+    async with one_node(Stamping(path)) as node:
+        assert (await node.propose(Stamping.stamp(Hero(name="a", extra={"k": 1})))).extra == {"k": 1, "id": 1}
+
+
+def teams_with(lazy):
+    class OwnBase(DeclarativeBase):
+        pass
+
+    class Member(OwnBase):
+        __tablename__ = "hero"
+        id: Mapped[int] = mapped_column(primary_key=True)
+        team_id: Mapped[int] = mapped_column(ForeignKey("team.id"))
+
+    class Group(OwnBase):
+        __tablename__ = "team"
+        id: Mapped[int] = mapped_column(primary_key=True)
+        members = relationship(Member, lazy=lazy)
+
+    class Teams(ReplicatedSQLite):
+        migrations = [TABLES, "insert into team values (1); insert into hero (name, team_id) values ('a', 1)"]
+        session = orm_session(Session, OwnBase.metadata)
+
+        @query
+        def first(self) -> Group:
+            return self.session.get(Group, 1)
+
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # SQLAlchemy 2.1 deprecates noload.
+        OwnBase.registry.configure()
+    return Teams
+
+
+@pytest.mark.parametrize("lazy", ["selectin", "joined", "subquery", "immediate"])
+def test_a_loaded_relationship_of_a_result_raises(lazy):
+    team = teams_with(lazy)(":memory:").first()
+    with pytest.raises(DetachedInstanceError):
+        _ = team.members
+
+
+@pytest.mark.real_clock
+@pytest.mark.parametrize("lazy", ["noload", None, "dynamic"])
+async def test_a_result_is_refused_if_its_relationship_would_look_empty(one_node, path, lazy):
+    teams = teams_with(lazy)
+    async with one_node(teams(path)) as node:
+        with pytest.raises(TypeError, match=r"Group\.members would arrive empty"):
+            await node.query(teams.first())
 
 
 def test_a_tracked_dict_arrives_as_a_dict():

@@ -7,6 +7,7 @@ Only their columns travel.  SQLAlchemy is imported when such an object is met, s
     an argument   must be new, and have only columns assigned   new, with the same columns unset
 
 A stored row is no argument, because the command's session would not know which of its values the caller has changed.
+Some relationships cannot raise (``_EMPTY_IF_DETACHED``), so a class that has one is no result.
 """
 
 from collections.abc import Callable
@@ -21,6 +22,9 @@ _STATE = "_sa_instance_state"
 _OWN_PREFIXES = ("_sa_", "_AssociationProxy_")
 """How the names of the attributes begin that SQLAlchemy keeps on an object."""
 
+_EMPTY_IF_DETACHED = ("dynamic", "noload", None)
+"""The values of a relationship's ``lazy`` with which SQLAlchemy finds no rows for a detached object, and no error."""
+
 _MISFITS = (TypeError, ValueError, AttributeError, records.Misfit)
 
 
@@ -31,15 +35,14 @@ def mapped_shape(kind: Any, fields: list[Field], parts: records.Parts, untyped: 
 
     def encode(value: Any, budget: Budget) -> Any:
         require(value, kind)
-        if not budget.is_lenient and (problem := _unfit_as_argument(value)):
+        if problem := _unfit_as_result(kind) if budget.is_lenient else _unfit_as_argument(value):
             raise TypeError(problem)
         budget.spend(size, 8 + len(parts))
         plain: dict[Any, Any] = {}
         for name, part in parts.items():
             if budget.is_lenient or name in vars(value):
                 try:
-                    item = getattr(value, name)  # A result's session loads what a commit has expired.
-                    item = _untracked(item) if budget.is_lenient else item
+                    item = _untracked(getattr(value, name))  # A result's session loads what a commit has expired.
                     plain[name] = None if item is None else part.encode(item, budget)
                 except _MISFITS as misfit:
                     raise records.Misfit(misfit, kind, name) from None
@@ -55,11 +58,7 @@ def mapped_shape(kind: Any, fields: list[Field], parts: records.Parts, untyped: 
         if has_model_state:
             records.add_defaults(kind, fields, columns)
         row = _new_row(kind, columns, model_state)
-        if is_result:
-            from sqlalchemy.orm import make_transient_to_detached  # noqa: PLC0415
-
-            make_transient_to_detached(row)
-        return row
+        return _as_result(row) if is_result else _as_argument(row)
 
     return Shape(encode, structure, weigh=records.weigher(parts, steps=8))
 
@@ -71,7 +70,19 @@ def copy_of_mapped(value: object, copy: Callable[[Any], Any]) -> Any:
     kind = type_of(value)
     columns = {name: item for name, item in vars(value).items() if name in mapper_of(kind).columns}
     model_state = {name: getattr(value, name) for name in records.MODEL_SLOTS} if is_model(kind) else {}
-    return _new_row(kind, copy(columns), copy(model_state))
+    return _as_argument(_new_row(kind, copy(columns), copy(model_state)))
+
+
+def _unfit_as_result(kind: type) -> str:
+    """Say which relationship of the class would look empty in a result; empty if none."""
+    for each in mapper_of(kind).relationships:
+        if each.lazy in _EMPTY_IF_DETACHED:
+            cure = "write_only" if each.lazy == "dynamic" else "raise"
+            return (
+                f"{kind.__name__}.{each.key} would arrive empty, because it has lazy={each.lazy!r}. Change that to "
+                f"{cure!r}, or return a copy in a pydantic model or a dataclass"
+            )
+    return ""
 
 
 def _unfit_as_argument(value: object) -> str:
@@ -104,4 +115,22 @@ def _new_row(kind: Any, columns: dict[str, Any], model_state: dict[str, Any]) ->
     vars(row).update(columns)
     for name, item in model_state.items():
         object.__setattr__(row, name, item)
+    return row
+
+
+def _as_result(row: object) -> object:
+    from sqlalchemy.orm import make_transient_to_detached  # noqa: PLC0415
+
+    make_transient_to_detached(row)
+    return row
+
+
+def _as_argument(row: object) -> object:
+    """Let SQLAlchemy track the columns of a new row as if they had been assigned, which would run validators again."""
+    from sqlalchemy.orm.attributes import flag_modified  # noqa: PLC0415
+
+    state = vars(row)[_STATE]
+    state.manager.dispatch._sa_event_merge_wo_load(state, None)  # noqa: SLF001  # Only ``ext.mutable`` listens to it.
+    for name in [name for name in vars(row) if name in state.mapper.columns]:
+        flag_modified(row, name)  # Or a flush that replaces a deleted row would keep the old values.
     return row
