@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import sqlmodel
-from sqlalchemy import JSON, Column, Date, ForeignKey, select
+from sqlalchemy import JSON, Column, Date, ForeignKey, Integer, Table, Text, select
 from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import DeclarativeBase, Mapped, MappedAsDataclass, Session, mapped_column, registry, relationship
 from sqlalchemy.orm.exc import DetachedInstanceError
@@ -87,14 +87,14 @@ class ModelHero(Model, table=True):
     team: ModelTeam | None = sqlmodel.Relationship()
 
 
-def database_of(hero_class, team_class, session_class):
+def database_of(hero_class, team_class, session_class, metadata=None):
     @dataclass
     class Page:
         heroes: list[hero_class]
 
     class Heroes(ReplicatedSQLite):
         migrations = [TABLES]
-        session = orm_session(session_class, hero_class.metadata)
+        session = orm_session(session_class, metadata or hero_class.metadata)
         explicit_commits = True
 
         @command
@@ -252,6 +252,47 @@ async def test_a_result_is_refused_if_its_relationship_would_look_empty(one_node
     async with one_node(teams(path)) as node:
         with pytest.raises(TypeError, match=r"Group\.members would arrive empty"):
             await node.query(teams.first())
+
+
+@dataclass
+class PlainHero:
+    name: str
+    note: str = ""
+
+
+class PlainTeam:
+    pass
+
+
+PLAIN = registry()
+PLAIN.map_imperatively(PlainTeam, Table("team", PLAIN.metadata, Column("id", Integer, primary_key=True)))
+PLAIN.map_imperatively(
+    PlainHero,
+    Table(
+        "hero",
+        PLAIN.metadata,
+        Column("id", Integer, primary_key=True),
+        Column("name", Text),
+        Column("level", Integer, server_default="7"),
+        Column("team_id", ForeignKey("team.id")),
+    ),
+    properties={"team": relationship(PlainTeam)},
+)
+
+
+@pytest.mark.real_clock
+async def test_an_ordinary_dataclass_with_a_table_keeps_all_its_fields(one_node, path):
+    class Plain(database_of(PlainHero, PlainTeam, Session, metadata=PLAIN.metadata)):
+        @command
+        def store(self, hero: PlainHero) -> PlainHero:
+            self.session.add(hero)
+            self.session.commit()
+            return PlainHero(hero.name, hero.note)
+
+    async with one_node(Plain(path)) as node:
+        assert await node.propose(Plain.store(PlainHero("a", note="no column"))) == PlainHero("a", note="no column")
+        with pytest.raises(TypeError, match="PlainHero"):  # A stored row's relationship would look empty.
+            await node.query(Plain.like(PlainHero("a")))
 
 
 def test_a_tracked_dict_arrives_as_a_dict():
