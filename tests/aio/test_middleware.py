@@ -15,6 +15,7 @@ import trio_raft
 from tests.aio.support import config_of, on_asyncio
 from tests.support.ports import held_ports
 from trio_raft import aio, sync
+from trio_raft._errors import request_writes
 from trio_raft.aio import Middleware
 
 SECRET = "/var/lib/secret at 10.1.2.3:7101"
@@ -256,6 +257,34 @@ async def test_a_write_that_was_never_sent_may_be_repeated(config):
     ) as web:
         assert await web.run(lambda raft: raft.propose(Notes.add())) == (503, "nothing was changed; try again")
         assert await web.get("/health") == (503, "not serving: it reaches no member that serves")
+
+
+@on_asyncio
+async def test_a_write_that_lacks_its_migration_may_be_repeated(node, config):
+    class Titled(Notes):
+        migrations = [*Notes.migrations, "create unique index once on notes (text); alter table notes add title"]
+
+        @trio_raft.command
+        def entitle(self) -> None:
+            self.db.execute("update notes set title = text")
+
+    async with node() as raft:
+        for _ in range(2):  # So the migration fails.
+            await raft.propose(Notes.add())
+    titled = Titled(config.data_directory / "notes.db")
+    async with serving(Middleware(bare, lambda: aio.open_node(config, titled))) as web:
+        assert await web.run(lambda raft: raft.propose(Titled.entitle())) == (503, "nothing was changed; try again")
+
+
+@on_asyncio
+async def test_a_long_request_keeps_nothing_for_each_write(node):
+    async def route(raft):
+        for _ in range(3):
+            await raft.propose(Notes.add())
+        assert len(request_writes.get()) == 1
+
+    async with serving(Middleware(bare, node)) as web:
+        assert await web.run(route) == (200, None)
 
 
 @on_asyncio

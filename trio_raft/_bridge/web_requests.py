@@ -8,9 +8,21 @@ from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, cast
 
-from trio_raft._errors import MethodFailed, RaftError, Rejected, fields_of, is_in_doubt, request_writes, unstorable
+from trio_raft._errors import (
+    MethodFailed,
+    NotDeployed,
+    RaftError,
+    Rejected,
+    fields_of,
+    is_in_doubt,
+    request_writes,
+    unstorable,
+)
 
 _NOT_COUNTED = nullcontext()
+
+_ENDED_WRITES = object()
+"""Stands for all writes of a request that have ended, because a WebSocket may make millions."""
 
 MAX_SEARCHED_VALUES = 100_000
 """The most values inside a call's arguments that ``blame_arguments`` looks at."""
@@ -26,14 +38,22 @@ def counted_write(*, may_write: bool = True) -> AbstractContextManager[None]:
 def _counted_in(writes: set[object]) -> Iterator[None]:
     write = object()
     writes.add(write)
+    may_have_changed = True
     try:
         yield
-    except Rejected:
-        raise  # A command may keep changes although it raises.
     except RaftError as error:
-        if type(error).http_status == 503 and not is_in_doubt(error):
-            writes.remove(write)
+        may_have_changed = not _has_changed_nothing(error)
         raise
+    finally:
+        if may_have_changed:
+            writes.add(_ENDED_WRITES)
+        writes.remove(write)
+
+
+def _has_changed_nothing(error: RaftError) -> bool:
+    if isinstance(error, Rejected):  # A command may keep changes although it raises.
+        return isinstance(error, NotDeployed)
+    return type(error).http_status == 503 and not is_in_doubt(error)
 
 
 def blame_arguments(error: MethodFailed, call: object) -> None:
