@@ -2,7 +2,10 @@
 
 import importlib
 import re
+from dataclasses import dataclass
 from pathlib import Path
+
+import pytest
 
 import trio_raft
 from tests.support.manual import section
@@ -60,3 +63,13 @@ def test_an_error_that_is_also_an_unknown_outcome_promises_no_safe_retry():
 def test_outside_a_request_an_instance_has_the_status_of_its_class():
     assert trio_raft.NoLeader(1, "why").http_status == 503
     assert store.Conflict("why").http_status == 409
+
+
+@pytest.mark.parametrize("slots", [False, True])
+def test_a_field_named_http_status_inherits_no_default(slots):
+    @dataclass(slots=slots)
+    class Refusal(trio_raft.Rejected):
+        http_status: int
+        text: str
+
+    assert Refusal(402, "pay first").http_status == 402
