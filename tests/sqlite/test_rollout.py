@@ -79,6 +79,10 @@ class Cents(Ten):
         return self.db.execute("insert into sales (price) values (1000) returning price").fetchone()[0]
 
 
+class Tidied(Twelve):
+    migrations = [*Ten.migrations, "delete from sales where price = 10"]
+
+
 class Collated(Ten):
     def connection_opened(self, db):
         db.create_collation("any", lambda _one, _other: 0)
@@ -242,6 +246,7 @@ async def test_what_all_members_run_is_still_compared():
         cluster.expect_failure(canary, ConfigurationError)
         await cluster.deploy(Collated, canary)
         assert "the code of connection_opened differs" in str(cluster.failures[canary])
+        assert "docs/deploying-a-database.md" in str(cluster.failures[canary])
         await cluster.deploy(Ten, canary)
         await cluster.start(canary)
 
@@ -325,6 +330,52 @@ async def test_an_edit_beside_a_conversion_is_refused_and_never_runs_before_it()
 
 
 @simulated
+async def test_a_conversion_without_an_edit_stops_no_member_that_an_earlier_deploy_has_missed():
+    """The cluster needs that member for its quorum, which still does not undo that deploy.  (D2, D3)"""
+    async with shop() as (cluster, missed, first, second):
+        await cluster.deploy(Twelve, first, second, orderly=True)
+        await cluster.deploy(Tidied, first, orderly=True)
+        await cluster.kill(second)
+        await trio.sleep(3)
+        assert await sell(cluster, missed) == 12
+        await cluster.deploy(Tidied, second)
+        await cluster.start(second)
+        await cluster.leader().transfer_leadership(missed)
+        assert await sell(cluster, missed) == 12
+        for node in cluster.nodes.values():
+            await node.snapshot()
+        await cluster.restart(first)
+        await trio.sleep(3)
+        assert await sell(cluster, missed) == 12
+        assert f"the code of {first}" in (await problems_of(cluster, first))["build_differs", missed].remedy
+        await cluster.kill(missed)
+        await trio.sleep(3)
+        assert await sell(cluster, first) == 12
+        await cluster.deploy(Tidied, missed)
+        await cluster.start(missed)
+        await trio.sleep(3)
+        assert await cluster.nodes[missed].query(Tidied.prices()) == [12] * 4
+
+
+@simulated
+async def test_a_member_that_lacks_a_conversion_is_told_to_take_it_and_not_to_pause():
+    async with shop() as (cluster, old, *others):
+        await cluster.kill(*cluster.ids)
+        await cluster.deploy(Cents, *others)
+        await cluster.start(*others)
+        await cluster.wait_leader()
+        cluster.expect_failure(old, ConfigurationError)
+        await cluster.start(old)
+        await trio.sleep(3)
+        assert "whose migration waits for this member" in str(cluster.failures[old])
+        assert "pause" not in str(cluster.failures[old])
+        await cluster.deploy(Cents, old)
+        await cluster.start(old)
+        await trio.sleep(3)
+        assert await cluster.nodes[old].query(Cents.prices()) == [1000]
+
+
+@simulated
 async def test_a_learner_deploys_once_it_is_a_voter():
     """(D1)"""
     async with shop() as (cluster, _, old, _):
@@ -403,6 +454,8 @@ def test_ranks():
     expected = {"missed": Rank.STAND_IN, "in force": Rank.IN_FORCE, "adds": Rank.DEPLOYED, "converts": Rank.UNFIT}
     assert rules.ranks(voters, IN_FORCE, 2) == expected
     assert rules.ranks({"n1": offer("a"), "n2": None}, IN_FORCE, 2) == {"n1": Rank.STAND_IN}
+    unedited = attrs.evolve(voters["converts"], is_unedited=True)
+    assert rules.ranks({"n1": offer("a"), "n2": unedited}, IN_FORCE, 2) == {"n1": Rank.STAND_IN, "n2": Rank.UNEDITED}
     assert rules.ranks({"n1": offer("a")}, IN_FORCE, 2) == {"n1": Rank.IN_FORCE}
 
 

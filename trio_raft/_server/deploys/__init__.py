@@ -43,8 +43,8 @@ the ``.notes`` files were deleted, the start is refused.  Otherwise the replay d
 
 **A database** is spared most of this once only its leader runs commands, because ``rollout/`` then chooses the code.
 Its builds conflict only in ``connection_opened``, and its logged effects are no old calls.  All commands count again
-with ``require_pause``, at the end of a pause, and beside a migration that does more than add or rename
-(``peers.may_differ``).
+with ``require_pause``, at the end of a pause, and for a build that has an edit beside a migration that does more than
+add or rename (``peers.may_differ``).
 
 House rule: going back to the earlier build never needs a setting.
 

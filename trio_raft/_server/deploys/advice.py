@@ -13,37 +13,58 @@ from trio_raft._types.messages import ServerId, StatusReply
 
 MAX_NAMES_SHOWN = 3
 
-_MANUAL = "See docs/deploying-versions.md, 'If a node refuses an edit'"
 _SAME_CODE = "Restart all members with the same code"
 
 
-def other_build(edit: CodeConflict, others: str, *, can_pause: bool, why_waits: str = "") -> ConfigurationError:
+class Program(NamedTuple):
+    """What the advice on an edit depends on."""
+
+    can_pause: bool
+    """A class beside the store cannot."""
+    is_database: bool
+
+    @property
+    def first_step(self) -> str:
+        return "first run trio-raft pause" if self.can_pause else "use an `if` on self.entry.version"
+
+    @property
+    def manual(self) -> str:
+        page = "deploying-a-database" if self.is_database else "deploying-versions"
+        return f"See docs/{page}.md, 'If a node refuses an edit'"
+
+
+def other_build(edit: CodeConflict, others: str, program: Program, *, why_waits: str = "") -> ConfigurationError:
     """The error of a member whose build conflicts with that of ``others``.  ``why_waits``: see ``Tables``."""
     cause = why_waits and f", and {why_waits}"
     return ConfigurationError(
         "",
         f"the code of {listed(edit.names)} differs from that on {others}{cause}. Restart no other member. Start this "
-        f"member with the code that runs there. To deploy an edit, {_first_step(can_pause)}. {_accept([edit])}. "
-        f"{_MANUAL}",
+        f"member with the code that runs there. To deploy an edit, {program.first_step}. {_accept([edit])}. "
+        f"{program.manual}",
     )
 
 
-def outside_a_pause(edit: CodeConflict, *, can_pause: bool) -> ConfigurationError:
+def lacks_conversion(edit: CodeConflict, leader: str) -> ConfigurationError:
+    """The error of a database's member that has the earlier code, although the later one leads already."""
+    return ConfigurationError(
+        "",
+        f"the code of {listed(edit.names)} differs from that on {leader}, whose migration waits for this member. "
+        f"Restart no other member. Start this member with the code that runs there",
+    )
+
+
+def outside_a_pause(edit: CodeConflict, program: Program) -> ConfigurationError:
     """The error of ``require_pause``."""
     return ConfigurationError(
         "require_pause",
         f"the code of {listed(edit.names)} has changed outside a pause. Restart no other member. Start the code that "
-        f"ran here last. To deploy an edit, {_first_step(can_pause)}. {_accept([edit])}. {_MANUAL}",
+        f"ran here last. To deploy an edit, {program.first_step}. {_accept([edit])}. {program.manual}",
     )
 
 
-def _first_step(can_pause: bool) -> str:
-    return "first run trio-raft pause" if can_pause else "use an `if` on self.entry.version"
-
-
-def builds_differ(conflicts: Sequence[CodeConflict]) -> str:
+def builds_differ(conflicts: Sequence[CodeConflict], program: Program) -> str:
     """Why a handshake fails, or a leader keeps a pause."""
-    return f"the code of {_names(conflicts)} differs. {_SAME_CODE}. {_accept(conflicts)}. {_MANUAL}"
+    return f"the code of {_names(conflicts)} differs. {_SAME_CODE}. {_accept(conflicts)}. {program.manual}"
 
 
 def unfinished_deploy(conflicts: Sequence[CodeConflict], where: str, *, also_accept: Iterable[str]) -> str:
@@ -109,9 +130,10 @@ def finish_deploy(reports: Mapping[ServerId, StatusReply]) -> str:
         if behind and all(new.supersedes(builds[member]) for member in behind):
             step = f"restart {' and '.join(behind)}, one at a time, with the code and any accept_code of {model}"
             break
+    is_database = any(each.build for each in reports.values())
+    page = "runbook.md, 'A state in doubt'" if is_database else "deploying-versions.md, 'Accepting an edit'"
     return (
-        f"Finish the deploy: {step}. But if an accepted edit changes a state or result, stop the deploy "
-        f"(docs/deploying-versions.md, 'Accepting an edit')"
+        f"Finish the deploy: {step}. But if an accepted edit changes a state or result, stop the deploy (docs/{page})"
     )
 
 

@@ -1,11 +1,12 @@
 """This module holds what a running node knows about builds.  The rest of the node reaches it as ``Server.deploys``."""
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, NoReturn
 
 import trio
 
 from trio_raft._errors import ConfigurationError
-from trio_raft._server.deploys.builds import Build
+from trio_raft._server.deploys.builds import Build, BuildRange
 from trio_raft._server.deploys.last_start import LastStartFile
 from trio_raft._server.deploys.logged_builds import LoggedBuilds
 from trio_raft._server.deploys.old_calls import OldCallGuard
@@ -23,6 +24,10 @@ class Deploys:
         self.build = Build()
         self.last_start = LastStartFile(server)
         self.logged = LoggedBuilds(server)
+        self.began_unedited = False
+        """Did this build await a conversion at its start, and was it known to have no edit beside that?"""
+        self._logged_at_start: Sequence[BuildRange] = ()
+        """The builds in the log at the start.  A snapshot may have covered their terms since."""
         self.old_calls = OldCallGuard(server, self.logged)
         self.peers = Peers(server)
         self.error: ConfigurationError | None = None
@@ -43,6 +48,11 @@ class Deploys:
             await self.last_start.forget()
         raise self.error
 
+    def note_log_at_start(self) -> None:
+        """Call this once ``build`` is set, and ``logged`` has read the log."""
+        self._logged_at_start = self.logged.ranges()
+        self.began_unedited = bool(self._server.versions.tables.converts_from) and not self.converts_from
+
     def unguarded_edits(self) -> frozenset[str]:
         """The commands and hooks that may expect a version that is not in force: edited or new, without a branch."""
         build = self.build
@@ -51,7 +61,30 @@ class Deploys:
             return frozenset()
         edit = build.conflict_with(earlier)
         added = [name for name, each in build.methods.items() if name not in earlier.methods and not each.branches]
-        return frozenset([*added, *(edit.names if edit else ())])
+        return frozenset([*added, *(edit.names if edit else ())]) - self._unedited()
+
+    @property
+    def converts_from(self) -> int:
+        """``Tables.converts_from``, or 0 if this build is known to bring no edit beside that conversion.
+
+        It then differs from another build only by other deploys, such as one that has missed a member.
+        """
+        version = self._server.versions.tables.converts_from
+        if not version or not (earlier := self._builds_on_tables()):
+            return version
+        edits = {name for each in earlier if (edit := self.build.conflict_with(each)) for name in edit.names}
+        is_unedited = not self.build.conflict_with(earlier[-1]) or edits <= self._unedited()
+        return 0 if is_unedited else version
+
+    def _unedited(self) -> set[str]:
+        """The commands and hooks whose very code a leader has had on the tables that await a conversion."""
+        return {name for each in self._builds_on_tables() for name in self.build.alike(each.methods)}
+
+    def _builds_on_tables(self) -> list[Build]:
+        """The builds that have led with the tables that await a conversion, oldest first."""
+        version = self._server.versions.tables.converts_from
+        builds = [each.build for each in (*self._logged_at_start, *self.logged.ranges())]
+        return [each for each in builds if each.methods and each.state_version == version]
 
     async def on_refused_replay(self, last: int) -> None:
         """The replay up to entry ``last`` differs.  If this build was only assumed to have logged it, it has not."""

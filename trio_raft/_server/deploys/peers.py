@@ -41,7 +41,7 @@ class Peers:
             is_empty=not server.state.log.last_index,
             serves_as_leader=server.leadership is not None and server.trust.may.lead,
             logs_effects=server.versions.tables.logs_effects,
-            converts_from=server.versions.tables.converts_from,
+            converts_from=server.deploys.converts_from,
         )
 
     def objection(self, reply: HelloReply) -> str:
@@ -61,30 +61,33 @@ class Peers:
         if (reply.is_paused or reply.is_empty) and self.is_paused:
             return ""
         if reply.serves_as_leader:
-            deploys.stop(self.refusal(conflict, f"the leader {reply.sender}"))
-        return advice.builds_differ([conflict])
+            leader = f"the leader {reply.sender}"
+            is_awaited = 0 < deploys.build.state_version <= reply.converts_from
+            deploys.stop(advice.lacks_conversion(conflict, leader) if is_awaited else self.refusal(conflict, leader))
+        return advice.builds_differ([conflict], self.program)
 
     def may_differ(self, version: int, logs_effects: bool = False, converts_from: int = 0) -> bool:
         """May a member with this state version, and these facts of its tables, have other commands than this one?
 
-        Only in a database whose leader runs them, and not if one of the two awaits a conversion that the other lacks.
+        Only in a database whose leader runs them, and not if one of the two has an edit beside a conversion that the
+        other lacks.
         """
         server = self._server
-        own = server.versions.tables
-        awaits_conversion = version <= own.converts_from or server.versions.code.announced <= converts_from
-        return (own.logs_effects or logs_effects) and not awaits_conversion and not server.config.require_pause
+        runs_on_leader = server.versions.tables.logs_effects or logs_effects
+        awaits_conversion = version <= server.deploys.converts_from or server.versions.code.announced <= converts_from
+        return runs_on_leader and not awaits_conversion and not server.config.require_pause
 
     def refusal(self, conflict: CodeConflict, others: str) -> ConfigurationError:
         """The error with which this member stops, because its build conflicts with that of ``others``."""
         why_waits = "" if conflict.among_followers() else self._server.versions.tables.why_waits
-        return advice.other_build(conflict, others, can_pause=self.can_pause, why_waits=why_waits)
-
-    # ------------------------------------------------------------------------------------ the pause
+        return advice.other_build(conflict, others, self.program, why_waits=why_waits)
 
     @property
-    def can_pause(self) -> bool:
-        """A class beside the store cannot."""
-        return len(self._server.host.machines) == 1
+    def program(self) -> advice.Program:
+        host = self._server.host
+        return advice.Program(can_pause=len(host.machines) == 1, is_database=host.applies_effects)
+
+    # ------------------------------------------------------------------------------------ the pause
 
     @property
     def is_paused(self) -> bool:
@@ -113,7 +116,7 @@ class Peers:
         """For a leader: name an answering follower that only the pause permits; empty if there is none."""
         for member, follower in self._server.require_leadership().followers.items():
             if follower.reply.state_version and (conflict := self._conflicts.get(member)):
-                return f"on {member}, {advice.builds_differ([conflict])}"
+                return f"on {member}, {advice.builds_differ([conflict], self.program)}"
         return ""
 
     def drop_other_builds(self) -> None:

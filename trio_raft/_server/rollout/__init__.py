@@ -20,7 +20,8 @@ for all members (``deploys/version_switch.py``).
 
     rank        the voter
     DEPLOYED    has started as a deploy.  As the leader, it runs its migrations, and logs that its build is in force
-    IN_FORCE    has the build in force.  If no voter has that any more, each build counts as it
+    IN_FORCE    has the build in force.  If no voter has that, and none is UNEDITED, each build counts as it
+    UNEDITED    awaits a conversion, but has edited no command for it.  So it has the deploys that a STAND_IN lacks
     STAND_IN    has another build.  It runs no command before it has heard that no higher rank can lead
     UNFIT       lacks its tables: its migration waits, has failed, or another voter has a different one.  As the leader,
                 it runs nothing that a waiting migration might convert again (D3)

@@ -46,7 +46,8 @@ class Differences:
                 text = f"it runs build {build}, but build {self._in_force} is in force"
                 if member == leader:
                     text += ". It leads, and runs all commands, because no member with that build can"
-                yield Problem("build_differs", member, text, _remedy(models), degrades=is_long)
+                successors = [] if member in self._ahead else sorted(self._ahead)
+                yield Problem("build_differs", member, text, _remedy(models or successors), degrades=is_long)
 
 
 def _remedy(models: list[ServerId]) -> str:

@@ -116,6 +116,7 @@ class Rollout:
             can_lead=is_serving and server.may_campaign(),
             applied=server.state.last_applied,
             start=self._start,
+            is_unedited=server.deploys.began_unedited,
         )
 
     def why_migration_waits(self) -> str:

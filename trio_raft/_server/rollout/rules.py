@@ -31,8 +31,9 @@ class Rank(enum.IntEnum):
 
     UNFIT = 0
     STAND_IN = 1
-    IN_FORCE = 2
-    DEPLOYED = 3
+    UNEDITED = 2
+    IN_FORCE = 3
+    DEPLOYED = 4
 
 
 def is_deploy(offer: BuildOffer, in_force: Deploy) -> bool:
@@ -52,7 +53,10 @@ def ranks(
     voters: Mapping[ServerId, BuildOffer | None], in_force: Deploy, version: int, deferred: Collection[ServerId] = ()
 ) -> dict[ServerId, Rank]:
     """The rank of each voter that has an offer (D2).  ``version`` is that of the tables."""
-    is_vacant = all(each is not None and each.build != in_force.build for each in voters.values())
+    is_vacant = all(
+        each is not None and each.build != in_force.build and not (each.is_unedited and each.version > version)
+        for each in voters.values()
+    )
 
     def rank(member: ServerId, offer: BuildOffer) -> Rank:
         has_tables = offer.version <= version
@@ -62,7 +66,9 @@ def ranks(
                 return Rank.DEPLOYED
             if offer.build == in_force.build or is_vacant:
                 return Rank.IN_FORCE
-        return Rank.STAND_IN if has_tables else Rank.UNFIT
+        if has_tables:
+            return Rank.STAND_IN
+        return Rank.UNEDITED if offer.is_unedited else Rank.UNFIT
 
     return {member: rank(member, offer) for member, offer in voters.items() if offer is not None}
 
