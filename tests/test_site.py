@@ -54,7 +54,7 @@ def test_name_has_its_meaning(code, page, target):
         ("Counter.add(1)", "tutorial"),  # the tutorial's class
         ("disk_full", "status"),  # a problem's code
         ("applied_index", "monitoring"),  # a metric
-        ("leader_address", "errors-and-events"),  # a field of NotLeader
+        ("leader_address", "concepts"),  # a field of NotLeader
         ("start()", "etcd"),  # tooz's method
         ("Outcome", "contributing/architecture"),  # a private class
     ],

@@ -40,14 +40,11 @@ KNOWN_METHODS = ("Node", "Session", "StateMachine", "Store")
 KNOWN_ATTRIBUTES = ("Config", "Limits", "Snapshots", "StateMachine", "Timeouts")
 """The classes whose members the manual names alone.  Other members share their names with metrics and JSON keys."""
 
-STORE_PAGES = ("store-quickstart", "keys", "locks", "jobs", "schedules", "namespaces", "outages", "store-guarantees")
+STORE_PAGES = ("store", "keys", "locks", "jobs", "schedules", "namespaces")
 SUBJECTS = {
     **dict.fromkeys(STORE_PAGES, ("trio_raft.store.Store", "trio_raft.store")),
     "clients": ("trio_raft.Node", "trio_raft"),
-    "leadership": ("trio_raft.Node",),
-    "class-guarantees": ("trio_raft.Node", "trio_raft.StateMachine", "trio_raft"),
-    "sqlite-guarantees": ("trio_raft.Node", "trio_raft.StateMachine", "trio_raft"),
-    "node-guarantees": ("trio_raft.Node", "trio_raft.StateMachine", "trio_raft"),
+    "leases": ("trio_raft.Node", "trio_raft.StateMachine"),
     "membership": ("trio_raft.Node",),
     "settings": ("trio_raft.Config", "trio_raft.Timeouts", "trio_raft.Limits", "trio_raft.Snapshots"),
     "state-machines": ("trio_raft.StateMachine",),
