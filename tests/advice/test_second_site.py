@@ -1,4 +1,4 @@
-"""An operator follows docs/second-site.md: all voters are lost, and a learner's directory makes the new cluster."""
+"""An operator follows docs/membership.md: all voters are lost, and a learner's directory makes the new cluster."""
 
 import re
 import shlex
@@ -12,7 +12,7 @@ import trio
 import trio_raft
 from tests.advice.test_volumes import IDS, LIMITS, Ledger, Shop, joining, listed, open_site
 from tests.support.extent import extent
-from tests.support.manual import blocks
+from tests.support.manual import subsection
 from trio_raft.__main__ import main
 from trio_raft._types import lost_indexes
 
@@ -51,7 +51,7 @@ def recover(capsys):
             shutil.rmtree(site.directory / name)
         await site.move_away("n4", ".db*")
         (site.directory / "n4").rename(site.directory / "n4.old")
-        text = "".join(blocks("second-site", "Recover", "sh")).replace("\\\n", "")
+        text = subsection("membership", "Recover from the learner").replace("\\\n", "")
         text = text.replace("/var/lib/trio-raft", str(site.directory / "n4"))
         look, dry_run, for_real = re.findall(r"trio-raft (recover .*)", text)
         assert main(shlex.split(look)) == 0

@@ -14,6 +14,12 @@ def section(page, title):
     return rest.partition("\n## ")[0]
 
 
+def subsection(page, title):
+    """The text under a third-level heading."""
+    _, rest = (DOCS / f"{page}.md").read_text(encoding="utf-8").split(f"\n### {title}\n")
+    return rest.partition("\n##")[0]
+
+
 def blocks(page, title, language="python"):
     """The code blocks of a section."""
     return re.findall(rf"```{language}\n(.*?)```", section(page, title), flags=re.DOTALL)

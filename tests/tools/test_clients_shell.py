@@ -10,7 +10,7 @@ import pytest
 
 from tests.processes.programs import STEADY_FLAGS
 from tests.processes.terminals import open_terminals, until
-from tests.support.manual import section
+from tests.support.manual import section, subsection
 from tests.tools.test_store_shell import HOSTILE, is_text, store, tool  # noqa: F401
 from trio_raft._cli.store import clients
 from trio_raft._cli.store.namespace_usage import Row, largest_first
@@ -64,7 +64,7 @@ def complete_status(tool, having=""):
 
 @pytest.mark.soak
 def test_runbook_stops_a_namespace_that_has_all_connections(terminals, tool, store):
-    text = section("runbook", "One namespace uses up a limit")
+    text = subsection("runbook", "One namespace uses up a limit")
     listing, connections, block, end_leases, unblock = map(str.split, re.findall(r"^    trio-raft (.*)", text, re.M))
     with ExitStack() as stack:
         web = stack.enter_context(connect(terminals, "web"))

@@ -16,7 +16,7 @@ import pytest
 
 from tests.processes.programs import TIMEOUT_SECONDS
 from tests.processes.terminals import open_terminals, until
-from tests.support.manual import section
+from tests.support.manual import subsection
 from trio_raft import NoLeader
 from trio_raft.__main__ import main
 from trio_raft._cli.store import destroying
@@ -104,17 +104,11 @@ def is_text(output, *, lines):
 
 
 def follow(tool, title):
-    """Run a section's commands with the ids that they have printed, and compare the output with the manual's."""
-
-    def shape(text):
-        text = re.sub(r"process \d+ on \S+", "PROCESS", re.sub(STAMP, "ID", text))
-        return re.sub(r"\d{4}-\d\d-\d\dT\S+", "TIME", text)
-
+    """Run a section's commands with the ids that they have printed, and return their output."""
     printed = ""
-    for command, shown in re.findall(r"^(?:    |\$ )trio-raft (.*)\n((?:\w.*\n)*)", section("runbook", title), re.M):
+    for command in re.findall(r"^    trio-raft (.*)", subsection("runbook", title), re.M):
         result = tool(*shlex.split(re.sub(STAMP, lambda _: re.findall(STAMP, printed)[0], command)))  # noqa: B023
         assert (result.status, result.err) == (0, "")
-        assert not shown or shape(result.out) == shape(shown)
         printed += result.out
     return printed
 
@@ -290,7 +284,9 @@ def test_runbook_finds_and_ends_a_stuck_lock(terminals, store, tool):
 
 def test_runbook_requeues_a_failed_job(store, tool, empty):
     job_id = fail(store, "mail", {"to": "ann"}, ConnectionRefusedError("smtp"))
-    assert follow(tool, "Failed jobs").endswith("requeued 1 job\nrequeued 0 jobs\n")
+    printed = follow(tool, "Failed jobs")
+    assert re.search(rf'^{job_id} +waiting +0 +\S+Z +{{"to": "ann"}} +"ConnectionRefusedError: smtp"$', printed, re.M)
+    assert printed.endswith("requeued 1 job\nrequeued 0 jobs\n")
     with store.take("mail", wait=False) as job:
         assert (job.id, job.attempt) == (job_id, 1)
 

@@ -3,6 +3,7 @@
 A node takes an empty directory for a first start.  So if a failed command left its target empty, the nodes would found
 an empty cluster in place of the restored one (O7).  The command therefore *reserves* its target before all else, by
 creating the subdirectory ``recovery.partial``.  No node starts while that is there.
+A command that fails before it can do so, as for a misspelt option, leaves no such protection.
 
 The new files are written in that subdirectory, and moved up at the end, because the target may be a mount point, which
 cannot be replaced.  The subdirectory goes last.  Root's files go to the target's owner.
