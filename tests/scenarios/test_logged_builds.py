@@ -17,7 +17,7 @@ from trio_raft._server.deploys.logged_builds import LoggedBuilds
 
 __all__ = ["open_shop"]
 
-Report = namedtuple("Report", "state_version code_hashes_2 accepted_code")
+Report = namedtuple("Report", "state_version code_hashes_2 accepted_code build", defaults=[""])
 
 
 class Branch(Sales):
