@@ -7,7 +7,7 @@ from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from trio_raft._calls.command_codec import names_in
+from trio_raft._calls.command_codec import method_in
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import MethodFailed, NotDecoded, NotMigrated, Rejected, StorageError, text_of, twin_of
 from trio_raft._log_text import log_text
@@ -75,7 +75,9 @@ class MethodRunner:
             raise
         except Exception as error:  # No member differs if this one fails the command, even for lack of memory.
             return self._rejected(entry, failure_of(entry.command, error))
-        return Run(self._effects(entry, self.outcomes.encode(result)), None)
+        of_none = self.outcomes.of_none
+        outcome = of_none if of_none and result is None else self.outcomes.encode(result)
+        return Run(self._effects(entry, outcome), None)
 
     def _rejected(self, entry: Committed[bytes], error: Rejected) -> Run:
         """In ``command``, a variable for the error would be in a cycle with its traceback, and keep the arguments."""
@@ -93,7 +95,7 @@ class MethodRunner:
 
     def _require_own_version(self, call: bytes) -> None:
         """Raise NotMigrated if the command may write what the migration that waits would convert again (D3)."""
-        name = next(iter(names_in(call)), "")
+        name = method_in(call)
         if self._server.rollout.withholds(name):
             raise NotMigrated(f"the new code of {name} cannot run")
 
@@ -111,6 +113,8 @@ class MethodRunner:
 
     def _effects(self, entry: Committed[Any], outcome: bytes) -> Effects:
         record = self._database.take_record(entry)
+        if not self._outbox.steps and not self._topics:
+            return Effects(outcome, record)
         messages = [(each.topic, each.data, each.position[2]) for each in self._outbox.take(entry.index)]
         topics = () if record is None or not self._topics else recordable(self._topics)
         self._topics.clear()
@@ -121,6 +125,6 @@ class MethodRunner:
 
 def failure_of(call: bytes, error: Exception) -> MethodFailed:
     """The rejection of an encoded command for an error that ``Replicated.apply`` has not turned into one."""
-    failure = MethodFailed(next(iter(names_in(call)), "a command"), type(error).__name__, text_of(error))
+    failure = MethodFailed(method_in(call) or "a command", type(error).__name__, text_of(error))
     failure.__cause__ = error
     return failure

@@ -14,7 +14,7 @@ from contextlib import closing
 from itertools import islice
 from typing import Any, NoReturn
 
-from trio_raft._calls.command_codec import names_in
+from trio_raft._calls.command_codec import method_in
 from trio_raft._calls.session_table import NO_CHECKSUM, SessionForecast, checksum_to_log
 from trio_raft._calls.tickets import AcceptedTicket
 from trio_raft._errors import MethodFailed, StorageError
@@ -80,8 +80,9 @@ class BatchRun:
         """The log time of the next entry."""
         accepted = islice(leadership.evaluation.accepted, max(limits.apply_batch_entries - 1, 1))
         self._commands = [(each, leadership.time_for(each.time)) for each in accepted]
-        self._most_record_bytes = server.most_record_bytes
-        self._part_bytes = min(self._most_record_bytes, max(limits.max_batch_bytes, MIN_PART_BYTES))
+        self._entry_room = room_for_effects(server.most_record_bytes, 0)
+        """How many bytes of data, name and effects fit into one entry."""
+        self._part_room = min(self._entry_room, room_for_effects(max(limits.max_batch_bytes, MIN_PART_BYTES), 0))
         self._room = limits.max_batch_bytes
         self.entries: list[tuple[Entry, AcceptedTicket | None]] = []
         """The entries to append, each with the accepted command that it logs, if any."""
@@ -177,9 +178,10 @@ class BatchRun:
         data = command.data
         if not self._server.host.logs_arguments:
             data = data[:COMMAND_ID_BYTES] if command.kind is _SESSION_COMMAND else b""
-        may_look = self._evaluator.may_go_on
-        self.may_leave_overdue = not may_look and self._evaluator.has_expiry
-        is_due = bool(effects) and may_look and self._is_expiry_due()
+        is_due = False
+        if self._evaluator.has_expiry:
+            self.may_leave_overdue = not self._evaluator.may_go_on
+            is_due = bool(effects) and not self.may_leave_overdue and self._is_expiry_due()
         self._add(command, data, name_of(command.call), effects, checksum=checksum, is_continued=is_due)
         if is_due:
             self._expire()
@@ -238,30 +240,36 @@ class BatchRun:
         is_continued: bool = False,
     ) -> None:
         """Add an evaluated entry, after as many parts as its effects need (L5)."""
-        term = self._leadership.term
-        room = room_for_effects(self._most_record_bytes, len(data) + len(name))
-        step = room_for_effects(self._part_bytes, 0)
-        starts = range(0, len(effects) if len(effects) > room else 0, step)
-        for start in starts:
-            piece = effects[start : start + step]
-            part = make_evaluated(
-                self._next_index, term, EntryKind.NO_OP, self._time, b"", b"", piece, is_continued=True
-            )
-            self.entries.append((part, None))
+        parts = 0
+        if len(effects) > self._entry_room - len(data) - len(name):
+            parts = self._add_parts(effects)
         entry = make_evaluated(
             self._next_index,
-            term,
+            self._leadership.term,
             EntryKind.NO_OP if command is None else command.kind,
             self._time,
             data,
             name,
-            b"" if starts else effects,
-            parts=len(starts),
+            b"" if parts else effects,
+            parts=parts,
             checksum=checksum,
             is_continued=is_continued,
         )
         self.entries.append((entry, command))
-        self._room -= len(entry.record) + len(starts) * step
+        self._room -= len(entry.record)
+
+    def _add_parts(self, effects: bytes) -> int:
+        """Add the parts that hold these effects, and return their number."""
+        term = self._leadership.term
+        starts = range(0, len(effects), self._part_room)
+        for start in starts:
+            piece = effects[start : start + self._part_room]
+            part = make_evaluated(
+                self._next_index, term, EntryKind.NO_OP, self._time, b"", b"", piece, is_continued=True
+            )
+            self.entries.append((part, None))
+            self._room -= self._part_room
+        return len(starts)
 
     @property
     def _next_index(self) -> LogIndex:
@@ -274,4 +282,4 @@ class BatchRun:
 
 def name_of(call: bytes) -> bytes:
     """The name of the method that an encoded command calls."""
-    return next(iter(names_in(call)), "a command").encode()[:MAX_NAME_BYTES]
+    return (method_in(call) or "a command").encode()[:MAX_NAME_BYTES]

@@ -45,7 +45,8 @@ class _Player(Tape):
     def __init__(self, db: WriteConnection, header: Header) -> None:
         self._db = db
         self._texts = header.texts
-        self._random = RandomSource(0, 0.0, header.seed)
+        self._seed = header.seed
+        self._random: RandomSource | None = None
         self._answers: Iterator[Any] = iter(())
         """The running step's answers that were not asked for yet."""
         self._problem: BaseException | None = None
@@ -112,11 +113,15 @@ class _Player(Tape):
         return result
 
     def random_source(self, of_reads: RandomSource) -> RandomSource:  # noqa: ARG002
+        if self._random is None:
+            self._random = RandomSource(0, 0.0, self._seed)
         return self._random
 
 
 class _PlayedWrite(TapedWrite):
     """Gives SQLite the recorded rows as they are."""
+
+    __slots__ = ()
 
     def row(self, parameters: Any) -> Any:
         return unadaptable(parameters) if adapts_plain_types() else parameters

@@ -78,7 +78,7 @@ class Recorder(Tape):
         db.use_tape(self)
 
     def record(self) -> bytes:
-        if all(first_word(each) in TRANSACTION_WORDS for each in self._texts):
+        if TRANSACTION_WORDS.issuperset(map(first_word, self._texts)):
             return b""
         return b"".join([self._packer.pack((self._time, self._seed, list(self._texts))), *self._steps])
 
@@ -132,9 +132,10 @@ class Recorder(Tape):
     def step_for(self, sql: str) -> _OpenStep:
         """The step that takes the next row of this statement.  Call this just before SQLite runs that row."""
         step = self._step
-        if step is not None and step.sql == sql and self._size < step.full_at:
-            return step
-        self.close_step()
+        if step is not None:
+            if step.sql == sql and self._size < step.full_at:
+                return step
+            self.close_step()
         db = self.db
         changes_rows = first_word(sql) in ROW_WORDS
         # The upkeep of virtual tables counts as changes, and members do it at different moments.
@@ -146,7 +147,9 @@ class Recorder(Tape):
         """Add a row that SQLite has run.  Raises DataError if the record is too large."""
         data = self._packer.pack(row)
         step.rows.append(data)
-        self._grow(len(data))
+        self._size += len(data)
+        if self._size > MAX_EFFECTS_BYTES:
+            self._fail_as_too_large()
 
     def close_step(self) -> None:
         step = self._step
@@ -164,15 +167,13 @@ class Recorder(Tape):
     def _add_answer(self, result: Any, writes: bytes) -> None:
         data = self._packer.pack((result, writes) if writes else result)
         cast("_OpenStep", self._step).answers += data
-        self._grow(len(data) - len(writes))
-
-    def _grow(self, size: int) -> None:
-        self._size += size
+        self._size += len(data) - len(writes)
         if self._size > MAX_EFFECTS_BYTES:
-            problem = (
-                f"its SQL and values take more than {MAX_EFFECTS_BYTES >> 20} MiB of the log, so it was rolled back"
-            )
-            self._fail(sqlite3.DataError(f"{problem}. Write fewer rows at a time"))
+            self._fail_as_too_large()
+
+    def _fail_as_too_large(self) -> NoReturn:
+        problem = f"its SQL and values take more than {MAX_EFFECTS_BYTES >> 20} MiB of the log, so it was rolled back"
+        self._fail(sqlite3.DataError(f"{problem}. Write fewer rows at a time"))
 
     def _fail(self, error: sqlite3.Error) -> NoReturn:
         """Fail the method with ``error``.  From a callback, ``sqlite3`` would only say that something has raised."""
@@ -183,6 +184,7 @@ class Recorder(Tape):
 class _RecordedWrite(TapedWrite):
     """Follows one ``execute`` or ``executemany``, and adds each row to the record once SQLite is done with it."""
 
+    __slots__ = ("_adapts_all", "_has_run", "_running", "_sql")
     _tape: Recorder
 
     def __init__(self, tape: Recorder, sql: str) -> None:
@@ -202,8 +204,11 @@ class _RecordedWrite(TapedWrite):
 
     def row(self, parameters: Any) -> Any:
         tape = self._tape
-        tape.is_writing = False  # An adapter may run SQL.
-        row, bound = bind(self._sql, parameters, adapts_all=self._adapts_all)
+        if type(parameters) is tuple and not self._adapts_all and PLAIN_TYPES.issuperset(map(type, parameters)):
+            row = bound = parameters  # As ``bind`` would find, but this runs for each row.
+        else:
+            tape.is_writing = False  # An adapter may run SQL.
+            row, bound = bind(self._sql, parameters, adapts_all=self._adapts_all)
         self._running = tape.step_for(self._sql), row
         tape.is_writing = True
         return bound
@@ -236,7 +241,6 @@ class _RecordedWrite(TapedWrite):
             return
         step, row = self._running
         self._running = None
-        db = self._tape.db
         try:
             if error is not None:
                 if not self._has_left_traces(error):
@@ -245,6 +249,7 @@ class _RecordedWrite(TapedWrite):
                 step.full_at = 0
             self._tape.add_row(step, row)
         except BaseException as problem:
+            db = self._tape.db
             db.failure = db.failure or problem  # The database has the row, and the record does not.
             raise
 

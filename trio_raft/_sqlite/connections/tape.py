@@ -47,6 +47,8 @@ def has_returning(sql: str) -> bool:
 class TapedWrite:
     """One ``execute`` or ``executemany`` on a tape, as a context manager around the call of ``sqlite3``."""
 
+    __slots__ = ("_tape",)
+
     def __init__(self, tape: "Tape") -> None:
         self._tape = tape
 
